@@ -63,7 +63,7 @@ pub struct Participant {
 
 /// How the data of the comparing member relates to that of the voters. Ordered from good to bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum Agreement {
     /// A majority has the same data.
     Agrees,
     /// Too few have responded, and none of them differs.
@@ -77,7 +77,7 @@ pub enum Standing {
 /// Result of a comparison.
 #[derive(Debug, PartialEq)]
 pub struct Findings {
-    pub standing: Standing,
+    pub agreement: Agreement,
     /// The members that differ from the majority in a part; [`ANY_MEMBER`] if there is no majority.
     pub different: Vec<(Part, Vec<MemberId>)>,
     /// The request to propose if the v2 stores differ only in their numbers.
@@ -109,11 +109,11 @@ pub fn compare(mark: u64, all: &[Participant]) -> Findings {
             Part::Members => (digest.members.into(), 0),
         })
     };
-    let (mut standing, mut different) = (Standing::Agrees, Vec::new());
+    let (mut agreement, mut different) = (Agreement::Agrees, Vec::new());
     for part in Part::ALL {
         let (found, members) = vote(all, |digest| value(part, digest));
         if part != Part::Passwords {
-            standing = standing.max(found);
+            agreement = agreement.max(found);
         }
         if !members.is_empty() {
             different.push((part, members));
@@ -130,7 +130,7 @@ pub fn compare(mark: u64, all: &[Participant]) -> Findings {
         .filter(|_| are_keys_same && indexes.len() > 1)
         .map(|(index, _)| v2::to_index_at_mark(mark, *index, are_nodes_off));
     Findings {
-        standing,
+        agreement,
         different,
         renumbering,
         is_complete,
@@ -141,7 +141,7 @@ pub fn compare(mark: u64, all: &[Participant]) -> Findings {
 fn vote<V: Ord>(
     all: &[Participant],
     value: impl Fn(Digest) -> Option<V>,
-) -> (Standing, Vec<MemberId>) {
+) -> (Agreement, Vec<MemberId>) {
     let value = |one: &Participant| value(one.digest?);
     let voters = || all.iter().filter(|one| !one.is_learner);
     let mut votes = BTreeMap::<V, usize>::new();
@@ -151,23 +151,23 @@ fn vote<V: Ord>(
     let own = value(&all[0]);
     if let Some((right, _)) = votes.iter().find(|(_, n)| 2 * **n > voters().count()) {
         let is_wrong = |one: &&Participant| value(one).is_some_and(|value| value != *right);
-        let standing = match own {
-            Some(own) if own == *right => Standing::Agrees,
-            Some(_) => Standing::Differs,
-            None => Standing::Unknown,
+        let agreement = match own {
+            Some(own) if own == *right => Agreement::Agrees,
+            Some(_) => Agreement::Differs,
+            None => Agreement::Unknown,
         };
         return (
-            standing,
+            agreement,
             all.iter().filter(is_wrong).map(|one| one.id).collect(),
         );
     }
     match votes.len() {
-        0 | 1 => (Standing::Unknown, Vec::new()),
+        0 | 1 => (Agreement::Unknown, Vec::new()),
         _ if votes.values().sum::<usize>() == voters().count() => {
-            (Standing::Differs, vec![ANY_MEMBER])
+            (Agreement::Differs, vec![ANY_MEMBER])
         }
         // The missing response may make a majority, and then only one member is quarantined.
-        _ => (Standing::Disputed, Vec::new()),
+        _ => (Agreement::Disputed, Vec::new()),
     }
 }
 
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_the_voters_confirms_a_member() {
-        use Standing::{Agrees, Differs, Disputed, Unknown};
+        use Agreement::{Agrees, Differs, Disputed, Unknown};
         let odd = keyed(KeysDigest {
             hash: Some(0),
             ..KEYS
@@ -274,7 +274,7 @@ mod tests {
                 ..SAME
             },
         );
-        for (own, others, learners, standing, blamed) in [
+        for (own, others, learners, agreement, blamed) in [
             (SAME, vec![], &[][..], Agrees, &[][..]),
             (SAME, vec![Some(SAME), None], &[], Agrees, &[]),
             (SAME, vec![None, None], &[], Unknown, &[]),
@@ -293,8 +293,8 @@ mod tests {
             let ids = found.different.iter().flat_map(|(_, ids)| ids);
             let ids: Vec<u64> = ids.map(|id| id.0).collect();
             assert_eq!(
-                (found.standing, &ids[..]),
-                (standing, blamed),
+                (found.agreement, &ids[..]),
+                (agreement, blamed),
                 "{own:?} {others:?}"
             );
         }

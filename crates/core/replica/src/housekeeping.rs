@@ -310,7 +310,7 @@ impl Scheduler {
     fn stored(&mut self, done: StoreDone, effects: &mut Vec<Effect>) -> Result<(), Fault> {
         self.is_short_of_room = matches!(&done, StoreDone::RewriteAbandoned(fault) if fault.kind() == FaultKind::NoSpace);
         match self.apply.stored(done)? {
-            Stored::Scrub { is_damaged } => self.checkpoint_wanted |= is_damaged,
+            Stored::Scrub { is_corrupt } => self.checkpoint_wanted |= is_corrupt,
             Stored::Checkpoint(marker) => {
                 let usage = self.republish(effects);
                 effects.push(Effect::Report(crate::Input::Resized(usage)));
@@ -431,7 +431,7 @@ impl Scheduler {
             self.defragmentation.next_job(&mut self.apply, may_rewrite)
         } else if std::mem::take(&mut self.scrub_wanted) {
             Some(self.apply.scrub())
-        } else if self.apply.seal_damaged() {
+        } else if self.apply.seal_corrupt() {
             self.apply.checkpoint()
         } else if self.is_sweeping {
             None

@@ -118,7 +118,7 @@ pub const WITHOUT_QUORUM: &str =
 pub(crate) fn is_shown(message: &Message, term: u64, vote: u64) -> bool {
     use MessageType as T;
     match message.r#type() {
-        T::MsgVote | T::MsgPreVote => message.log_term() > FOUNDING_TERM,
+        T::MsgVote | T::MsgPreVote => message.log_term() > BOOTSTRAP_TERM,
         T::MsgApp | T::MsgHeartbeat | T::MsgSnap | T::MsgTimeoutNow => {
             (message.from(), message.term()) != (vote, term)
         }
@@ -127,7 +127,7 @@ pub(crate) fn is_shown(message: &Message, term: u64, vote: u64) -> bool {
 }
 
 /// Term of the entries that every founder writes itself. No leader has it.
-pub const FOUNDING_TERM: u64 = 1;
+pub const BOOTSTRAP_TERM: u64 = 1;
 
 #[cfg(test)]
 mod tests {

@@ -20,7 +20,7 @@ const RETRY_US: u64 = 500_000;
 
 /// Purpose of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum ReadPurpose {
     /// To know that the published view is fresh.
     Barrier,
     /// To renew this lease. Only a leader whose leadership is confirmed may do that.
@@ -32,7 +32,7 @@ pub(crate) enum Wanted {
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     ticket: Ticket,
-    wanted: Wanted,
+    wanted: ReadPurpose,
     deadline_us: u64,
 }
 
@@ -53,13 +53,13 @@ pub(crate) struct Reads {
     unseen: usize,
     /// Number of reads in all three stages.
     count: usize,
-    pub troubles: Troubles,
+    pub failures: ReadFailures,
 }
 
 /// Counts rounds that went wrong, whether or not their clients still wait. Source: upstream
 /// `server/etcdserver/read/read.go`, where a round lasts until its answer, a timeout or a new leader.
 #[derive(Debug, Default)]
-pub(crate) struct Troubles {
+pub(crate) struct ReadFailures {
     /// Rounds without an answer within the request timeout.
     pub slow: u64,
     /// Rounds during which a leader was elected.
@@ -68,7 +68,7 @@ pub(crate) struct Troubles {
     deadlines_us: [Option<u64>; 2],
 }
 
-impl Troubles {
+impl ReadFailures {
     /// Ends the round. The next one begins if `reads_wait`.
     fn end_round(&mut self, reads_wait: bool) {
         self.deadlines_us = [self.deadlines_us[1].filter(|_| reads_wait), None];
@@ -76,9 +76,9 @@ impl Troubles {
 }
 
 impl Reads {
-    pub fn add(&mut self, ticket: Ticket, wanted: Wanted, deadline_us: u64) {
-        if wanted == Wanted::Barrier {
-            let deadlines_us = &mut self.troubles.deadlines_us;
+    pub fn add(&mut self, ticket: Ticket, wanted: ReadPurpose, deadline_us: u64) {
+        if wanted == ReadPurpose::Barrier {
+            let deadlines_us = &mut self.failures.deadlines_us;
             deadlines_us[usize::from(deadlines_us[0].is_some())] = Some(deadline_us);
         }
         self.count += 1;
@@ -137,18 +137,18 @@ impl Reads {
         let round = self.round.take().expect("a round whose context matched");
         self.confirmed.push_back((index, round.reads));
         self.unseen += 1;
-        self.troubles.end_round(!self.waiting.is_empty());
+        self.failures.end_round(!self.waiting.is_empty());
     }
 
     /// Notes that another member than before is the leader. Call it after [`Reads::leader_changed`].
     pub fn leader_elected(&mut self) {
-        self.troubles.failed += u64::from(self.troubles.deadlines_us[0].is_some());
-        self.troubles.end_round(!self.waiting.is_empty());
+        self.failures.failed += u64::from(self.failures.deadlines_us[0].is_some());
+        self.failures.end_round(!self.waiting.is_empty());
     }
 
     /// Removes and returns reads whose round is confirmed, although its index is not applied. Asks
     /// for each read only once, when its round was just confirmed.
-    pub fn take_early(&mut self, may: impl Fn(Wanted) -> bool) -> Vec<(Ticket, Wanted)> {
+    pub fn take_early(&mut self, may: impl Fn(ReadPurpose) -> bool) -> Vec<(Ticket, ReadPurpose)> {
         let unseen = std::mem::take(&mut self.unseen).min(self.confirmed.len());
         let mut early = Vec::new();
         for (_, reads) in self.confirmed.iter_mut().rev().take(unseen) {
@@ -165,7 +165,7 @@ impl Reads {
     }
 
     /// Removes and returns the reads whose index is applied.
-    pub fn take_ready(&mut self, applied: u64) -> Vec<(Ticket, Wanted)> {
+    pub fn take_ready(&mut self, applied: u64) -> Vec<(Ticket, ReadPurpose)> {
         planted!(ReadBeforeItIsApplied: applied = u64::MAX);
         let mut ready = Vec::new();
         while self
@@ -190,9 +190,9 @@ impl Reads {
 
     /// Removes and returns the reads that have timed out.
     pub fn expire(&mut self, now: Now) -> Vec<Ticket> {
-        if self.troubles.deadlines_us[0].is_some_and(|deadline| deadline <= now.monotonic_us) {
-            self.troubles.slow += 1;
-            self.troubles.end_round(true);
+        if self.failures.deadlines_us[0].is_some_and(|deadline| deadline <= now.monotonic_us) {
+            self.failures.slow += 1;
+            self.failures.end_round(true);
         }
         let mut expired = Vec::new();
         let mut keep = |reads: &mut Vec<Waiting>| {
@@ -230,19 +230,19 @@ mod tests {
     #[test]
     fn a_read_that_arrives_during_a_round_waits_for_the_next() {
         let mut reads = Reads::default();
-        reads.add(Ticket(1), Wanted::Barrier, 1000);
+        reads.add(Ticket(1), ReadPurpose::Barrier, 1000);
         let context = Bytes::from(reads.start_round(at(0), 7));
-        reads.add(Ticket(2), Wanted::Barrier, 1000);
+        reads.add(Ticket(2), ReadPurpose::Barrier, 1000);
         reads.confirm(&context, 5);
         assert!(reads.take_ready(4).is_empty());
-        assert_eq!(reads.take_ready(5), vec![(Ticket(1), Wanted::Barrier)]);
+        assert_eq!(reads.take_ready(5), vec![(Ticket(1), ReadPurpose::Barrier)]);
         assert!(reads.wants_round(at(1)));
     }
 
     #[test]
     fn an_answer_to_an_earlier_context_confirms_nothing() {
         let mut reads = Reads::default();
-        reads.add(Ticket(1), Wanted::Barrier, u64::MAX);
+        reads.add(Ticket(1), ReadPurpose::Barrier, u64::MAX);
         let old = Bytes::from(reads.start_round(at(0), 7));
         assert!(reads.wants_round(at(RETRY_US)));
         reads.start_round(at(RETRY_US), 8);
@@ -253,14 +253,20 @@ mod tests {
     #[test]
     fn every_read_counts_until_it_is_answered() {
         let mut reads = Reads::default();
-        (1..=4).for_each(|n| reads.add(Ticket(n), Wanted::Barrier, if n == 4 { 10 } else { 99 }));
+        (1..=4).for_each(|n| {
+            reads.add(
+                Ticket(n),
+                ReadPurpose::Barrier,
+                if n == 4 { 10 } else { 99 },
+            )
+        });
         let context = Bytes::from(reads.start_round(at(0), 7));
         reads.confirm(&context, 5);
         assert_eq!(reads.len(), 4, "confirmed, but not applied");
         assert_eq!(reads.expire(at(10)), vec![Ticket(4)]);
         assert_eq!(reads.len(), 3);
         assert_eq!(reads.take_ready(5).len(), 3);
-        reads.add(Ticket(5), Wanted::Barrier, 99);
+        reads.add(Ticket(5), ReadPurpose::Barrier, 99);
         reads.start_round(at(11), 8);
         assert_eq!(reads.len(), 1);
         assert_eq!(reads.leader_changed(), vec![Ticket(5)]);
@@ -270,26 +276,26 @@ mod tests {
     #[test]
     fn a_renewal_waits_for_its_round_but_not_for_the_state() {
         let mut reads = Reads::default();
-        let is_renewal = |wanted| matches!(wanted, Wanted::LeaseRenew(_));
-        reads.add(Ticket(1), Wanted::Barrier, 99);
-        reads.add(Ticket(2), Wanted::LeaseRenew(7), 99);
+        let is_renewal = |wanted| matches!(wanted, ReadPurpose::LeaseRenew(_));
+        reads.add(Ticket(1), ReadPurpose::Barrier, 99);
+        reads.add(Ticket(2), ReadPurpose::LeaseRenew(7), 99);
         let context = Bytes::from(reads.start_round(at(0), 7));
         assert!(reads.take_early(is_renewal).is_empty());
         reads.confirm(&context, 5);
         let early = reads.take_early(is_renewal);
-        assert_eq!(early, vec![(Ticket(2), Wanted::LeaseRenew(7))]);
-        assert_eq!(reads.take_ready(5), vec![(Ticket(1), Wanted::Barrier)]);
+        assert_eq!(early, vec![(Ticket(2), ReadPurpose::LeaseRenew(7))]);
+        assert_eq!(reads.take_ready(5), vec![(Ticket(1), ReadPurpose::Barrier)]);
         assert_eq!(reads.len(), 0);
     }
 
     #[test]
     fn troubles_count_by_round_and_not_by_read() {
         let mut reads = Reads::default();
-        let counts = |reads: &Reads| (reads.troubles.slow, reads.troubles.failed);
-        (1..=20).for_each(|n| reads.add(Ticket(n), Wanted::Barrier, 10));
+        let counts = |reads: &Reads| (reads.failures.slow, reads.failures.failed);
+        (1..=20).for_each(|n| reads.add(Ticket(n), ReadPurpose::Barrier, 10));
         (9..20).for_each(|us| _ = reads.expire(at(us)));
         assert_eq!(counts(&reads), (2, 0), "the first read, and all others");
-        (1..=20).for_each(|n| reads.add(Ticket(n), Wanted::Barrier, 30));
+        (1..=20).for_each(|n| reads.add(Ticket(n), ReadPurpose::Barrier, 30));
         reads.leader_elected();
         let context = Bytes::from(reads.start_round(at(21), 7));
         reads.confirm(&context, 5);
@@ -301,10 +307,10 @@ mod tests {
     #[test]
     fn reads_expire_wherever_they_wait() {
         let mut reads = Reads::default();
-        reads.add(Ticket(1), Wanted::Barrier, 10);
+        reads.add(Ticket(1), ReadPurpose::Barrier, 10);
         let context = Bytes::from(reads.start_round(at(0), 7));
         reads.confirm(&context, 99);
-        reads.add(Ticket(2), Wanted::Barrier, 10);
+        reads.add(Ticket(2), ReadPurpose::Barrier, 10);
         assert_eq!(reads.expire(at(10)), vec![Ticket(2), Ticket(1)]);
     }
 }

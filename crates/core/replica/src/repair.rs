@@ -1,8 +1,8 @@
 //! Repairs a member that cannot start because its files are damaged.
 //!
 //! ```text
-//! the log is damaged where the store covers it --> mend_log: its sound end becomes a new log
-//! a segment's header or footer is damaged      --> mend_segments: made again from its records
+//! the log is damaged where the store covers it --> repair_log: its sound end becomes a new log
+//! a segment's header or footer is damaged      --> repair_segments: made again from its records
 //! the store is damaged otherwise               --> Repair: a copy of another member's state
 //! the log has lost what it promised            --> Repair: a copy from behind a barrier, and an empty log
 //! ```
@@ -34,10 +34,10 @@ fn checkpoint(disk: &dyn Disk, params: &Params) -> Result<Option<Recovered>, Fau
 ///
 /// # Errors
 /// The directory can't be locked or written.
-pub fn mend_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> {
+pub fn repair_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> {
     let _held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
     let dir = params.layout.wal_dir();
-    if !wal::read(&**disk, &dir).is_err_and(|fault| fault.is_damage()) {
+    if !wal::read(&**disk, &dir).is_err_and(|fault| fault.is_corruption()) {
         return Ok(false);
     }
     // Behind a snapshot the log may be of another history than the store.
@@ -70,11 +70,11 @@ pub fn mend_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> {
 ///
 /// # Errors
 /// The directory can't be locked or written, or its catalog is damaged.
-pub fn mend_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Fault>, Fault> {
+pub fn repair_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Fault>, Fault> {
     let _held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
     let ends = checkpoint(&**disk, params)?.map_or_else(Vec::new, |store| store.segments);
     let dir = params.layout.store_dir();
-    storage::segments::mend(disk, &dir, &ends, params.segments.salt)
+    storage::segments::rebuild_metadata(disk, &dir, &ends, params.segments.salt)
 }
 
 /// The members as of the last checkpoint. Empty if the catalog is damaged.
@@ -90,7 +90,7 @@ pub fn known_members(disk: &dyn Disk, params: &Params) -> Vec<Member> {
 
 /// The state that a repair needs of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum RequiredState {
     /// One that has applied at least this entry. The log continues from there.
     From(u64),
     /// One that has applied an entry which was proposed after the request. That takes a quorum without
@@ -102,7 +102,7 @@ pub enum Need {
 pub struct Repair {
     disk: Arc<dyn Disk>,
     params: Params,
-    need: Need,
+    need: RequiredState,
     catalog: Catalog,
     importer: Importer,
     _held: DataDir,
@@ -122,14 +122,14 @@ impl Repair {
             .filter(|store| !store.replaces_log())
             .map_or(0, |store| store.applied.0);
         let need = match wal::read(&*disk, &params.layout.wal_dir()) {
-            Ok(log) if log.last_index >= applied => Need::From(
+            Ok(log) if log.last_index >= applied => RequiredState::From(
                 log.marker
                     .map_or(0, |marker| marker.index)
                     .max(applied)
                     .max(1),
             ),
-            Err(fault) if !fault.is_damage() => return Err(fault),
-            _ => Need::Barrier,
+            Err(fault) if !fault.is_corruption() => return Err(fault),
+            _ => RequiredState::Barrier,
         };
         let dir = params.layout.store_dir();
         let catalog = Catalog::replacing(disk.clone(), &dir)?;
@@ -146,8 +146,8 @@ impl Repair {
 
     /// What to ask of the other member.
     #[must_use]
-    pub fn need(&self) -> Need {
-        planted!(RepairWithoutBarrier => return Need::From(1));
+    pub fn need(&self) -> RequiredState {
+        planted!(RepairWithoutBarrier => return RequiredState::From(1));
         self.need
     }
 
@@ -173,7 +173,7 @@ impl Repair {
     /// The rows are too old or contradict each other, or the disk fails.
     pub fn finish(mut self) -> Result<u64, Fault> {
         let (index, term) = self.importer.applied();
-        if matches!(self.need, Need::From(least) if index < least) || index == 0 {
+        if matches!(self.need, RequiredState::From(least) if index < least) || index == 0 {
             self.importer.abandon()?;
             let text = format!(
                 "the other member's state at entry {index} is older than this member's log"
@@ -182,7 +182,7 @@ impl Repair {
         }
         let (state, job) = self.importer.finish()?;
         job.replacing_log().run(&mut self.catalog)?;
-        if self.need == Need::Barrier {
+        if self.need == RequiredState::Barrier {
             let conf_state = state.view().members().conf_state();
             let marker = Marker {
                 index,

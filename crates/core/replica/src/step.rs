@@ -20,7 +20,7 @@ use crate::lost_log::{self, PriorMembership, WITHOUT_QUORUM};
 use crate::pending::Pending;
 use crate::placement::Tracker;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
-use crate::reads::{Reads, Wanted};
+use crate::reads::{ReadPurpose, Reads};
 use crate::workers::{LogJob, entry_bytes};
 use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members, witness};
 use checkpoints::CheckpointClock;
@@ -203,7 +203,7 @@ impl Replica {
         past: PriorMembership,
     ) -> Self {
         let raft_state = core.raft_state();
-        let is_suspect = core.last_term() <= lost_log::FOUNDING_TERM
+        let is_suspect = core.last_term() <= lost_log::BOOTSTRAP_TERM
             && !raft_state.is_sole_voter
             && past != PriorMembership::Nothing;
         Replica {
@@ -391,7 +391,7 @@ impl Replica {
 
     /// Whether an entry of a leader is durable in this member's log.
     fn has_taken_part(&self) -> bool {
-        self.core.durable_term() > lost_log::FOUNDING_TERM
+        self.core.durable_term() > lost_log::BOOTSTRAP_TERM
     }
 
     fn do_duties(&mut self, now: Now) {
@@ -444,12 +444,12 @@ impl Replica {
                     effects,
                 );
             }
-            Request::ReadBarrier => self.read(ticket, Wanted::Barrier, deadline_us, effects),
+            Request::ReadBarrier => self.read(ticket, ReadPurpose::Barrier, deadline_us, effects),
             Request::LeaseRenew { id } => {
-                self.lease(ticket, Wanted::LeaseRenew(id), deadline_us, effects)
+                self.lease(ticket, ReadPurpose::LeaseRenew(id), deadline_us, effects)
             }
             Request::LeaseTimeToLive { id } => {
-                self.lease(ticket, Wanted::LeaseTime(id), deadline_us, effects)
+                self.lease(ticket, ReadPurpose::LeaseTime(id), deadline_us, effects)
             }
             Request::MoveLeader { target } => {
                 self.move_leader(ticket, target, deadline_us, effects)
@@ -646,8 +646,8 @@ impl Replica {
                 true => (self.core.last_term(), raft_state.last),
                 false => (0, 0),
             },
-            slow_read_indexes: self.reads.troubles.slow,
-            read_indexes_failed: self.reads.troubles.failed,
+            slow_read_indexes: self.reads.failures.slow,
+            read_indexes_failed: self.reads.failures.failed,
             leases_expired: self.leases_expired,
             reads_are_local: raft_state.is_leader
                 && raft_state.is_alone

@@ -44,7 +44,7 @@ struct Watcher<O> {
 
 /// The events that a client asks for.
 #[derive(Clone, Debug)]
-pub struct Wanted<'p> {
+pub struct WatchFilter<'p> {
     /// Path with its prefix.
     pub path: &'p [u8],
     /// Also everything below the path.
@@ -94,7 +94,7 @@ impl<O: Outlet> Hub<O> {
     ///
     /// # Errors
     /// [`v2::error::EVENT_INDEX_CLEARED`] if the history no longer has the first wanted event.
-    pub fn watch(&mut self, wanted: &Wanted<'_>, outlet: O) -> Result<Started, Error> {
+    pub fn watch(&mut self, wanted: &WatchFilter<'_>, outlet: O) -> Result<Started, Error> {
         let path = v2::clean(wanted.path);
         let index = self.view.index();
         let mut past = Vec::new();
@@ -316,7 +316,7 @@ mod tests {
                 seen: seen.clone(),
                 room: 3,
             };
-            let wanted = Wanted {
+            let wanted = WatchFilter {
                 path: path.as_bytes(),
                 is_recursive: recursive,
                 is_stream: stream,
@@ -403,7 +403,7 @@ mod tests {
             bench.run("PUT", "/1/a");
         }
         let seen = Seen::default();
-        let mut wanted = Wanted {
+        let mut wanted = WatchFilter {
             path: b"/1/a",
             is_recursive: false,
             is_stream: true,

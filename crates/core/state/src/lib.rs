@@ -43,7 +43,7 @@ pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;
 pub use mvcc::operations::{Operations, Tally};
-pub use mvcc::range_cursor::Unread;
+pub use mvcc::range_cursor::RangeCursor;
 pub use mvcc::read::{RangeResult, reads_unsent_values, stops_at_limit};
 pub use mvcc::txn::Branch;
 pub use outcome::{Applied, Event, EventKind, Fact, ReadError, Rejected, Response, Token};

@@ -300,7 +300,7 @@ impl Importer {
     ///
     /// # Errors
     /// A fault if the v2 keys are damaged.
-    pub fn refound(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
+    pub fn start_new_cluster(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
         let mut v2 = v2_of(of(&self.rows, Table::V2))?;
         let keys = match self.v2_applied {
             None => V2Keys::Absent,
@@ -480,7 +480,7 @@ pub(crate) fn revision_of(key: &[u8]) -> Result<(Revision, bool), Fault> {
 pub(crate) fn number(table: Table, key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     let bytes = value
         .try_into()
-        .map_err(|_| damaged(table, key, "the value is not 8 bytes"))?;
+        .map_err(|_| corrupt(table, key, "the value is not 8 bytes"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -498,7 +498,7 @@ fn get<'a>(rows: &'a Rows, table: Table, key: &[u8]) -> Option<&'a [u8]> {
 fn alarms_of(rows: &Rows) -> Result<alarm::Table, Fault> {
     let mut alarms = alarm::Table::default();
     for (key, _) in of(rows, Table::Alarm) {
-        let alarm = AlarmMember::decode(key).map_err(|error| damaged(Table::Alarm, key, error))?;
+        let alarm = AlarmMember::decode(key).map_err(|error| corrupt(Table::Alarm, key, error))?;
         alarms.raise(alarm.member_id, alarm.alarm);
     }
     Ok(alarms)
@@ -511,9 +511,9 @@ pub(crate) fn leases_of(
     for (key, value) in rows {
         let (key, value) = (key.as_ref(), value.as_ref());
         let lease =
-            leasepb::Lease::decode(value).map_err(|error| damaged(Table::Lease, key, error))?;
+            leasepb::Lease::decode(value).map_err(|error| corrupt(Table::Lease, key, error))?;
         if key != lease::row_key(lease.id) {
-            return Err(damaged(Table::Lease, key, "lease ID mismatch"));
+            return Err(corrupt(Table::Lease, key, "lease ID mismatch"));
         }
         leases.restore(
             lease.id,
@@ -529,16 +529,16 @@ pub(crate) fn leases_of(
 pub(crate) fn v2_of(
     rows: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
 ) -> Result<v2::Store, Fault> {
-    v2::Store::restore(rows).map_err(|(key, why)| damaged(Table::V2, &key, why))
+    v2::Store::restore(rows).map_err(|(key, why)| corrupt(Table::V2, &key, why))
 }
 
 fn members_of(rows: &Rows) -> Result<Membership, Fault> {
     let mut members = Vec::new();
     for (key, value) in of(rows, Table::Members) {
         let member =
-            Member::from_json(value).map_err(|error| damaged(Table::Members, key, error))?;
+            Member::from_json(value).map_err(|error| corrupt(Table::Members, key, error))?;
         if key != membership::id_to_hex(member.id).as_bytes() {
-            return Err(damaged(Table::Members, key, "member ID mismatch"));
+            return Err(corrupt(Table::Members, key, "member ID mismatch"));
         }
         members.push(member);
     }
@@ -547,16 +547,16 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
         let id = std::str::from_utf8(key)
             .ok()
             .and_then(membership::id_from_hex);
-        removed.push(id.ok_or_else(|| damaged(Table::MembersRemoved, key, "invalid member ID"))?);
+        removed.push(id.ok_or_else(|| corrupt(Table::MembersRemoved, key, "invalid member ID"))?);
     }
     let key = tables::meta::CONF_STATE;
     let conf_state = match get(rows, Table::Meta, key) {
         Some(json) => membership::conf_state_from_json(json)
-            .map_err(|error| damaged(Table::Meta, key, error))?,
+            .map_err(|error| corrupt(Table::Meta, key, error))?,
         None => ConfState::default(),
     };
     if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
-        return Err(damaged(
+        return Err(corrupt(
             Table::Meta,
             key,
             "a joint configuration is not supported",
@@ -564,7 +564,7 @@ fn members_of(rows: &Rows) -> Result<Membership, Fault> {
     }
     let count = members.len();
     let witness = get(rows, Table::Meta, key).map_or(Ok(None), membership::Witness::from_json);
-    let witness = witness.map_err(|error| damaged(Table::Meta, key, error))?;
+    let witness = witness.map_err(|error| corrupt(Table::Meta, key, error))?;
     let membership = Membership::restore(members, removed, &conf_state, witness);
     assert_eq!(membership.members.len(), count, "two rows have one id");
     Ok(membership)
@@ -576,12 +576,12 @@ fn version_of(rows: &Rows) -> Result<ClusterVersion, Fault> {
     if let Some(text) = get(rows, Table::Cluster, key) {
         let parsed = std::str::from_utf8(text).ok().and_then(Version::parse);
         version.version =
-            Some(parsed.ok_or_else(|| damaged(Table::Cluster, key, "invalid version"))?);
+            Some(parsed.ok_or_else(|| corrupt(Table::Cluster, key, "invalid version"))?);
     }
     let key = tables::cluster::DOWNGRADE;
     if let Some(json) = get(rows, Table::Cluster, key) {
         version.downgrade_target = membership::downgrade_from_json(json)
-            .map_err(|error| damaged(Table::Cluster, key, error))?;
+            .map_err(|error| corrupt(Table::Cluster, key, error))?;
     }
     Ok(version)
 }
@@ -598,7 +598,7 @@ fn compacted_revision(rows: &Rows) -> Result<i64, Fault> {
             let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
             let main = main
                 .filter(|main| *main >= 0)
-                .ok_or_else(|| damaged(Table::Meta, key, "invalid revision"))?;
+                .ok_or_else(|| corrupt(Table::Meta, key, "invalid revision"))?;
             compacted = compacted.max(main);
         }
     }
@@ -614,7 +614,7 @@ fn auth_of(
     Ok((store, missing))
 }
 
-pub(crate) fn damaged(table: Table, key: &[u8], what: impl std::fmt::Display) -> Fault {
+pub(crate) fn corrupt(table: Table, key: &[u8], what: impl std::fmt::Display) -> Fault {
     Fault::new(
         FaultKind::Corrupted,
         format!(

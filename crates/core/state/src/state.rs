@@ -327,9 +327,9 @@ impl State {
         self.store.segments.tend();
     }
 
-    /// See [`Segments::seal_damaged`].
-    pub fn seal_damaged(&mut self) -> bool {
-        self.store.segments.seal_damaged()
+    /// See [`Segments::seal_corrupt`].
+    pub fn seal_corrupt(&mut self) -> bool {
+        self.store.segments.seal_corrupt()
     }
 
     /// Seals the current segment if it has dead records, so that [`State::rewrite`] can free their

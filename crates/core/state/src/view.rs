@@ -19,7 +19,7 @@ use crate::mvcc::compaction_hashes::KeptHashes;
 use crate::mvcc::hash::{KvHash, row_key};
 use crate::mvcc::history::History;
 use crate::mvcc::old_versions::Queue;
-use crate::mvcc::range_cursor::Unread;
+use crate::mvcc::range_cursor::RangeCursor;
 use crate::mvcc::read::{Keys, RangeResult, Reader};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::txn;
@@ -227,7 +227,7 @@ impl ReadView {
         &self,
         request: &pb::RangeRequest,
         bytes_max: usize,
-    ) -> Result<(RangeResult, Unread), ReadError> {
+    ) -> Result<(RangeResult, RangeCursor), ReadError> {
         self.reader().range_head(request, bytes_max)
     }
 
@@ -235,8 +235,8 @@ impl ReadView {
     ///
     /// # Errors
     /// A fault if a record cannot be read.
-    pub fn measure(&self, unread: &Unread, each: impl FnMut(usize)) -> Result<(), ReadError> {
-        self.reader().measure(unread, each)
+    pub fn measure(&self, cursor: &RangeCursor, each: impl FnMut(usize)) -> Result<(), ReadError> {
+        self.reader().measure(cursor, each)
     }
 
     /// Reads the next pairs of a range: at least one, and about `bytes_max`. The view
@@ -244,8 +244,12 @@ impl ReadView {
     ///
     /// # Errors
     /// Compacted, if the view is newer and lacks a version; or a fault.
-    pub fn read_on(&self, unread: &mut Unread, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
-        self.reader().read_on(unread, bytes_max)
+    pub fn read_on(
+        &self,
+        cursor: &mut RangeCursor,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        self.reader().read_on(cursor, bytes_max)
     }
 
     /// Answers a read-only transaction ([`crate::validate::is_read_only`]).

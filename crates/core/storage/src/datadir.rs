@@ -154,7 +154,7 @@ pub struct DataDir {
     layout: Layout,
     state: State,
     warnings: Vec<String>,
-    made: Made,
+    made: CreatedDirs,
     lock: DirLock,
 }
 
@@ -167,11 +167,11 @@ struct Prepared {
 
 /// Directories that [`DataDir::acquire`] created, innermost first.
 #[derive(Default)]
-struct Made {
+struct CreatedDirs {
     dirs: Vec<PathBuf>,
 }
 
-impl Made {
+impl CreatedDirs {
     /// Notes the missing directories on the path to `dir`.
     fn will_make(&mut self, disk: &dyn Disk, dir: &Path) {
         let mut at = dir;
@@ -204,7 +204,7 @@ impl DataDir {
         layout: Layout,
         permissions: Permissions,
     ) -> Result<DataDir, Fault> {
-        let mut made = Made::default();
+        let mut made = CreatedDirs::default();
         let acquired = prepare(&disk, &layout, permissions, &mut made);
         match acquired {
             Ok(Prepared {
@@ -388,13 +388,13 @@ fn prepare(
     shared: &Arc<dyn Disk>,
     layout: &Layout,
     permissions: Permissions,
-    made: &mut Made,
+    made: &mut CreatedDirs,
 ) -> Result<Prepared, Fault> {
     let disk = &**shared;
     let mut warnings = Vec::new();
     let wal_dir = layout.wal_dir.iter();
     for dir in std::iter::once(&layout.data_dir).chain(wal_dir) {
-        let mut missing = Made::default();
+        let mut missing = CreatedDirs::default();
         missing.will_make(disk, dir);
         // `undo` removes in this order, and the log directory may lie inside the data directory: it
         // comes first.
@@ -512,7 +512,7 @@ fn check_foreign(
         ));
     }
     for name in names {
-        let fence = marker_files::Note::Fence.name();
+        let fence = marker_files::MarkerFile::Fence.name();
         let known = ["member", "member.tmp", "lock", "fixtures", ".touch", fence];
         if !known.contains(&name.as_str()) {
             warnings.push(format!(

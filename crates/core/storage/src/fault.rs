@@ -81,7 +81,7 @@ impl Fault {
     }
 
     /// Whether stored bytes are wrong, missing or unreadable, so that another member's copy helps.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(
             self.kind,
             FaultKind::Corrupted | FaultKind::Gap | FaultKind::ReadFailed

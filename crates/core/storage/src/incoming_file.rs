@@ -1,6 +1,6 @@
 //! A file received from another member, before its content goes into the store.
 //!
-//! The file has a name only while [`Arrival::begin`] runs: it is created, opened and removed, then
+//! The file has a name only while [`IncomingFile::begin`] runs: it is created, opened and removed, then
 //! used through the open handle. The operating system frees it when the process ends, however it
 //! ends, so a start has no leftovers to remove. (A crash between creating and removing leaves an
 //! empty file; the next transfer overwrites it.) Nothing here is durable, and nothing needs to be:
@@ -16,19 +16,19 @@ use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 
 /// A file that is being received.
-pub struct Arrival {
+pub struct IncomingFile {
     file: Arc<dyn File>,
     path: PathBuf,
     bytes: u64,
 }
 
-impl Arrival {
+impl IncomingFile {
     /// Creates an empty file in the member's directory. Two transfers at the same time must use
     /// different `number`s.
     ///
     /// # Errors
     /// A fault from the disk; `NoSpace` if it is full.
-    pub fn begin(disk: &dyn Disk, layout: &Layout, number: u64) -> Result<Arrival, Fault> {
+    pub fn begin(disk: &dyn Disk, layout: &Layout, number: u64) -> Result<IncomingFile, Fault> {
         let path = layout.member_dir().join(format!("arrival-{number}"));
         let failed = |error: &io::Error| Fault::write_failed(path.display(), error);
         let file = disk
@@ -36,7 +36,7 @@ impl Arrival {
             .map_err(|error| failed(&error))?;
         disk.remove(&path).map_err(|error| failed(&error))?;
         file.set_len(0).map_err(|error| failed(&error))?;
-        Ok(Arrival {
+        Ok(IncomingFile {
             file,
             path,
             bytes: 0,
@@ -92,21 +92,21 @@ mod tests {
         file
     }
 
-    fn begin(disk: &MemDisk) -> Arrival {
+    fn begin(disk: &MemDisk) -> IncomingFile {
         let layout = Layout::new("data", None);
         disk.create_dir_all(&layout.member_dir()).expect("works");
-        Arrival::begin(disk, &layout, 1).expect("works")
+        IncomingFile::begin(disk, &layout, 1).expect("works")
     }
 
     #[test]
     fn a_file_is_read_as_it_came_and_leaves_no_name_behind() {
         let disk = MemDisk::new();
-        let mut arrival = begin(&disk);
+        let mut incoming_file = begin(&disk);
         for chunk in file_of(b"v").chunks(333) {
-            arrival.append(chunk).expect("room");
+            incoming_file.append(chunk).expect("room");
         }
         let mut values = Vec::new();
-        let walked = arrival.reader().expect("whole").for_each(|entry| {
+        let walked = incoming_file.reader().expect("whole").for_each(|entry| {
             if let Entry::Row { value, .. } = entry {
                 values.push(value.to_vec());
             }
@@ -120,10 +120,10 @@ mod tests {
     #[test]
     fn a_file_that_is_cut_off_is_refused() {
         let disk = MemDisk::new();
-        let mut arrival = begin(&disk);
+        let mut incoming_file = begin(&disk);
         let file = file_of(b"v");
-        arrival.append(&file[..file.len() / 2]).expect("room");
-        let refused = arrival.reader().err().expect("half a file");
+        incoming_file.append(&file[..file.len() / 2]).expect("room");
+        let refused = incoming_file.reader().err().expect("half a file");
         assert_eq!(refused.kind(), FaultKind::Corrupted);
     }
 }

@@ -134,12 +134,12 @@ pub(crate) fn decrypt<'k>(
     file: &[u8],
     mut identities: impl Iterator<Item = &'k Identity>,
 ) -> Result<Vec<u8>, Unreadable> {
-    let damaged = |why: &str| Unreadable::Damaged(why.to_owned());
-    let (header, signature, salt, chunks) = split(file).ok_or(damaged("not an age file"))?;
+    let corrupt = |why: &str| Unreadable::Corrupt(why.to_owned());
+    let (header, signature, salt, chunks) = split(file).ok_or(corrupt("not an age file"))?;
     let file_key = identities.find_map(|identity| unwrap(header, identity));
     let file_key = file_key.ok_or(Unreadable::Locked)?;
     let signed = hmac::verify(&signer(&file_key), header.as_bytes(), &signature);
-    signed.map_err(|_| damaged("its header was modified"))?;
+    signed.map_err(|_| corrupt("its header was modified"))?;
     let (cipher, mut plain) = (
         cipher(&file_key, salt, "payload"),
         Vec::with_capacity(chunks.len()),
@@ -153,7 +153,7 @@ pub(crate) fn decrypt<'k>(
             chunk,
             &mut plain,
         );
-        opened.ok_or_else(|| damaged("it was truncated or modified after encryption"))?;
+        opened.ok_or_else(|| corrupt("it was truncated or modified after encryption"))?;
     }
     Ok(plain)
 }

@@ -16,7 +16,7 @@ use crate::client::{Client, hidden, panicked};
 use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
 use crate::wire::Expected;
-use crate::{Access, Place, Visit, lock, validate};
+use crate::{Access, Backend, Visit, lock, validate};
 
 /// Pages of one listing. Each has up to 1,000 objects.
 const PAGES_MAX: usize = 10_000;
@@ -182,7 +182,7 @@ impl Drop for Bucket {
     }
 }
 
-impl Place for Bucket {
+impl Backend for Bucket {
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError> {
         let folder = Some(format!("{}/", self.prefix)).filter(|folder| folder != "/");
         let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());

@@ -14,7 +14,7 @@ use std::time::Duration;
 use backup::{Listed, Object, StoreError, StoreErrorKind};
 use bytes::Bytes;
 
-use crate::{Place, Visit};
+use crate::{Backend, Visit};
 
 /// Ends the name of a file that is being written.
 const UNFINISHED: &str = ".tmp";
@@ -23,7 +23,7 @@ const ABANDONED: Duration = Duration::from_secs(3_600);
 /// A line is one level down. One more shows a repository below this place.
 const DEPTH_MAX: usize = 2;
 
-pub(crate) struct Folder {
+pub(crate) struct Directory {
     root: PathBuf,
     /// Whether a listing may create the folder, and clean it up.
     is_written: bool,
@@ -69,9 +69,9 @@ fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-impl Folder {
-    pub(crate) fn new(root: PathBuf, is_written: bool) -> Folder {
-        Folder {
+impl Directory {
+    pub(crate) fn new(root: PathBuf, is_written: bool) -> Directory {
+        Directory {
             root,
             is_written,
             known: Mutex::default(),
@@ -169,9 +169,9 @@ impl Folder {
     fn probe(&self) -> io::Result<()> {
         self.prepare(&self.root)?;
         let entries = fs::read_dir(&self.root)?.flatten();
-        let lines =
+        let timelines =
             entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("v1-line"));
-        let newest = lines
+        let newest = timelines
             .map(|entry| entry.path())
             .filter(|path| path.is_dir())
             .max();
@@ -206,7 +206,7 @@ impl Folder {
     }
 }
 
-impl Place for Folder {
+impl Backend for Directory {
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError> {
         let created = match self.is_written {
             true => self.prepare(&self.root),

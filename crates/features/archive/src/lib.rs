@@ -37,7 +37,7 @@ pub use location::Location;
 pub use store::{Archive, Listing};
 
 /// A folder or a bucket. Names are below its URL; errors are for the operator.
-trait Place: Send + Sync {
+trait Backend: Send + Sync {
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError>;
 
     /// See [`backup::Store::check_access`].

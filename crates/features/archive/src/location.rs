@@ -22,7 +22,7 @@ pub enum Cloud {
 /// The place of a repository. It has no secret, so it may be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Bucket {
         cloud: Cloud,
         name: String,
@@ -44,7 +44,7 @@ impl Location {
         let is_word = |scheme: &str| scheme.bytes().all(|b| b.is_ascii_alphanumeric());
         let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| is_word(scheme))
         else {
-            return Ok(Location::Folder(text.into()));
+            return Ok(Location::Directory(text.into()));
         };
         let cloud = match scheme.to_ascii_lowercase().as_str() {
             "file" => return folder(rest),
@@ -95,14 +95,14 @@ fn folder(rest: &str) -> Result<Location, String> {
     let decoded = percent_decode_str(path).decode_utf8();
     let path = decoded.ok().filter(|path| !path.contains(char::is_control));
     let path = path.ok_or("invalid percent-encoding in the URL; use %25 for a literal %")?;
-    Ok(Location::Folder(path.into_owned().into()))
+    Ok(Location::Directory(path.into_owned().into()))
 }
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Location::Folder(path) if path.is_relative() => path.display().fmt(f),
-            Location::Folder(path) => write!(f, "file://{}", path.display()),
+            Location::Directory(path) if path.is_relative() => path.display().fmt(f),
+            Location::Directory(path) => write!(f, "file://{}", path.display()),
             Location::Bucket {
                 cloud,
                 name,

@@ -6,14 +6,14 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
 use backup::{
-    Contents, Inventory, Kind, Line, OBJECT_BYTES, Object, Scope, Store, StoreError, Unreadable,
+    Contents, Inventory, Kind, OBJECT_BYTES, Object, Scope, Store, StoreError, Timeline, Unreadable,
 };
 use bytes::Bytes;
 use contain::Boundary;
 
 use crate::bucket::Bucket;
-use crate::directory::Folder;
-use crate::{Access, Identity, Location, Place, Recipient, age, lock};
+use crate::directory::Directory;
+use crate::{Access, Backend, Identity, Location, Recipient, age, lock};
 
 /// Objects that are read at once. Each waits in memory for its turn.
 const LANES: usize = 4;
@@ -34,7 +34,7 @@ pub struct Listing {
 
 struct Shared {
     /// Copies of one repository. The first is written.
-    places: Vec<(Location, Arc<dyn Place>)>,
+    backends: Vec<(Location, Arc<dyn Backend>)>,
     recipients: Vec<Recipient>,
     identities: Arc<[Identity]>,
     boundary: Boundary,
@@ -81,8 +81,10 @@ impl Archive {
     ) -> Result<Archive, String> {
         let boundary = Boundary::new("backups");
         let open = |location: Location| {
-            let place: Arc<dyn Place> = match &location {
-                Location::Folder(root) => Arc::new(Folder::new(root.clone(), recipients.is_some())),
+            let backend: Arc<dyn Backend> = match &location {
+                Location::Directory(root) => {
+                    Arc::new(Directory::new(root.clone(), recipients.is_some()))
+                }
                 Location::Bucket {
                     cloud,
                     name,
@@ -99,24 +101,29 @@ impl Archive {
                     Arc::new(bucket.map_err(|why| format!("{location}: {why}"))?)
                 }
             };
-            Ok((location, place))
+            Ok((location, backend))
         };
-        let places = locations
+        let backends = locations
             .into_iter()
             .map(open)
             .collect::<Result<_, String>>()?;
         let recipients = recipients.unwrap_or_default();
-        Ok(Archive::of(places, recipients, identities.into(), boundary))
+        Ok(Archive::of(
+            backends,
+            recipients,
+            identities.into(),
+            boundary,
+        ))
     }
 
     fn of(
-        places: Vec<(Location, Arc<dyn Place>)>,
+        backends: Vec<(Location, Arc<dyn Backend>)>,
         recipients: Vec<Recipient>,
         identities: Arc<[Identity]>,
         boundary: Boundary,
     ) -> Archive {
         Archive(Arc::new(Shared {
-            places,
+            backends,
             recipients,
             identities,
             boundary,
@@ -141,7 +148,7 @@ impl Archive {
     /// The place that is written.
     #[must_use]
     pub fn location(&self) -> &Location {
-        &self.0.places[0].0
+        &self.0.backends[0].0
     }
 
     #[must_use]
@@ -177,7 +184,7 @@ impl Archive {
     pub fn listing(&self, scope: Scope) -> Result<Listing, String> {
         let (mut all, mut copies) = (Inventory::default(), Vec::new());
         let (mut unreachable, mut reasons) = (Vec::new(), Vec::new());
-        for (number, copy) in self.0.places.iter().enumerate() {
+        for (number, copy) in self.0.backends.iter().enumerate() {
             let listed = self.0.list(copy, scope).map_err(String::from);
             match &listed {
                 Ok(inventory) => all.merge(inventory),
@@ -207,20 +214,20 @@ impl Shared {
     /// A listing that shows damage is repeated, because it may have run beside a clean-up.
     fn list(
         &self,
-        (location, place): &(Location, Arc<dyn Place>),
+        (location, backend): &(Location, Arc<dyn Backend>),
         scope: Scope,
     ) -> Result<Inventory, StoreError> {
         let objects_max = self.objects_max.load(Ordering::Relaxed);
         let once = || {
-            let listed = Inventory::collect(objects_max, scope, |visit| place.list(visit));
+            let listed = Inventory::collect(objects_max, scope, |visit| backend.list(visit));
             listed.map_err(|why| why.context(format!("cannot list {location}")))
         };
-        let sound = Some(once()?).filter(Inventory::is_sound);
+        let sound = Some(once()?).filter(Inventory::is_intact);
         sound.map_or_else(once, Ok)
     }
 
     fn stored(&self, object: &Object) -> Result<Bytes, Unreadable> {
-        let mut numbers: Vec<usize> = (0..self.places.len()).collect();
+        let mut numbers: Vec<usize> = (0..self.backends.len()).collect();
         numbers.retain(|number| !lock(&self.unreachable).contains(number));
         // A copy that has failed is asked last, because it may hang.
         let bypassed = lock(&self.bypassed);
@@ -228,8 +235,8 @@ impl Shared {
         drop(bypassed);
         let (mut failure, mut failures) = (Unreadable::Missing, Vec::new());
         for number in numbers {
-            let (location, place) = &self.places[number];
-            match place.get(&object.to_string(), object.size) {
+            let (location, backend) = &self.backends[number];
+            match backend.get(&object.to_string(), object.size) {
                 Ok(None) => {}
                 Ok(Some(stored)) => {
                     let Err(why) = object.check(&stored) else {
@@ -239,7 +246,7 @@ impl Shared {
                         return Ok(stored);
                     };
                     failures.push((number, format!("{location}: {object} is corrupt: {why}")));
-                    failure = Unreadable::Damaged(why);
+                    failure = Unreadable::Corrupt(why);
                 }
                 Err(why) => {
                     let why = why.context(format!("{location}: {object} can't be read"));
@@ -263,13 +270,13 @@ impl Shared {
 
 impl Store for Archive {
     fn check_access(&self) -> Result<(), StoreError> {
-        let (location, place) = &self.0.places[0];
-        let checked = place.check_access();
+        let (location, backend) = &self.0.backends[0];
+        let checked = backend.check_access();
         checked.map_err(|why| why.context(format!("cannot use {location}")))
     }
 
     fn list_scope(&self, scope: Scope) -> Result<Inventory, StoreError> {
-        match &self.0.places[..] {
+        match &self.0.backends[..] {
             [only] => self.0.list(only, scope),
             _ => Ok(self.listing(scope).map_err(StoreError::other)?.all),
         }
@@ -299,23 +306,28 @@ impl Store for Archive {
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, mut content: Bytes) -> Result<Object, StoreError> {
+    fn put(
+        &self,
+        timeline: Timeline,
+        kind: Kind,
+        mut content: Bytes,
+    ) -> Result<Object, StoreError> {
         if self.encrypts() {
-            let is_base = matches!(kind, Kind::Base { .. } | Kind::Part { .. });
+            let is_full_backup = matches!(kind, Kind::FullBackup { .. } | Kind::Part { .. });
             let passing = lock(&self.0.passing).as_ref().map(|key| key.recipient);
             let mut recipients = self.0.recipients.clone();
-            recipients.extend(passing.filter(|_| is_base));
+            recipients.extend(passing.filter(|_| is_full_backup));
             content = age::encrypt(&content, &recipients).into();
         }
-        let object = Object::of(line, kind, &content, self.encrypts());
-        let (location, place) = &self.0.places[0];
-        let put = place.put(&object.to_string(), content).map(|()| object);
+        let object = Object::of(timeline, kind, &content, self.encrypts());
+        let (location, backend) = &self.0.backends[0];
+        let put = backend.put(&object.to_string(), content).map(|()| object);
         put.map_err(|why| why.context(format!("cannot write to {location}")))
     }
 
     fn remove(&self, object: &Object) -> Result<(), StoreError> {
-        let (location, place) = &self.0.places[0];
-        let removed = place.remove(&object.to_string());
+        let (location, backend) = &self.0.backends[0];
+        let removed = backend.remove(&object.to_string());
         removed.map_err(|why| why.context(format!("cannot delete old objects from {location}")))
     }
 }

@@ -8,18 +8,18 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use backup::{Kind, Line, Object, Store as _, Unreadable};
+use backup::{Kind, Object, Store as _, Timeline, Unreadable};
 
 use crate::credentials::Settings;
 use crate::failure::reason;
 use crate::location::Cloud;
 use crate::{Access, Archive, Identity, Listing, Location, Recipient, age};
 
-const LINE: Line = Line {
+const TIMELINE: Timeline = Timeline {
     number: 1,
     cluster_id: 7,
 };
-const KIND: Kind = Kind::Proof {
+const KIND: Kind = Kind::RestoreTest {
     index: 1,
     time_ms: 2,
 };
@@ -294,7 +294,7 @@ fn any_sign_in_a_setting_or_a_folder_ends_in_an_error() {
                     .and_then(|at| Archive::writer(at, &access(&variables, false), Vec::new()));
                 if let Ok(archive) = opened {
                     assert!(archive.list().is_err());
-                    let why = archive.put(LINE, KIND, "x".into()).unwrap_err().message;
+                    let why = archive.put(TIMELINE, KIND, "x".into()).unwrap_err().message;
                     answered += u32::from(why.contains("403"));
                 }
             }
@@ -350,7 +350,7 @@ fn each_cloud_gets_its_request_and_no_error_shows_a_credential() {
     ] {
         let why = writer(url, &variables, false)
             .unwrap()
-            .put(LINE, KIND, "x".into())
+            .put(TIMELINE, KIND, "x".into())
             .unwrap_err()
             .message;
         assert!(
@@ -395,14 +395,16 @@ fn a_proxy_is_asked_only_for_tunnels_and_no_error_shows_its_password() {
 }
 
 /// A tool's copies, with a bucket at `endpoint`.
-fn reader(endpoint: &str, places: &[&str]) -> Archive {
+fn reader(endpoint: &str, backends: &[&str]) -> Archive {
     let variables = [
         ("AWS_ENDPOINT_URL", endpoint),
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "key"),
     ];
-    let places = places.iter().map(|place| Location::parse(place).unwrap());
-    Archive::reader(places.collect(), &access(&variables, false), Vec::new()).unwrap()
+    let backends = backends
+        .iter()
+        .map(|backend| Location::parse(backend).unwrap());
+    Archive::reader(backends.collect(), &access(&variables, false), Vec::new()).unwrap()
 }
 
 #[test]
@@ -434,7 +436,7 @@ fn a_read_outlasts_a_short_outage() {
     let (url, _) = mock_of(|number| if number < 4 { "503 Busy" } else { "200 OK" }, "x");
     let (tool, object) = (
         reader(&url, &["s3://b"]),
-        Object::of(LINE, KIND, b"x", false),
+        Object::of(TIMELINE, KIND, b"x", false),
     );
     assert_eq!(tool.read(vec![object]).next(), Some(Ok("x".into())));
 }
@@ -443,10 +445,13 @@ fn a_read_outlasts_a_short_outage() {
 fn a_copy_that_fails_a_read_is_named_and_asked_last() {
     for (status, cause) in [("403 Forbidden", "can't be read"), ("200 OK", "is corrupt")] {
         let ((url, seen), dir) = (mock(status, "y"), tempfile::tempdir().unwrap());
-        let places = ["s3://b", dir.path().to_str().unwrap()];
-        let member = writer(places[1], &[], false).unwrap();
-        member.put(LINE, KIND, "x".into()).unwrap();
-        let (tool, object) = (reader(&url, &places), Object::of(LINE, KIND, b"x", false));
+        let backends = ["s3://b", dir.path().to_str().unwrap()];
+        let member = writer(backends[1], &[], false).unwrap();
+        member.put(TIMELINE, KIND, "x".into()).unwrap();
+        let (tool, object) = (
+            reader(&url, &backends),
+            Object::of(TIMELINE, KIND, b"x", false),
+        );
         for _ in 0..3 {
             assert_eq!(tool.read(vec![object]).next(), Some(Ok("x".into())));
         }
@@ -463,24 +468,27 @@ fn a_copy_that_fails_a_read_is_named_and_asked_last() {
 fn each_copy_is_listed_once_and_one_that_fails_is_named() {
     let empty = "<ListBucketResult></ListBucketResult>";
     let ((url, seen), dir) = (mock("200 OK", empty), tempfile::tempdir().unwrap());
-    let places = ["s3://b", dir.path().to_str().unwrap(), "/dev/null"];
-    let member = writer(places[1], &[], false).unwrap();
-    member.put(LINE, KIND, "x".into()).unwrap();
-    let Listing { all, copies } = reader(&url, &places).listing(backup::Scope::All).unwrap();
-    let lines = copies
+    let backends = ["s3://b", dir.path().to_str().unwrap(), "/dev/null"];
+    let member = writer(backends[1], &[], false).unwrap();
+    member.put(TIMELINE, KIND, "x".into()).unwrap();
+    let Listing { all, copies } = reader(&url, &backends).listing(backup::Scope::All).unwrap();
+    let timelines = copies
         .iter()
-        .map(|(_, own)| Some(own.as_ref().ok()?.lines.len()));
-    assert_eq!(lines.collect::<Vec<_>>(), [Some(0), Some(1), None]);
-    assert_eq!(all.lines[&LINE].objects.len(), 1);
+        .map(|(_, own)| Some(own.as_ref().ok()?.timelines.len()));
+    assert_eq!(timelines.collect::<Vec<_>>(), [Some(0), Some(1), None]);
+    assert_eq!(all.timelines[&TIMELINE].objects.len(), 1);
     assert_eq!(seen.lock().unwrap().matches("GET ").count(), 1);
 }
 
 #[test]
-fn a_member_reads_only_the_base_that_it_proves() {
+fn a_member_reads_only_the_full_backup_that_it_proves() {
     let (dir, (public, secret)) = (tempfile::tempdir().unwrap(), pair(1));
-    let (place, access) = (Location::Folder(dir.path().join("new")), Access::default());
+    let (backend, access) = (
+        Location::Directory(dir.path().join("new")),
+        Access::default(),
+    );
     let member = Archive::writer(
-        place.clone(),
+        backend.clone(),
         &access,
         Recipient::read_all(&public).unwrap(),
     )
@@ -494,9 +502,9 @@ fn a_member_reads_only_the_base_that_it_proves() {
         },
         KIND,
     ] {
-        member.put(LINE, kind, "content".into()).unwrap();
+        member.put(TIMELINE, kind, "content".into()).unwrap();
     }
-    let objects: Vec<Object> = member.list().unwrap().lines[&LINE]
+    let objects: Vec<Object> = member.list().unwrap().timelines[&TIMELINE]
         .objects
         .keys()
         .copied()
@@ -511,7 +519,7 @@ fn a_member_reads_only_the_base_that_it_proves() {
     member.keep_readable(false);
     assert_eq!(opened(&member), [false, false]);
     let tool = Archive::reader(
-        vec![place],
+        vec![backend],
         &access,
         vec![Identity::parse(&secret).unwrap()],
     );
@@ -587,7 +595,7 @@ fn changed_settings_never_panic() {
         assert!(
             Location::parse(&text)
                 .ok()
-                .is_none_or(|place| !place.to_string().contains('\n'))
+                .is_none_or(|backend| !backend.to_string().contains('\n'))
         );
         let _ = Settings(std::collections::BTreeMap::new()).add(Cloud::S3, &text);
         assert!(crate::page::sanitize(bytes).unwrap_or_default().len() <= text.len());

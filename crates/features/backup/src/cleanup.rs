@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use crate::content::compress;
-use crate::{Host, Kind, Line, Object, Store, StoreError, StoreErrorKind};
+use crate::{Host, Kind, Object, Store, StoreError, StoreErrorKind, Timeline};
 
 /// After this many refusals in a row, the distance between two attempts doubles each time. An
 /// append-only bucket then costs a logarithmic number of requests, and a range under a legal hold
@@ -17,7 +17,7 @@ pub(crate) struct Cleanup {
     /// In this order the work may stop anywhere: a head precedes its parts, old log precedes new.
     pub(crate) objects: BTreeSet<Object>,
     /// The [`Kind::Expired`] markers to store if some expired log stays behind.
-    pub(crate) expired: BTreeMap<Line, u64>,
+    pub(crate) expired: BTreeMap<Timeline, u64>,
     /// The inventory omits objects, so some expired log may stay behind even without a refusal.
     pub(crate) is_partial: bool,
 }
@@ -42,14 +42,14 @@ impl StoreError {
 impl Cleanup {
     pub(crate) fn run(mut self, store: &dyn Store, host: &dyn Host) -> Result<Cleaned, StoreError> {
         let objects = Vec::from_iter(std::mem::take(&mut self.objects));
-        let (mut cleaned, mut kept_bases) = (Cleaned::default(), BTreeSet::new());
-        let group_of = |object: &Object| (object.line, discriminant(&object.kind));
+        let (mut cleaned, mut kept_full_backups) = (Cleaned::default(), BTreeSet::new());
+        let group_of = |object: &Object| (object.timeline, discriminant(&object.kind));
         for group in objects.chunk_by(|a, b| group_of(a) == group_of(b)) {
             let (mut refusals, mut next) = (0_u32, 0);
             for (position, object) in group.iter().enumerate().take_while(|_| host.goes_on()) {
                 // A head without its parts would be reported as damage.
                 let is_needed = matches!(object.kind, Kind::Part { index, id, .. }
-                    if kept_bases.contains(&(object.line, index, id)));
+                    if kept_full_backups.contains(&(object.timeline, index, id)));
                 if position >= next && !is_needed {
                     let Some(refusal) = self.remove(store, object)? else {
                         (cleaned.removed, refusals) = (cleaned.removed + 1, 0);
@@ -61,8 +61,8 @@ impl Cleanup {
                     next = (position + distance).min(group.len() - 1);
                 }
                 cleaned.remaining += 1;
-                if let Kind::Base { at, id, .. } = object.kind {
-                    kept_bases.insert((object.line, at.index, id));
+                if let Kind::FullBackup { at, id, .. } = object.kind {
+                    kept_full_backups.insert((object.timeline, at.index, id));
                 }
             }
         }
@@ -81,10 +81,10 @@ impl Cleanup {
         };
         if matches!(object.kind, Kind::Log(_))
             && (self.is_partial || refusal.is_some())
-            && let Some(&index) = self.expired.get(&object.line)
+            && let Some(&index) = self.expired.get(&object.timeline)
         {
-            match store.put(object.line, Kind::Expired { index }, compress(&[b""])) {
-                Ok(_) => _ = self.expired.remove(&object.line),
+            match store.put(object.timeline, Kind::Expired { index }, compress(&[b""])) {
+                Ok(_) => _ = self.expired.remove(&object.timeline),
                 // The next deletion frees space.
                 Err(why) if why.kind == StoreErrorKind::Full => {}
                 Err(why) => return Err(why),

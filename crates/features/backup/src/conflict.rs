@@ -1,7 +1,7 @@
 //! Recognizes timelines that compete for being a cluster's current data. The leader warns about
 //! them, and a restore asks which one is meant.
 
-use crate::{Inventory, JUMP_MS, Line, Point, Span};
+use crate::{Inventory, JUMP_MS, Point, Span, Timeline};
 
 /// The reason why a timeline does not supersede another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,15 +13,16 @@ pub enum Conflict {
 }
 
 impl Inventory {
-    /// Compares `line`, which covers `own`, with `other`, whose newest point is `end`.
+    /// Compares `timeline`, which covers `own`, with `other`, whose newest point is `end`.
     pub(crate) fn conflict(
         &self,
-        (line, own): (Line, Span),
-        (other, end): (Line, Point),
+        (timeline, own): (Timeline, Span),
+        (other, end): (Timeline, Point),
     ) -> Option<Conflict> {
         // A restore gives the cluster a new ID.
-        let mut earlier = self.lines.range(..=other);
-        let reuses_id = other < line && earlier.any(|(l, _)| l.cluster_id == line.cluster_id);
+        let mut earlier = self.timelines.range(..=other);
+        let reuses_id =
+            other < timeline && earlier.any(|(l, _)| l.cluster_id == timeline.cluster_id);
         let start = own.from;
         // A snapshot restore is deliberate. It keeps the revision, and resets the index.
         let is_from_snapshot = start.revision as u64 > start.index;
@@ -33,10 +34,10 @@ impl Inventory {
         // Writes to v2 keys and users do not raise the revision.
         let has_less = revision < end.revision || revision <= 1 && start.index < end.index;
         // A cluster leaves its own timeline only under a new leader, and with a longer log.
-        let is_fork = other.cluster_id == line.cluster_id
+        let is_fork = other.cluster_id == timeline.cluster_id
             && !is_from_snapshot
             && (start.term <= end.term || start.index <= end.index);
-        if other == line {
+        if other == timeline {
             None
         } else if end.time_ms > start.time_ms + JUMP_MS {
             Some(Conflict::Concurrent)

@@ -16,13 +16,13 @@ const FIELD_BYTES_MAX: u64 = (1 << 30) + 64;
 const HASHES_BYTES_MAX: u64 = 4 << 10;
 
 /// One frame with all these bytes.
-pub(crate) fn compress(pieces: &[impl AsRef<[u8]>]) -> Bytes {
-    let size = pieces.iter().map(|piece| piece.as_ref().len()).sum();
+pub(crate) fn compress(segments: &[impl AsRef<[u8]>]) -> Bytes {
+    let size = segments.iter().map(|segment| segment.as_ref().len()).sum();
     let frame = || {
         let mut encoder = zstd::Encoder::new(Vec::with_capacity(size), LEVEL)?;
         encoder.set_pledged_src_size(Some(size as u64))?;
-        for piece in pieces {
-            encoder.write_all(piece.as_ref())?;
+        for segment in segments {
+            encoder.write_all(segment.as_ref())?;
         }
         encoder.finish()
     };

@@ -11,7 +11,7 @@ use crate::{Failure, Finding, History, Kind, Object, Point, Store};
 
 /// The head of a base or an object of hashes, with its content.
 #[derive(Clone, Copy)]
-pub(crate) struct Witness {
+pub(crate) struct HashEvidence {
     pub(crate) object: Object,
     pub(crate) at: Point,
     pub(crate) record: Record,
@@ -19,24 +19,24 @@ pub(crate) struct Witness {
 
 fn point_of(object: &Object) -> Option<Point> {
     match object.kind {
-        Kind::Base { at, .. } | Kind::Hashes(at) => Some(at),
+        Kind::FullBackup { at, .. } | Kind::Hashes(at) => Some(at),
         _ => None,
     }
 }
 
-impl Witness {
-    fn parse(object: Object, content: &[u8]) -> Result<Witness, Failure> {
+impl HashEvidence {
+    fn parse(object: Object, content: &[u8]) -> Result<HashEvidence, Failure> {
         let record = Record::from_content(content);
-        Ok(Witness {
+        Ok(HashEvidence {
             object,
             at: point_of(&object).expect("it has hashes"),
-            record: record.map_err(|why| crate::replay::damaged(&object, why))?,
+            record: record.map_err(|why| crate::replay::corrupt(&object, why))?,
         })
     }
 
-    pub(crate) fn read(store: &dyn Store, object: &Object) -> Result<Witness, Failure> {
+    pub(crate) fn read(store: &dyn Store, object: &Object) -> Result<HashEvidence, Failure> {
         let read = store.read(vec![*object]).next().expect("one for each");
-        Witness::parse(*object, &content_of(object, read)?)
+        HashEvidence::parse(*object, &content_of(object, read)?)
     }
 
     /// The finding that makes it suspect.
@@ -46,26 +46,26 @@ impl Witness {
         findings.find(|f| !self.record.is_agreed && f.index > self.at.index && may_be(f.member))
     }
 
-    /// Whether it says more about `base` than that one member was consistent with itself. Older releases
+    /// Whether it says more about `full_backup` than that one member was consistent with itself. Older releases
     /// did not record the member, but another term may have had another leader.
-    pub(crate) fn is_independent_of(&self, base: &Witness) -> bool {
-        match (self.record.member, base.record.member) {
+    pub(crate) fn is_independent_of(&self, full_backup: &HashEvidence) -> bool {
+        match (self.record.member, full_backup.record.member) {
             _ if self.record.is_agreed => true,
             (Some(own), Some(other)) => own != other,
-            _ => self.at.term != base.at.term,
+            _ => self.at.term != full_backup.at.term,
         }
     }
 }
 
 /// The first of `objects` that can be read, is not suspect, and is wanted.
-pub(crate) fn first_witness(
+pub(crate) fn first_evidence(
     store: &dyn Store,
     history: &History,
     objects: Vec<Object>,
-    is_wanted: impl Fn(&Witness) -> bool,
-) -> Result<Option<Witness>, Failure> {
+    is_wanted: impl Fn(&HashEvidence) -> bool,
+) -> Result<Option<HashEvidence>, Failure> {
     for (object, read) in objects.iter().zip(store.read(objects.clone())) {
-        match content_of(object, read).and_then(|content| Witness::parse(*object, &content)) {
+        match content_of(object, read).and_then(|content| HashEvidence::parse(*object, &content)) {
             Ok(found) if found.suspicion(history).is_none() && is_wanted(&found) => {
                 return Ok(Some(found));
             }
@@ -77,11 +77,15 @@ pub(crate) fn first_witness(
     Ok(None)
 }
 
-/// The objects with hashes that the log reaches from `base`, by index.
-pub(crate) fn reachable(history: &History, base: &Witness) -> Vec<(Point, Object)> {
-    let (first, chain) = (base.at.index, history.chain(base.at.index));
-    let last = chain.last().map_or(first, |(_, piece)| piece.last.index);
-    let others = history.whole().filter(|object| **object != base.object);
+/// The objects with hashes that the log reaches from `full_backup`, by index.
+pub(crate) fn reachable(history: &History, full_backup: &HashEvidence) -> Vec<(Point, Object)> {
+    let (first, chain) = (full_backup.at.index, history.chain(full_backup.at.index));
+    let last = chain
+        .last()
+        .map_or(first, |(_, segment)| segment.last.index);
+    let others = history
+        .whole()
+        .filter(|object| **object != full_backup.object);
     let mut found: Vec<_> = others.filter_map(|o| Some((point_of(o)?, *o))).collect();
     found.retain(|(at, _)| (first..=last).contains(&at.index));
     found.sort_unstable();
@@ -89,6 +93,6 @@ pub(crate) fn reachable(history: &History, base: &Witness) -> Vec<(Point, Object
 }
 
 /// The reason why a suspect base is not used.
-pub(crate) fn unconfirmed(base: &Object, finding: Finding) -> String {
-    format!("{base} may have wrong data: {finding}, and no later hashes confirm this backup")
+pub(crate) fn unconfirmed(full_backup: &Object, finding: Finding) -> String {
+    format!("{full_backup} may have wrong data: {finding}, and no later hashes confirm this backup")
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use crate::name::{VERSION, version_of};
-use crate::{Finding, JUMP_MS, Kind, Line, Object, Omitted, Piece, Point, Problem};
+use crate::{Finding, JUMP_MS, Kind, LogSegment, Object, Omitted, Point, Problem, Timeline};
 
 /// The objects of a repository.
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
     /// Oldest first.
-    pub lines: BTreeMap<Line, History>,
+    pub timelines: BTreeMap<Timeline, History>,
     /// A folder below this repository that is a repository, too.
     pub nested: Option<String>,
     pub omitted: Omitted,
@@ -33,7 +33,7 @@ pub struct History {
 
 /// A base, and those of its parts that are there.
 #[derive(Clone, Debug)]
-pub struct Base {
+pub struct FullBackup {
     pub head: Object,
     pub at: Point,
     pub keys: u64,
@@ -52,7 +52,7 @@ pub struct Span {
 
 /// A place in the log where the clock went back: the uploader's, or that of a new one is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Jump {
+pub struct ClockJump {
     pub after: Point,
     pub to_ms: u64,
 }
@@ -64,11 +64,11 @@ impl Inventory {
     /// A newer version has written the object.
     pub fn add(&mut self, name: &str, listed: Listed) -> Result<(), String> {
         if let Some(object) = Object::parse(name) {
-            let history = self.lines.entry(object.line).or_default();
+            let history = self.timelines.entry(object.timeline).or_default();
             history.objects.insert(object, listed);
         } else if let Some((folder, _)) = name.rsplit_once('/') {
             match (folder.rsplit_once('/'), version_of(folder)) {
-                (Some((above, line)), _) if Line::parse(line).is_some() => {
+                (Some((above, timeline)), _) if Timeline::parse(timeline).is_some() => {
                     self.nested.get_or_insert_with(|| above.to_owned());
                 }
                 (None, Some(version)) if version > VERSION => {
@@ -85,8 +85,8 @@ impl Inventory {
 
     /// Adds the objects of another copy of the repository. Of two with one name, a whole one counts.
     pub fn merge(&mut self, copy: &Inventory) {
-        for (object, listed) in copy.lines.values().flat_map(|history| &history.objects) {
-            let history = self.lines.entry(object.line).or_default();
+        for (object, listed) in copy.timelines.values().flat_map(|history| &history.objects) {
+            let history = self.timelines.entry(object.timeline).or_default();
             let known = history.objects.entry(*object).or_insert(*listed);
             if known.size != object.size {
                 *known = *listed;
@@ -101,7 +101,7 @@ impl Inventory {
     /// Number of objects in the store, with those that were omitted.
     #[must_use]
     pub fn count(&self) -> u64 {
-        let kept = self.lines.values().map(|h| h.objects.len() as u64);
+        let kept = self.timelines.values().map(|h| h.objects.len() as u64);
         kept.sum::<u64>() + self.omitted.count
     }
 
@@ -109,10 +109,10 @@ impl Inventory {
     #[must_use]
     pub fn past_of(&self, cluster_id: u64) -> Inventory {
         let (mut past, mut clusters) = (Inventory::default(), vec![cluster_id]);
-        for (line, history) in self.lines.iter().rev() {
-            if clusters.iter().any(|id| line.is_kin(*id)) {
-                clusters.push(line.cluster_id);
-                past.lines.insert(*line, history.clone());
+        for (timeline, history) in self.timelines.iter().rev() {
+            if clusters.iter().any(|id| timeline.is_related_to(*id)) {
+                clusters.push(timeline.cluster_id);
+                past.timelines.insert(*timeline, history.clone());
             }
         }
         past
@@ -120,17 +120,17 @@ impl Inventory {
 
     /// The last of these lines that can be restored, and its newest point.
     #[must_use]
-    pub fn newest(&self, lines: impl RangeBounds<Line>) -> Option<(Line, Point)> {
-        let mut lines = self.lines.range(lines).rev();
-        lines.find_map(|(line, history)| Some((*line, history.restorable()?)))
+    pub fn newest(&self, timelines: impl RangeBounds<Timeline>) -> Option<(Timeline, Point)> {
+        let mut timelines = self.timelines.range(timelines).rev();
+        timelines.find_map(|(timeline, history)| Some((*timeline, history.restorable()?)))
     }
 
     /// Whether `other` names a later line or entry. Damage there makes no difference.
     #[must_use]
     pub fn is_behind(&self, other: &Inventory) -> bool {
         let end = |inventory: &Inventory| {
-            let (line, history) = inventory.lines.last_key_value()?;
-            Some((*line, history.tip().map(|tip| tip.index)))
+            let (timeline, history) = inventory.timelines.last_key_value()?;
+            Some((*timeline, history.tip().map(|tip| tip.index)))
         };
         end(self) < end(other)
     }
@@ -138,14 +138,14 @@ impl Inventory {
     /// The highest revision that clients may have seen, in any line.
     #[must_use]
     pub fn revision_max(&self) -> i64 {
-        let tips = self.lines.values().filter_map(History::tip);
+        let tips = self.timelines.values().filter_map(History::tip);
         tips.map(|tip| tip.revision).max().unwrap_or(0)
     }
 
     /// Whether all lines are unbroken. A listing that ran beside a clean-up may deny it wrongly.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
-        let mut histories = self.lines.values();
+    pub fn is_intact(&self) -> bool {
+        let mut histories = self.timelines.values();
         histories.all(|history| history.problems().is_empty())
     }
 }
@@ -158,9 +158,9 @@ impl History {
     }
 
     /// By their first index.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (&Object, &Piece)> {
+    pub(crate) fn segments(&self) -> impl Iterator<Item = (&Object, &LogSegment)> {
         self.whole().filter_map(|object| match &object.kind {
-            Kind::Log(piece) => Some((object, piece)),
+            Kind::Log(segment) => Some((object, segment)),
             _ => None,
         })
     }
@@ -172,16 +172,16 @@ impl History {
     }
 
     /// Oldest first, also those that lack parts.
-    pub(crate) fn all_bases(&self) -> Vec<Base> {
+    pub(crate) fn all_full_backups(&self) -> Vec<FullBackup> {
         let mut parts: BTreeMap<_, BTreeMap<u32, Object>> = BTreeMap::new();
         for object in self.whole() {
             if let Kind::Part { index, id, number } = object.kind {
-                let of_base = parts.entry((index, id)).or_default();
-                of_base.insert(number, *object);
+                let of_full_backup = parts.entry((index, id)).or_default();
+                of_full_backup.insert(number, *object);
             }
         }
-        let base = |(head, listed): (&Object, &Listed)| {
-            let Kind::Base {
+        let full_backup = |(head, listed): (&Object, &Listed)| {
+            let Kind::FullBackup {
                 at,
                 id,
                 parts: count,
@@ -194,7 +194,7 @@ impl History {
             let found = parts.get(&(at.index, id)).into_iter().flatten();
             let found = found.filter(|(number, _)| **number < count);
             let parts: Vec<Object> = found.map(|(_, part)| *part).collect();
-            Some(Base {
+            Some(FullBackup {
                 head: *head,
                 at,
                 keys,
@@ -204,26 +204,26 @@ impl History {
                 parts,
             })
         };
-        self.objects.iter().filter_map(base).collect()
+        self.objects.iter().filter_map(full_backup).collect()
     }
 
     /// The complete bases, oldest first.
     #[must_use]
-    pub fn bases(&self) -> Vec<Base> {
-        let mut bases = self.all_bases();
-        bases.retain(|base| base.missing == 0);
-        bases
+    pub fn full_backups(&self) -> Vec<FullBackup> {
+        let mut full_backups = self.all_full_backups();
+        full_backups.retain(|full_backup| full_backup.missing == 0);
+        full_backups
     }
 
     /// The fewest pieces that lead on from the entry `index`, as far as possible.
-    pub(crate) fn chain(&self, mut index: u64) -> Vec<(Object, Piece)> {
-        let (mut chain, mut pieces) = (Vec::new(), self.pieces().peekable());
+    pub(crate) fn chain(&self, mut index: u64) -> Vec<(Object, LogSegment)> {
+        let (mut chain, mut segments) = (Vec::new(), self.segments().peekable());
         loop {
-            let within = std::iter::from_fn(|| pieces.next_if(|(_, p)| p.first <= index + 1));
-            match within.max_by_key(|(_, piece)| piece.last.index) {
-                Some((object, piece)) if piece.last.index > index => {
-                    index = piece.last.index;
-                    chain.push((*object, *piece));
+            let within = std::iter::from_fn(|| segments.next_if(|(_, p)| p.first <= index + 1));
+            match within.max_by_key(|(_, segment)| segment.last.index) {
+                Some((object, segment)) if segment.last.index > index => {
+                    index = segment.last.index;
+                    chain.push((*object, *segment));
                 }
                 _ => return chain,
             }
@@ -234,7 +234,7 @@ impl History {
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
-        for Base { at, .. } in self.bases() {
+        for FullBackup { at, .. } in self.full_backups() {
             if spans.last().is_none_or(|span| span.to.index < at.index) {
                 let to = self.chain(at.index).last().map_or(at, |(_, p)| p.last);
                 spans.push(Span { from: at, to });
@@ -257,15 +257,15 @@ impl History {
     }
 
     pub(crate) fn log_end(&self) -> Option<Point> {
-        self.pieces().map(|(_, piece)| piece.last).max()
+        self.segments().map(|(_, segment)| segment.last).max()
     }
 
     /// The newest point that any object names.
     #[must_use]
     pub fn tip(&self) -> Option<Point> {
         let points = self.objects.keys().filter_map(|object| match object.kind {
-            Kind::Base { at, .. } | Kind::Hashes(at) => Some(at),
-            Kind::Log(piece) => Some(piece.last),
+            Kind::FullBackup { at, .. } | Kind::Hashes(at) => Some(at),
+            Kind::Log(segment) => Some(segment.last),
             _ => None,
         });
         points.max()
@@ -274,9 +274,9 @@ impl History {
     /// The earliest time in a name; else by the store's clock.
     pub(crate) fn begun_ms(&self) -> Option<u64> {
         let named = self.objects.keys().filter_map(|object| match object.kind {
-            Kind::Base { at, .. } | Kind::Hashes(at) => Some(at.time_ms),
-            Kind::Log(piece) => Some(piece.first_ms),
-            Kind::Proof { time_ms, .. } => Some(time_ms),
+            Kind::FullBackup { at, .. } | Kind::Hashes(at) => Some(at.time_ms),
+            Kind::Log(segment) => Some(segment.first_ms),
+            Kind::RestoreTest { time_ms, .. } => Some(time_ms),
             _ => None,
         });
         let written = self.objects.values().map(|listed| listed.written_ms);
@@ -285,9 +285,9 @@ impl History {
 
     /// Index of the newest base that a member has proven, and the time of that.
     #[must_use]
-    pub fn proof(&self) -> Option<(u64, u64)> {
+    pub fn restore_test(&self) -> Option<(u64, u64)> {
         self.whole().rev().find_map(|object| match object.kind {
-            Kind::Proof { index, time_ms } => Some((index, time_ms)),
+            Kind::RestoreTest { index, time_ms } => Some((index, time_ms)),
             _ => None,
         })
     }
@@ -321,13 +321,13 @@ impl History {
 
     /// Oldest first.
     #[must_use]
-    pub fn jumps(&self) -> Vec<Jump> {
+    pub fn jumps(&self) -> Vec<ClockJump> {
         let (mut jumps, mut last) = (Vec::new(), Point::default());
         for span in self.spans() {
             let chain = self.chain(span.from.index).into_iter();
-            let steps = chain.map(|(_, piece)| (piece.first, piece.first_ms, piece.last));
-            let base = (span.from.index, span.from.time_ms, span.from);
-            for (first, first_ms, end) in std::iter::once(base).chain(steps) {
+            let steps = chain.map(|(_, segment)| (segment.first, segment.first_ms, segment.last));
+            let full_backup = (span.from.index, span.from.time_ms, span.from);
+            for (first, first_ms, end) in std::iter::once(full_backup).chain(steps) {
                 // The first entries of a piece that overlaps are older than `last`.
                 let to_ms = if first > last.index {
                     first_ms
@@ -335,7 +335,7 @@ impl History {
                     end.time_ms
                 };
                 if to_ms + JUMP_MS < last.time_ms {
-                    jumps.push(Jump { after: last, to_ms });
+                    jumps.push(ClockJump { after: last, to_ms });
                 }
                 last = end;
             }
@@ -360,14 +360,18 @@ impl History {
                 (uncut.to_mut().objects).insert(*object, Listed { size, ..*listed });
             }
         }
-        for base in uncut.all_bases().iter().filter(|base| base.missing > 0) {
-            let (head, missing) = (base.head, base.missing);
+        for full_backup in uncut
+            .all_full_backups()
+            .iter()
+            .filter(|full_backup| full_backup.missing > 0)
+        {
+            let (head, missing) = (full_backup.head, full_backup.missing);
             found.push((
-                base.at.index,
+                full_backup.at.index,
                 format!("{head} lacks {missing} of its parts"),
             ));
         }
-        if let Some(index) = uncut.lost_base() {
+        if let Some(index) = uncut.lost_full_backup() {
             let what = format!("the verified full backup at index {index} is missing");
             found.push((index, what));
         }
@@ -386,36 +390,45 @@ impl History {
     }
 
     /// Index of the last proven base, if its head is gone. Retention removes none of the last two.
-    fn lost_base(&self) -> Option<u64> {
-        let ((index, _), bases) = (self.proof()?, self.all_bases());
-        let is_there = bases.iter().any(|base| base.at.index == index);
-        let later = bases.iter().filter(|base| base.at.index > index);
+    fn lost_full_backup(&self) -> Option<u64> {
+        let ((index, _), full_backups) = (self.restore_test()?, self.all_full_backups());
+        let is_there = full_backups
+            .iter()
+            .any(|full_backup| full_backup.at.index == index);
+        let later = full_backups
+            .iter()
+            .filter(|full_backup| full_backup.at.index > index);
         (!is_there && later.count() < 2).then_some(index)
     }
 
     /// First and last index of each range of the log that was uploaded, and is gone.
     fn holes(&self) -> Vec<(u64, u64)> {
-        let bases = self.all_bases();
+        let full_backups = self.all_full_backups();
         let (mut holes, mut end) = (Vec::new(), None);
-        for (_, piece) in self.pieces() {
+        for (_, segment) in self.segments() {
             // Retention removes the oldest pieces, but none that follow one of the last two bases.
             let before = end.or_else(|| {
-                let mut newest = bases.iter().rev().take(2).map(|base| base.at.index);
-                newest.find(|index| *index < piece.first)
+                let mut newest = full_backups
+                    .iter()
+                    .rev()
+                    .take(2)
+                    .map(|full_backup| full_backup.at.index);
+                newest.find(|index| *index < segment.first)
             });
-            if let Some(before) = before.filter(|before| before + 1 < piece.first)
-                && !piece.begins
+            if let Some(before) = before.filter(|before| before + 1 < segment.first)
+                && !segment.begins
                 // A late request may bring back a piece from before the oldest base.
-                && bases.iter().any(|base| base.at.index + 1 < piece.first)
+                && full_backups.iter().any(|full_backup| full_backup.at.index + 1 < segment.first)
             {
-                holes.push((before + 1, piece.first - 1));
+                holes.push((before + 1, segment.first - 1));
             }
-            end = end.max(Some(piece.last.index));
+            end = end.max(Some(segment.last.index));
         }
         // Hashes are stored after the log that leads to them.
-        if let (Some(end), Some(tip)) =
-            (end.max(bases.last().map(|base| base.at.index)), self.tip())
-            && end < tip.index
+        if let (Some(end), Some(tip)) = (
+            end.max(full_backups.last().map(|full_backup| full_backup.at.index)),
+            self.tip(),
+        ) && end < tip.index
         {
             holes.push((end + 1, tip.index));
         }

@@ -9,27 +9,27 @@ use storage::fault::Fault;
 
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::content::{self, Record, compress};
-use crate::recent_uploads::{Survey, Written};
-use crate::tail::Cut;
+use crate::recent_uploads::{RecentUploads, RepositoryScan};
+use crate::tail::UploadBatch;
 use crate::{
-    Finding, Hashes, History, Inventory, Kind, Line, Object, Piece, Point, Problem, Report, Scope,
-    Sizes, Store, StoreError, StoreErrorKind, Unreadable,
+    Finding, Hashes, History, Inventory, Kind, LogSegment, Object, Point, Problem, Report, Scope,
+    Sizes, Store, StoreError, StoreErrorKind, Timeline, Unreadable,
 };
 
 /// The last small pieces. They go into the store again as one, so that a restore needs few requests. A
 /// member can't read them back if they are encrypted.
 #[derive(Default)]
 pub(crate) struct Run {
-    first: Option<Piece>,
+    first: Option<LogSegment>,
     frames: Vec<Bytes>,
 }
 
 /// The upload of the next entries.
 pub struct Upload {
     pub(crate) epoch: u64,
-    pub(crate) line: Line,
-    pub(crate) piece: Piece,
-    pub(crate) cut: Cut,
+    pub(crate) timeline: Timeline,
+    pub(crate) segment: LogSegment,
+    pub(crate) cut: UploadBatch,
     pub(crate) run: Run,
     pub(crate) sizes: Sizes,
     /// Those that the store lacks.
@@ -39,7 +39,7 @@ pub struct Upload {
 /// The result of an [`Upload`].
 pub struct Uploaded {
     pub(crate) epoch: u64,
-    pub(crate) piece: Piece,
+    pub(crate) segment: LogSegment,
     pub(crate) run: Run,
     /// Index of the last finding that went with it; 0 without one.
     pub(crate) finding: u64,
@@ -53,7 +53,7 @@ impl Upload {
     pub fn run(self, store: &dyn Store) -> Uploaded {
         let Upload {
             mut run,
-            piece,
+            segment,
             sizes,
             ..
         } = self;
@@ -65,17 +65,18 @@ impl Upload {
         }
         let bytes = run.frames.iter().map(Bytes::len).sum::<usize>() + frame.len();
         let is_large = frame.len() >= sizes.run_bytes / 2;
-        let is_full = is_large || bytes >= sizes.run_bytes || run.frames.len() >= sizes.run_pieces;
+        let is_full =
+            is_large || bytes >= sizes.run_bytes || run.frames.len() >= sizes.run_segments;
         let joined = run.first.filter(|_| is_full);
         let (named, content) = match joined {
             Some(first) => {
                 let frames = [&run.frames[..], std::slice::from_ref(&frame)].concat();
-                let last = piece.last;
-                (Piece { last, ..first }, frames.concat().into())
+                let last = segment.last;
+                (LogSegment { last, ..first }, frames.concat().into())
             }
-            None => (piece, frame.clone()),
+            None => (segment, frame.clone()),
         };
-        let put = |kind, content| store.put(self.line, kind, content);
+        let put = |kind, content| store.put(self.timeline, kind, content);
         let mut findings = self.findings.iter();
         let outcome = findings
             .try_for_each(|finding| put(Kind::Finding(*finding), compress(&[b""])).map(drop))
@@ -83,7 +84,7 @@ impl Upload {
         match outcome {
             Ok(_) if is_full => run = Run::default(),
             Ok(_) => {
-                run.first.get_or_insert(piece);
+                run.first.get_or_insert(segment);
                 run.frames.push(frame);
             }
             // The new entries may still fit on their own.
@@ -92,7 +93,7 @@ impl Upload {
         }
         Uploaded {
             epoch: self.epoch,
-            piece,
+            segment,
             run,
             finding: self.findings.last().map_or(0, |finding| finding.index),
             is_joined: joined.is_some(),
@@ -151,33 +152,33 @@ pub(crate) enum Work {
         lists: bool,
     },
     /// Stores an object without content.
-    Mark(Line, Kind),
-    Survey(Scope, Written),
-    Base(BaseJob),
-    Hashes(Line, Point, Arc<ReadView>),
-    Prove {
-        line: Line,
+    Mark(Timeline, Kind),
+    RepositoryScan(Scope, RecentUploads),
+    FullBackup(FullBackupJob),
+    Hashes(Timeline, Point, Arc<ReadView>),
+    TestRestore {
+        timeline: Timeline,
         /// Bases before this index are known to be damaged.
         first: u64,
         /// The object that says so afterwards.
         record: Option<Kind>,
-        written: Written,
+        written: RecentUploads,
     },
     Remove(Cleanup),
 }
 
-pub(crate) struct BaseJob {
-    pub(crate) line: Line,
+pub(crate) struct FullBackupJob {
+    pub(crate) timeline: Timeline,
     pub(crate) at: Point,
     pub(crate) view: Arc<ReadView>,
     pub(crate) id: u32,
     pub(crate) recipients: u32,
     pub(crate) part_bytes: usize,
-    pub(crate) is_to_prove: bool,
+    pub(crate) needs_restore_test: bool,
 }
 
 /// Reasons why a base was not stored.
-pub(crate) enum NoBase {
+pub(crate) enum FullBackupError {
     /// The member can't read its own data. An early retry would fail in the same way.
     Unreadable(Fault),
     Store(StoreError),
@@ -185,35 +186,35 @@ pub(crate) enum NoBase {
 }
 
 /// A full backup that was not stored.
-pub(crate) struct FailedBase {
-    pub(crate) why: NoBase,
+pub(crate) struct FailedFullBackup {
+    pub(crate) why: FullBackupError,
     /// If its parts could not be deleted: their index and ID, and the reason.
     pub(crate) leftover: Option<((u64, u32), StoreErrorKind)>,
 }
 
-impl From<NoBase> for FailedBase {
-    fn from(why: NoBase) -> FailedBase {
-        FailedBase {
+impl From<FullBackupError> for FailedFullBackup {
+    fn from(why: FullBackupError) -> FailedFullBackup {
+        FailedFullBackup {
             why,
             leftover: None,
         }
     }
 }
 
-impl NoBase {
+impl FullBackupError {
     pub(crate) fn text(&self) -> String {
         match self {
-            NoBase::Unreadable(fault) => format!(
+            FullBackupError::Unreadable(fault) => format!(
                 "cannot take a full backup because this member's data is corrupt: {}. The log is still uploaded. Delete or overwrite \
                  the key and compact, or rebuild the data from an earlier full backup and the log with `quorate backup restore`",
                 fault.finding()
             ),
-            NoBase::Store(why) if why.kind == StoreErrorKind::Full => format!(
+            FullBackupError::Store(why) if why.kind == StoreErrorKind::Full => format!(
                 "a full backup does not fit: {why}. Add space, or lower --backup-keep-daily and --backup-keep-weekly; at least \
                  three full backups must fit"
             ),
-            NoBase::Store(why) => why.to_string(),
-            NoBase::Other(why) => why.clone(),
+            FullBackupError::Store(why) => why.to_string(),
+            FullBackupError::Other(why) => why.clone(),
         }
     }
 }
@@ -228,9 +229,9 @@ pub(crate) enum Outcome {
     Checked(Result<Option<Inventory>, StoreError>),
     /// The next check shows whether it has worked.
     Marked,
-    Surveyed(Result<Survey, String>),
-    Based(Point, Result<Vec<Object>, FailedBase>),
-    Proven(Result<Vec<Problem>, String>),
+    Scanned(Result<RepositoryScan, String>),
+    FullBackupStored(Point, Result<Vec<Object>, FailedFullBackup>),
+    RestoreTested(Result<Vec<Problem>, String>),
     Hashed(Result<(), String>),
     Tidied(Result<Cleaned, StoreError>),
 }
@@ -247,30 +248,32 @@ impl Task {
                 let list = |()| lists.then(|| store.list_scope(Scope::RECENT)).transpose();
                 Outcome::Checked(store.check_access().and_then(list))
             }
-            Work::Mark(line, kind) => {
-                let _ = store.put(line, kind, compress(&[b""]));
+            Work::Mark(timeline, kind) => {
+                let _ = store.put(timeline, kind, compress(&[b""]));
                 Outcome::Marked
             }
-            Work::Survey(scope, written) => {
+            Work::RepositoryScan(scope, written) => {
                 // After that, an index in the listing that the member lacks is of another history.
-                let listed = written.survey(store, scope).map_err(String::from);
-                Outcome::Surveyed(listed.and_then(|listed| host.catch_up().map(|()| listed)))
+                let listed = written.scan(store, scope).map_err(String::from);
+                Outcome::Scanned(listed.and_then(|listed| host.catch_up().map(|()| listed)))
             }
-            Work::Base(job) => Outcome::Based(job.at, job.run(store, host)),
+            Work::FullBackup(job) => Outcome::FullBackupStored(job.at, job.run(store, host)),
             Work::Hashes(..) if host.differs() => Outcome::Hashed(Ok(())),
-            Work::Hashes(line, at, view) => {
+            Work::Hashes(timeline, at, view) => {
                 let content = record(&view.detached(), host, false);
                 let content = content.map_err(|fault| fault.finding().to_owned());
-                let stored =
-                    content.and_then(|content| Ok(store.put(line, Kind::Hashes(at), content)?));
+                let stored = content
+                    .and_then(|content| Ok(store.put(timeline, Kind::Hashes(at), content)?));
                 Outcome::Hashed(stored.map(drop))
             }
-            Work::Prove {
-                line,
+            Work::TestRestore {
+                timeline,
                 first,
                 record,
                 written,
-            } => Outcome::Proven(prove(store, host, line, first, record, written)),
+            } => {
+                Outcome::RestoreTested(test_restore(store, host, timeline, first, record, written))
+            }
             Work::Remove(cleanup) => Outcome::Tidied(cleanup.run(store, host)),
         };
         Done {
@@ -289,9 +292,9 @@ fn record(view: &ReadView, host: &dyn Host, is_agreed: bool) -> Result<Bytes, Fa
     Ok(record.to_content())
 }
 
-impl BaseJob {
+impl FullBackupJob {
     /// Returns the stored objects.
-    fn run(&self, store: &dyn Store, host: &dyn Host) -> Result<Vec<Object>, FailedBase> {
+    fn run(&self, store: &dyn Store, host: &dyn Host) -> Result<Vec<Object>, FailedFullBackup> {
         let (at, view) = (self.at, self.view.detached());
         assert_eq!(view.applied().0, at.index, "the name is that of the rows");
         // At once, because a wrong value of the view may soon be overwritten and compacted.
@@ -303,36 +306,38 @@ impl BaseJob {
             host.goes_on(),
             verdict == Verdict::Differs || host.differs(),
         ) {
-            (false, _) => Err(NoBase::Other(UNWANTED.to_owned())),
-            (_, true) => Err(NoBase::Other(DIFFERS.to_owned())),
+            (false, _) => Err(FullBackupError::Other(UNWANTED.to_owned())),
+            (_, true) => Err(FullBackupError::Other(DIFFERS.to_owned())),
             _ => Ok(()),
         };
         check()?;
-        host.keep_readable(self.is_to_prove);
+        host.keep_readable(self.needs_restore_test);
         let mut parts = Vec::new();
         let content = self.parts(store, &view, check, &mut parts).and_then(|()| {
             let content = record(&view, host, verdict == Verdict::Agrees);
-            check().and(content.map_err(NoBase::Unreadable))
+            check().and(content.map_err(FullBackupError::Unreadable))
         });
         // Without a head, the parts only take the space that the log needs.
         let abandon = |why| {
             let removed = parts.iter().try_for_each(|part| store.remove(part));
             let leftover = removed.err().map(|error| ((at.index, self.id), error.kind));
-            FailedBase { why, leftover }
+            FailedFullBackup { why, leftover }
         };
         let content = content.map_err(abandon)?;
-        let head = Kind::Base {
+        let head = Kind::FullBackup {
             at,
             id: self.id,
             parts: parts.len() as u32,
             keys: view.readable_key_count(),
             recipients: self.recipients,
         };
-        match store.put(self.line, head, content) {
+        match store.put(self.timeline, head, content) {
             Ok(head) => Ok([parts, vec![head]].concat()),
-            Err(why) if why.kind == StoreErrorKind::Full => Err(abandon(NoBase::Store(why))),
+            Err(why) if why.kind == StoreErrorKind::Full => {
+                Err(abandon(FullBackupError::Store(why)))
+            }
             // The request may still take effect, so the parts stay.
-            Err(why) => Err(NoBase::Store(why).into()),
+            Err(why) => Err(FullBackupError::Store(why).into()),
         }
     }
 
@@ -341,17 +346,17 @@ impl BaseJob {
         &self,
         store: &dyn Store,
         view: &ReadView,
-        check: impl Fn() -> Result<(), NoBase>,
+        check: impl Fn() -> Result<(), FullBackupError>,
         parts: &mut Vec<Object>,
-    ) -> Result<(), NoBase> {
+    ) -> Result<(), FullBackupError> {
         let (mut rows, mut sent) = (Vec::new(), Ok(()));
         let mut send = |rows: &mut Vec<u8>| {
             check()?;
             let (index, id, number) = (self.at.index, self.id, parts.len() as u32);
             let content = compress(&[&rows]);
             rows.clear();
-            let stored = store.put(self.line, Kind::Part { index, id, number }, content);
-            parts.push(stored.map_err(NoBase::Store)?);
+            let stored = store.put(self.timeline, Kind::Part { index, id, number }, content);
+            parts.push(stored.map_err(FullBackupError::Store)?);
             Ok(())
         };
         let read = view.all_rows(|bucket, key, value| {
@@ -364,68 +369,74 @@ impl BaseJob {
                 Err(_) => ControlFlow::Break(()),
             }
         });
-        read.map_err(NoBase::Unreadable).and(sent)?;
+        read.map_err(FullBackupError::Unreadable).and(sent)?;
         send(&mut rows)
     }
 }
 
 /// Removes damaged bases whose index a whole one has too. An idle cluster replaces one in this way.
 fn remove_replaced(store: &dyn Store, history: &mut History) -> Result<(), String> {
-    let mut twins = history.all_bases();
-    let newest = twins.last().map(|base| base.at.index);
-    twins.retain(|base| Some(base.at.index) == newest);
+    let mut twins = history.all_full_backups();
+    let newest = twins.last().map(|full_backup| full_backup.at.index);
+    twins.retain(|full_backup| Some(full_backup.at.index) == newest);
     if twins.len() < 2 {
         return Ok(());
     }
-    let (mut damaged, mut has_whole) = (Vec::new(), false);
-    for base in twins {
-        let (objects, mut is_whole) = ([&[base.head], &base.parts[..]].concat(), base.missing == 0);
+    let (mut corrupt, mut has_whole) = (Vec::new(), false);
+    for full_backup in twins {
+        let (objects, mut is_whole) = (
+            [&[full_backup.head], &full_backup.parts[..]].concat(),
+            full_backup.missing == 0,
+        );
         for read in store.read(objects.clone()) {
             match read {
                 Ok(_) | Err(Unreadable::Locked) => {}
                 Err(Unreadable::Store(why)) => return Err(why.message),
-                Err(Unreadable::Missing | Unreadable::Damaged(_)) => is_whole = false,
+                Err(Unreadable::Missing | Unreadable::Corrupt(_)) => is_whole = false,
             }
         }
         has_whole |= is_whole;
-        damaged.extend(objects.into_iter().filter(|_| !is_whole));
+        corrupt.extend(objects.into_iter().filter(|_| !is_whole));
     }
-    damaged.retain(|_| has_whole);
+    corrupt.retain(|_| has_whole);
     history
         .objects
-        .retain(|object, _| !damaged.contains(object));
-    match damaged.iter().try_for_each(|object| store.remove(object)) {
+        .retain(|object, _| !corrupt.contains(object));
+    match corrupt.iter().try_for_each(|object| store.remove(object)) {
         Err(why) if !why.is_refusal() => Err(why.message),
         _ => Ok(()),
     }
 }
 
 /// Verifies the last two bases, and so the log between them.
-fn prove(
+fn test_restore(
     store: &dyn Store,
     host: &dyn Host,
-    line: Line,
+    timeline: Timeline,
     first: u64,
     record: Option<Kind>,
-    written: Written,
+    written: RecentUploads,
 ) -> Result<Vec<Problem>, String> {
-    let mut inventory = written.survey(store, Scope::RECENT)?.inventory;
-    let mut history = inventory.lines.remove(&line).unwrap_or_default();
+    let mut inventory = written.scan(store, Scope::RECENT)?.inventory;
+    let mut history = inventory.timelines.remove(&timeline).unwrap_or_default();
     remove_replaced(store, &mut history)?;
-    let bases = history.bases();
-    let older = bases.get(bases.len().saturating_sub(2));
+    let full_backups = history.full_backups();
+    let older = full_backups.get(full_backups.len().saturating_sub(2));
     // Bases from before a finding have been replaced.
     let found = history.findings().next().map_or(0, |finding| finding.index);
-    let newest = bases.last().map_or(0, |base| base.at.index);
-    let first = (first.max(found.min(newest))).max(older.map_or(0, |base| base.at.index));
+    let newest = full_backups
+        .last()
+        .map_or(0, |full_backup| full_backup.at.index);
+    let first =
+        (first.max(found.min(newest))).max(older.map_or(0, |full_backup| full_backup.at.index));
     let mut report = host.verify(&history, first)?;
     host.keep_readable(false);
-    if report.bases.is_empty() && report.problems.is_empty() {
+    if report.full_backups.is_empty() && report.problems.is_empty() {
         let what = "latest full backup is missing".to_owned();
         report.problems.push(Problem { what, good: None });
     }
     if let Some(record) = record.filter(|_| report.problems.is_empty()) {
-        store.put(line, record, compress(&[b""]))?;
+        store.put(timeline, record, compress(&[b""]))?;
     }
     Ok(report.problems)
 }

@@ -32,15 +32,15 @@ mod verify;
 
 pub use conflict::Conflict;
 pub use content::Hashes;
-pub use inventory::{Base, History, Inventory, Jump, Listed, Span};
+pub use inventory::{ClockJump, FullBackup, History, Inventory, Listed, Span};
 pub use jobs::{Done, Host, Task, Upload, Uploaded, Verdict};
 pub use listing::{OBJECT_BYTES, Omitted, Scope, Visit};
-pub use name::{Finding, Kind, Line, Object, Piece, Point};
-pub use plan::{Occurrence, Plan, Refusal, ShowTime, Target, Wish, plan};
-pub use replay::{Failure, Problem, Progress, Restored, Site, restore, try_key};
+pub use name::{Finding, Kind, LogSegment, Object, Point, Timeline};
+pub use plan::{Occurrence, Plan, Refusal, RestoreTarget, TargetPoint, TimeFormatter, plan};
+pub use replay::{Failure, Problem, Progress, RestoreContext, Restored, restore, try_key};
 pub use retention::Retention;
 pub use store::{Contents, Store, StoreError, StoreErrorKind, Unreadable};
-pub use uploader::{Note, Now, Options, Sizes, Status, Uploader};
+pub use uploader::{Now, Options, Sizes, Status, Uploader, UploaderEvent};
 pub use verify::{Report, Verified, verify};
 
 const HOUR_MS: u64 = 3_600_000;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::plan::is_reached;
 use crate::retention::covered;
-use crate::{Inventory, Kind, Line, Listed, Object, StoreError, Target};
+use crate::{Inventory, Kind, Listed, Object, StoreError, TargetPoint, Timeline};
 
 /// Memory for one object of an inventory, with its share of the tree.
 pub const OBJECT_BYTES: u64 = 256;
@@ -28,12 +28,12 @@ pub type Visit<'a> = &'a mut dyn FnMut(&str, Listed) -> Result<Option<String>, S
 pub enum Scope {
     All,
     /// The log and the hashes may be left out before the last two full backups that precede the target.
-    Since(Target),
+    Since(TargetPoint),
 }
 
 impl Scope {
     /// Enough to continue a timeline, and to test its newest backups.
-    pub const RECENT: Scope = Scope::Since(Target::Newest);
+    pub const RECENT: Scope = Scope::Since(TargetPoint::Newest);
 }
 
 /// The part of a listing that an inventory lacks.
@@ -43,15 +43,15 @@ pub struct Omitted {
     /// Some of the covered pieces, so that they can still be removed.
     pub(crate) covered: Vec<Object>,
     /// All objects up to this line and index are left out.
-    pub horizon: Option<(Line, u64)>,
+    pub horizon: Option<(Timeline, u64)>,
     /// By timeline, the index before which the log and the hashes are out of [`Scope`]. `count`
     /// lacks those that the backend has skipped.
-    pub log_before: BTreeMap<Line, u64>,
+    pub log_before: BTreeMap<Timeline, u64>,
 }
 
 impl Omitted {
     fn is_out_of_scope(&self, object: &Object) -> bool {
-        let start = self.log_before.get(&object.line);
+        let start = self.log_before.get(&object.timeline);
         start.is_some_and(|start| is_log_before(object, *start))
     }
 
@@ -66,7 +66,7 @@ fn is_log_before(object: &Object, index: u64) -> bool {
 }
 
 /// The last index of pieces, by their line and first index. None covers another.
-type Cover = BTreeMap<(Line, u64), u64>;
+type Cover = BTreeMap<(Timeline, u64), u64>;
 
 struct Collector {
     inventory: Inventory,
@@ -74,7 +74,7 @@ struct Collector {
     count: usize,
     scope: Scope,
     /// By timeline: the index at which the scope starts, and the number of older objects so far.
-    starts: BTreeMap<Line, (u64, usize)>,
+    starts: BTreeMap<Timeline, (u64, usize)>,
     /// From the first pass. `None` during that.
     cover: Option<Cover>,
     /// The first pass has dropped pieces in the hope that they are covered.
@@ -114,8 +114,8 @@ impl Inventory {
 }
 
 /// The place of an object in the order in which retention removes them.
-fn age_of(object: &Object) -> (Line, u64) {
-    (object.line, object.kind.last_index())
+fn age_of(object: &Object) -> (Timeline, u64) {
+    (object.timeline, object.kind.last_index())
 }
 
 impl Collector {
@@ -132,8 +132,8 @@ impl Collector {
             } else {
                 "hashes"
             };
-            let (line, start) = (object.line, omitted.log_before[&object.line]);
-            return Ok((start < SORTED_INDEX_MAX).then(|| format!("{line}/{kind}-{start:012}")));
+            let (timeline, start) = (object.timeline, omitted.log_before[&object.timeline]);
+            return Ok((start < SORTED_INDEX_MAX).then(|| format!("{timeline}/{kind}-{start:012}")));
         }
         self.add(object, listed)?;
         if let (Scope::Since(target), Kind::Log(_) | Kind::Hashes(_)) = (self.scope, object.kind) {
@@ -144,12 +144,14 @@ impl Collector {
 
     /// Counts the old log of a timeline, and drops all of it if there is too much. In name order,
     /// all heads precede the log. In another order the scope starts earlier than it could.
-    fn narrow(&mut self, object: &Object, target: Target) {
-        let Inventory { lines, omitted, .. } = &mut self.inventory;
-        let history = lines.get_mut(&object.line).expect("it was added");
-        let (start, old) = self.starts.entry(object.line).or_insert_with(|| {
+    fn narrow(&mut self, object: &Object, target: TargetPoint) {
+        let Inventory {
+            timelines, omitted, ..
+        } = &mut self.inventory;
+        let history = timelines.get_mut(&object.timeline).expect("it was added");
+        let (start, old) = self.starts.entry(object.timeline).or_insert_with(|| {
             let heads = history.objects.keys().map_while(|head| match head.kind {
-                Kind::Base { at, .. } if is_reached(target, &at) => Some(at.index),
+                Kind::FullBackup { at, .. } if is_reached(target, &at) => Some(at.index),
                 _ => None,
             });
             (
@@ -166,14 +168,14 @@ impl Collector {
             let dropped = before - history.objects.len();
             self.count -= dropped;
             omitted.count += dropped as u64;
-            omitted.log_before.insert(object.line, *start);
+            omitted.log_before.insert(object.timeline, *start);
             *old = 0;
         }
     }
 
     fn add(&mut self, object: Object, listed: Listed) -> Result<(), String> {
         let is_covered = self.is_covered(&object);
-        let history = self.inventory.lines.entry(object.line).or_default();
+        let history = self.inventory.timelines.entry(object.timeline).or_default();
         if is_covered {
             self.omit_covered(object);
         } else if Some(age_of(&object)) <= self.inventory.omitted.horizon {
@@ -181,7 +183,7 @@ impl Collector {
         } else {
             self.count += usize::from(history.objects.insert(object, listed).is_none());
         }
-        if self.inventory.lines.len() > self.objects_max {
+        if self.inventory.timelines.len() > self.objects_max {
             return Err("too many timelines; remove old timeline directories".to_owned());
         }
         if self.count > self.objects_max {
@@ -191,13 +193,13 @@ impl Collector {
     }
 
     fn is_covered(&self, object: &Object) -> bool {
-        let (Some(cover), Kind::Log(piece)) = (&self.cover, object.kind) else {
+        let (Some(cover), Kind::Log(segment)) = (&self.cover, object.kind) else {
             return false;
         };
-        let before = cover.range(..=(object.line, piece.first)).next_back();
-        before.is_some_and(|(&(line, first), &last)| {
-            let own = (piece.first, piece.last.index);
-            line == object.line && last >= own.1 && (first, last) != own
+        let before = cover.range(..=(object.timeline, segment.first)).next_back();
+        before.is_some_and(|(&(timeline, first), &last)| {
+            let own = (segment.first, segment.last.index);
+            timeline == object.timeline && last >= own.1 && (first, last) != own
         })
     }
 
@@ -210,9 +212,9 @@ impl Collector {
     }
 
     fn drop_covered(&mut self) {
-        let all: Vec<_> = self.inventory.lines.values().map(covered).collect();
+        let all: Vec<_> = self.inventory.timelines.values().map(covered).collect();
         for object in all.into_iter().flatten() {
-            let history = self.inventory.lines.get_mut(&object.line);
+            let history = self.inventory.timelines.get_mut(&object.timeline);
             history.expect("it is listed").objects.remove(&object);
             self.count -= 1;
             self.omit_covered(object);
@@ -225,7 +227,7 @@ impl Collector {
         let wanted = self.objects_max - self.objects_max / 8;
         if self.cover.is_none() && self.count > wanted {
             let width = |object: &Object| match object.kind {
-                Kind::Log(piece) => (0, piece.last.index - piece.first, piece.first),
+                Kind::Log(segment) => (0, segment.last.index - segment.first, segment.first),
                 kind => (1, 0, kind.index()),
             };
             self.has_guessed = true;
@@ -237,7 +239,7 @@ impl Collector {
 
     /// Keeps at most `wanted` objects. Returns the highest rank that it has dropped.
     fn keep_highest<R: Ord + Copy>(&mut self, wanted: usize, rank: impl Fn(&Object) -> R) -> R {
-        let histories = &mut self.inventory.lines;
+        let histories = &mut self.inventory.timelines;
         let objects = histories.values().flat_map(|h| h.objects.keys());
         let mut ranks: Vec<R> = objects.map(&rank).collect();
         let (_, &mut dropped, _) = ranks.select_nth_unstable(self.count - wanted - 1);
@@ -252,8 +254,9 @@ impl Collector {
 
     fn into_cover(mut self) -> Cover {
         self.drop_covered();
-        let pieces = self.inventory.lines.values().flat_map(|h| h.pieces());
-        let ranges = pieces.map(|(object, piece)| ((object.line, piece.first), piece.last.index));
+        let segments = self.inventory.timelines.values().flat_map(|h| h.segments());
+        let ranges = segments
+            .map(|(object, segment)| ((object.timeline, segment.first), segment.last.index));
         ranges.collect()
     }
 }

@@ -12,29 +12,29 @@ const SUCCESSOR: u64 = 0x72_6563;
 /// One history of one cluster: a folder of the repository. Two leaders that begin one at the same moment
 /// choose the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct Timeline {
     /// Counts from 1.
     pub number: u32,
     pub cluster_id: u64,
 }
 
-impl Line {
-    /// The id of a cluster that is restored from this line. `founding` must have all in which two restores
+impl Timeline {
+    /// The id of a cluster that is restored from this line. `new_cluster` must have all in which two restores
     /// can differ, so that members with different data refuse each other.
     #[must_use]
-    pub fn heir(&self, founding: &[u64]) -> u64 {
-        let bytes: Vec<u8> = founding.iter().flat_map(|n| n.to_be_bytes()).collect();
+    pub fn restored_cluster_id(&self, new_cluster: &[u64]) -> u64 {
+        let bytes: Vec<u8> = new_cluster.iter().flat_map(|n| n.to_be_bytes()).collect();
         u64::from(self.sum()) << 32 | u64::from(crc32c::crc32c(&bytes))
     }
 
     /// The ID of a cluster that `quorate recover` has made to replace this timeline's cluster. It is
-    /// a [`Line::heir`] that can be distinguished from a trial restore.
+    /// a [`Timeline::restored_cluster_id`] that can be distinguished from a trial restore.
     #[must_use]
     pub fn successor(&self, nonce: u8) -> u64 {
         u64::from(self.sum()) << 32 | SUCCESSOR << 8 | u64::from(nonce)
     }
 
-    /// Whether the ID is a [`Line::successor`] of any timeline.
+    /// Whether the ID is a [`Timeline::successor`] of any timeline.
     #[must_use]
     pub fn is_successor(cluster_id: u64) -> bool {
         cluster_id >> 8 & 0xff_ffff == SUCCESSOR
@@ -42,13 +42,13 @@ impl Line {
 
     /// Whether the cluster of `later` was recovered from this timeline's cluster.
     #[must_use]
-    pub fn is_replaced_by(&self, later: Line) -> bool {
+    pub fn is_replaced_by(&self, later: Timeline) -> bool {
         later.cluster_id != self.cluster_id && later.cluster_id >> 8 == self.successor(0) >> 8
     }
 
     /// Whether this is a line of the cluster, or the cluster was restored from it.
     #[must_use]
-    pub fn is_kin(&self, cluster_id: u64) -> bool {
+    pub fn is_related_to(&self, cluster_id: u64) -> bool {
         self.cluster_id == cluster_id || cluster_id >> 32 == u64::from(self.sum())
     }
 
@@ -58,16 +58,16 @@ impl Line {
 
     /// Reads the name of a timeline's directory.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Line> {
+    pub fn parse(text: &str) -> Option<Timeline> {
         let mut words = text.strip_prefix("v1-line")?.split('-');
-        Some(Line {
+        Some(Timeline {
             number: words.next()?.parse().ok()?,
             cluster_id: u64::from_str_radix(words.next()?, 16).ok()?,
         })
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (number, cluster) = (self.number, self.cluster_id);
         write!(f, "v{VERSION}-line{number:04}-{cluster:016x}")
@@ -105,7 +105,7 @@ pub(crate) fn differ(one: u32, other: u32) -> bool {
 
 /// Consecutive entries of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Piece {
+pub struct LogSegment {
     /// Index and time of the first one.
     pub first: u64,
     pub first_ms: u64,
@@ -139,7 +139,7 @@ impl fmt::Display for Finding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// The hashes of a base. Written after its parts, which have the same `id`.
-    Base {
+    FullBackup {
         at: Point,
         id: u32,
         parts: u32,
@@ -153,11 +153,11 @@ pub enum Kind {
         id: u32,
         number: u32,
     },
-    Log(Piece),
+    Log(LogSegment),
     /// The hashes of the live data.
     Hashes(Point),
     /// A member has restored the base at `index`, and found it right.
-    Proof {
+    RestoreTest {
         index: u64,
         time_ms: u64,
     },
@@ -177,7 +177,7 @@ pub enum Kind {
 /// An object of a repository. Its name is its [`Display`](fmt::Display).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Object {
-    pub line: Line,
+    pub timeline: Timeline,
     pub kind: Kind,
     /// Length and CRC-32C of the stored bytes.
     pub size: u64,
@@ -189,7 +189,7 @@ impl Kind {
     /// The last index of the log that it concerns.
     pub(crate) fn last_index(&self) -> u64 {
         match self {
-            Kind::Log(piece) => piece.last.index,
+            Kind::Log(segment) => segment.last.index,
             kind => kind.index(),
         }
     }
@@ -197,12 +197,12 @@ impl Kind {
     /// The first index of the log that it concerns.
     pub(crate) fn index(&self) -> u64 {
         match *self {
-            Kind::Base { at, .. } | Kind::Hashes(at) => at.index,
+            Kind::FullBackup { at, .. } | Kind::Hashes(at) => at.index,
             Kind::Part { index, .. }
-            | Kind::Proof { index, .. }
+            | Kind::RestoreTest { index, .. }
             | Kind::Expired { index }
             | Kind::Stale { index, .. } => index,
-            Kind::Log(piece) => piece.first,
+            Kind::Log(segment) => segment.first,
             Kind::Finding(finding) => finding.index,
         }
     }
@@ -211,9 +211,9 @@ impl Kind {
 impl Object {
     /// The object that has these bytes.
     #[must_use]
-    pub fn of(line: Line, kind: Kind, stored: &[u8], is_encrypted: bool) -> Object {
+    pub fn of(timeline: Timeline, kind: Kind, stored: &[u8], is_encrypted: bool) -> Object {
         Object {
-            line,
+            timeline,
             kind,
             size: stored.len() as u64,
             sum: crc32c::crc32c(stored),
@@ -242,7 +242,7 @@ impl Object {
     /// `None`: we never write such a name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Object> {
-        let (line, file) = name.split_once('/')?;
+        let (timeline, file) = name.split_once('/')?;
         let (word, numbers) = file.split_once('.')?.0.split_once('-')?;
         let numbers = numbers.split('-').map(|number| number.parse::<i64>().ok());
         let numbers: Vec<u64> = numbers.map(|n| Some(n? as u64)).collect::<Option<_>>()?;
@@ -255,7 +255,7 @@ impl Object {
             mark: mark as u32,
         };
         let kind = match (word, numbers, numbers.split_first_chunk()) {
-            ("base", _, Some((at, &[id, parts, keys, recipients]))) => Kind::Base {
+            ("base", _, Some((at, &[id, parts, keys, recipients]))) => Kind::FullBackup {
                 at: point(at),
                 id: id as u32,
                 parts: parts as u32,
@@ -270,7 +270,7 @@ impl Object {
             ("log", _, Some((last, &[first, first_ms, follows, begins])))
                 if (1..=last[0]).contains(&first) =>
             {
-                Kind::Log(Piece {
+                Kind::Log(LogSegment {
                     first,
                     first_ms,
                     last: point(last),
@@ -279,7 +279,7 @@ impl Object {
                 })
             }
             ("hashes", _, Some((at, []))) => Kind::Hashes(point(at)),
-            ("proof", &[index, time_ms], _) => Kind::Proof { index, time_ms },
+            ("proof", &[index, time_ms], _) => Kind::RestoreTest { index, time_ms },
             ("expired", &[index], _) => Kind::Expired { index },
             ("stale", &[index, term], _) => Kind::Stale { index, term },
             ("finding", &[index, high, low], _) => Kind::Finding(Finding {
@@ -289,7 +289,7 @@ impl Object {
             _ => return None,
         };
         let object = Object {
-            line: Line::parse(line)?,
+            timeline: Timeline::parse(timeline)?,
             kind,
             size,
             sum: sum as u32,
@@ -306,9 +306,9 @@ impl fmt::Display for Object {
             let (index, term, revision) = (at.index, at.term, at.revision);
             format!("{index:012}-{term}-{revision}-{}-{}", at.time_ms, at.mark)
         };
-        write!(f, "{}/", self.line)?;
+        write!(f, "{}/", self.timeline)?;
         match &self.kind {
-            Kind::Base {
+            Kind::FullBackup {
                 at,
                 id,
                 parts,
@@ -316,13 +316,14 @@ impl fmt::Display for Object {
                 recipients,
             } => write!(f, "base-{}-{id}-{parts}-{keys}-{recipients}", point(at)),
             Kind::Part { index, id, number } => write!(f, "part-{index:012}-{id}-{number:05}"),
-            Kind::Log(piece) => {
-                let (first, follows, begins) = (piece.first, piece.follows, u8::from(piece.begins));
-                let (last, time) = (point(&piece.last), piece.first_ms);
+            Kind::Log(segment) => {
+                let (first, follows, begins) =
+                    (segment.first, segment.follows, u8::from(segment.begins));
+                let (last, time) = (point(&segment.last), segment.first_ms);
                 write!(f, "log-{last}-{first}-{time}-{follows}-{begins}")
             }
             Kind::Hashes(at) => write!(f, "hashes-{}", point(at)),
-            Kind::Proof { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
+            Kind::RestoreTest { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
             Kind::Expired { index } => write!(f, "expired-{index:012}"),
             Kind::Stale { index, term } => write!(f, "stale-{index:012}-{term}"),
             Kind::Finding(Finding { index, member }) => {

@@ -1,13 +1,15 @@
 //! Finds the line, the base and the pieces that a restore needs, or says what can be had instead.
 
-use crate::{Base, Conflict, History, Inventory, Jump, Line, Object, Point, Problem, Span};
+use crate::{
+    ClockJump, Conflict, FullBackup, History, Inventory, Object, Point, Problem, Span, Timeline,
+};
 
 /// A time that is printed in whole seconds, rounded up, still names its point.
 const ROUNDING_MS: u64 = 1_000;
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum TargetPoint {
     Newest,
     /// All entries up to this time, since 1970.
     Time(u64),
@@ -24,20 +26,20 @@ pub enum Occurrence {
 
 /// The operator's request.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
-    pub target: Target,
-    /// See [`Line::number`].
-    pub line: Option<u32>,
+pub struct RestoreTarget {
+    pub target: TargetPoint,
+    /// See [`Timeline::number`].
+    pub timeline: Option<u32>,
     pub occurrence: Option<Occurrence>,
 }
 
 /// The objects that restore a point.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    pub line: Line,
-    pub base: Base,
-    pub pieces: Vec<Object>,
-    pub target: Target,
+    pub timeline: Timeline,
+    pub full_backup: FullBackup,
+    pub segments: Vec<Object>,
+    pub target: TargetPoint,
     /// Entries up to this index count whatever their time.
     pub(crate) floor: u64,
     /// The end of the last piece. The target is at or before it.
@@ -50,7 +52,7 @@ pub struct Plan {
 impl Plan {
     /// Lets the restore fall back on older full backups than those of a [`crate::Scope::Since`].
     pub fn widen(&mut self, mut all: Inventory) {
-        let history = all.lines.remove(&self.line).unwrap_or_default();
+        let history = all.timelines.remove(&self.timeline).unwrap_or_default();
         self.history.objects.extend(history.objects);
     }
 }
@@ -60,26 +62,26 @@ impl Plan {
 pub enum Refusal {
     /// No base. There may be a repository in this folder below.
     Empty(Option<String>),
-    NoLine(u32),
+    NoTimeline(u32),
     /// The wish fits each of these lines, which end at these points.
-    Lines(Vec<(Line, Point)>),
+    AmbiguousTimeline(Vec<(Timeline, Point)>),
     /// The nearest points that can be restored, and damage between them.
     Outside(Option<Point>, Option<Point>, Option<String>),
     /// The first line is the newer one, and has no base for the point; this may be its damage.
-    Newer(Line, Option<String>, Line),
-    Twice(Jump),
+    Newer(Timeline, Option<String>, Timeline),
+    Twice(ClockJump),
     /// The cluster continued after this point, the newest one here.
     Stale(Point),
     Broken(Problem),
 }
 
 /// Prints a time of the repository.
-pub type ShowTime<'a> = &'a dyn Fn(u64) -> String;
+pub type TimeFormatter<'a> = &'a dyn Fn(u64) -> String;
 
 impl Point {
     /// For the operator.
     #[must_use]
-    pub fn text(&self, time: ShowTime<'_>) -> String {
+    pub fn text(&self, time: TimeFormatter<'_>) -> String {
         let (revision, index) = (self.revision, self.index);
         format!(
             "{} (revision {revision}, index {index})",
@@ -91,7 +93,7 @@ impl Point {
 impl Refusal {
     /// For the operator.
     #[must_use]
-    pub fn text(&self, time: ShowTime<'_>) -> String {
+    pub fn text(&self, time: TimeFormatter<'_>) -> String {
         let offer = |point: &Point| format!("{}, with --index {}", point.text(time), point.index);
         match self {
             Refusal::Empty(None) => {
@@ -104,14 +106,15 @@ impl Refusal {
                     "there is no backup at this URL, but there is one under {below:?}; append that to the URL"
                 )
             }
-            Refusal::NoLine(number) => {
+            Refusal::NoTimeline(number) => {
                 format!(
                     "there is no timeline {number} with a full backup; see `quorate backup list`"
                 )
             }
-            Refusal::Lines(lines) => {
-                let rows = lines.iter().map(|(line, end)| {
-                    let (number, cluster, end) = (line.number, line.cluster_id, end.text(time));
+            Refusal::AmbiguousTimeline(timelines) => {
+                let rows = timelines.iter().map(|(timeline, end)| {
+                    let (number, cluster, end) =
+                        (timeline.number, timeline.cluster_id, end.text(time));
                     format!("\n  --line {number}: cluster {cluster:x}, until {end}")
                 });
                 let rows: String = rows.collect();
@@ -119,7 +122,7 @@ impl Refusal {
                     "more than one timeline matches, because a cluster was restored or recreated, or two ran concurrently; choose one:{rows}"
                 )
             }
-            Refusal::Outside(before, after, damage) => {
+            Refusal::Outside(before, after, corruption) => {
                 let nearest = match (before.as_ref().map(offer), after.as_ref().map(offer)) {
                     (Some(before), Some(after)) => {
                         format!("it is between two retained points:\n  {before}\n  {after}")
@@ -127,15 +130,15 @@ impl Refusal {
                     (Some(newest), None) => format!("the newest is {newest}"),
                     (None, oldest) => format!("the oldest is {}", oldest.unwrap_or_default()),
                 };
-                let cause = damage
+                let cause = corruption
                     .as_ref()
                     .map(|what| format!("\ncorruption may be the cause: {what}"));
                 let cause = cause.unwrap_or_default();
                 format!("the backups do not contain this point; {nearest}{cause}")
             }
-            Refusal::Newer(newer, damage, older) => {
+            Refusal::Newer(newer, corruption, older) => {
                 let (newer, older) = (newer.number, older.number);
-                let cause = damage
+                let cause = corruption
                     .as_ref()
                     .map_or(String::new(), |what| format!(": {what}"));
                 format!(
@@ -143,7 +146,7 @@ impl Refusal {
                      it as a second --from. --line {older} restores the earlier history, without the changes in timeline {newer}"
                 )
             }
-            Refusal::Twice(Jump { after, to_ms }) => format!(
+            Refusal::Twice(ClockJump { after, to_ms }) => format!(
                 "this time occurs twice: after {}, the clock of the uploading member went back to {}. Add --occurrence earlier or \
                  --occurrence later, or use --revision",
                 after.text(time),
@@ -163,133 +166,158 @@ impl Refusal {
 ///
 /// # Errors
 /// The point is not there, or the wish fits more than one.
-pub fn plan(inventory: &Inventory, wish: Wish) -> Result<Plan, Refusal> {
-    let lines = inventory.lines.iter();
-    let lines = lines.filter(|(line, _)| wish.line.is_none_or(|number| number == line.number));
-    let mut lines: Vec<_> = lines.collect();
+pub fn plan(inventory: &Inventory, restore_target: RestoreTarget) -> Result<Plan, Refusal> {
+    let timelines = inventory.timelines.iter();
+    let timelines = timelines.filter(|(timeline, _)| {
+        restore_target
+            .timeline
+            .is_none_or(|number| number == timeline.number)
+    });
+    let mut timelines: Vec<_> = timelines.collect();
     // The second of two lines with one number was given up at once.
-    lines.dedup_by(|second, first| {
+    timelines.dedup_by(|second, first| {
         second.0.number == first.0.number && first.1.restorable().is_some()
     });
-    let line = choose(inventory, &lines, wish.target).map_err(|why| match (why, wish.line) {
-        (Refusal::Empty(_), number) => {
-            let mut problems = lines.iter().flat_map(|(_, history)| history.problems());
-            let none = number.map_or(Refusal::Empty(inventory.nested.clone()), Refusal::NoLine);
-            problems.next().map_or(none, Refusal::Broken)
+    let timeline = choose(inventory, &timelines, restore_target.target).map_err(|why| {
+        match (why, restore_target.timeline) {
+            (Refusal::Empty(_), number) => {
+                let mut problems = timelines.iter().flat_map(|(_, history)| history.problems());
+                let none = number.map_or(
+                    Refusal::Empty(inventory.nested.clone()),
+                    Refusal::NoTimeline,
+                );
+                problems.next().map_or(none, Refusal::Broken)
+            }
+            (why, _) => why,
         }
-        (why, _) => why,
     })?;
-    let has_begun = |history: &History| match wish.target {
-        Target::Newest => true,
-        Target::Time(time_ms) => history.begun_ms().is_some_and(|begun| begun <= time_ms),
-        Target::Revision(_) | Target::Index(_) => false,
+    let has_begun = |history: &History| match restore_target.target {
+        TargetPoint::Newest => true,
+        TargetPoint::Time(time_ms) => history.begun_ms().is_some_and(|begun| begun <= time_ms),
+        TargetPoint::Revision(_) | TargetPoint::Index(_) => false,
     };
-    let mut newer = lines.iter().filter(|(other, _)| other.number > line.number);
+    let mut newer = timelines
+        .iter()
+        .filter(|(other, _)| other.number > timeline.number);
     if let Some((newer, history)) = newer.rfind(|(_, history)| has_begun(history)) {
-        let damage = history.problems().into_iter().find(|p| p.good.is_none());
-        return Err(Refusal::Newer(**newer, damage.map(|p| p.what), line));
+        let corruption = history.problems().into_iter().find(|p| p.good.is_none());
+        return Err(Refusal::Newer(
+            **newer,
+            corruption.map(|p| p.what),
+            timeline,
+        ));
     }
-    within(line, &inventory.lines[&line], wish)
+    within(timeline, &inventory.timelines[&timeline], restore_target)
 }
 
 /// Whether the target is at or after the point.
-pub(crate) fn is_reached(target: Target, point: &Point) -> bool {
+pub(crate) fn is_reached(target: TargetPoint, point: &Point) -> bool {
     match target {
-        Target::Newest => true,
-        Target::Time(time_ms) => point.time_ms <= time_ms,
-        Target::Revision(revision) => point.revision <= revision,
-        Target::Index(index) => point.index <= index,
+        TargetPoint::Newest => true,
+        TargetPoint::Time(time_ms) => point.time_ms <= time_ms,
+        TargetPoint::Revision(revision) => point.revision <= revision,
+        TargetPoint::Index(index) => point.index <= index,
     }
 }
 
 /// Whether the target is after the point.
-fn is_passed(target: Target, point: &Point) -> bool {
+fn is_passed(target: TargetPoint, point: &Point) -> bool {
     match target {
-        Target::Newest => true,
-        Target::Time(time_ms) => point.time_ms + ROUNDING_MS <= time_ms,
-        Target::Revision(revision) => point.revision < revision,
-        Target::Index(index) => point.index < index,
+        TargetPoint::Newest => true,
+        TargetPoint::Time(time_ms) => point.time_ms + ROUNDING_MS <= time_ms,
+        TargetPoint::Revision(revision) => point.revision < revision,
+        TargetPoint::Index(index) => point.index < index,
     }
 }
 
 fn choose(
     inventory: &Inventory,
-    lines: &[(&Line, &History)],
-    target: Target,
-) -> Result<Line, Refusal> {
-    let extent = |(line, history): &(&Line, &History)| Some((**line, history.extent()?));
-    let lines: Vec<(Line, Span)> = lines.iter().filter_map(extent).collect();
-    let oldest = lines.first().ok_or(Refusal::Empty(None))?;
-    let begun = (lines.iter()).filter(|(_, span)| is_reached(target, &span.from));
+    timelines: &[(&Timeline, &History)],
+    target: TargetPoint,
+) -> Result<Timeline, Refusal> {
+    let extent =
+        |(timeline, history): &(&Timeline, &History)| Some((**timeline, history.extent()?));
+    let timelines: Vec<(Timeline, Span)> = timelines.iter().filter_map(extent).collect();
+    let oldest = timelines.first().ok_or(Refusal::Empty(None))?;
+    let begun = (timelines.iter()).filter(|(_, span)| is_reached(target, &span.from));
     let begun: Vec<_> = begun.collect();
     let newest = *begun.last().unwrap_or(&oldest);
     let mut fitting = begun.clone();
-    fitting.retain(|(line, span)| {
-        let conflict = inventory.conflict(*newest, (*line, span.to));
+    fitting.retain(|(timeline, span)| {
+        let conflict = inventory.conflict(*newest, (*timeline, span.to));
         match (target, conflict) {
-            (Target::Revision(_) | Target::Index(_), _) => !is_passed(target, &span.to),
+            (TargetPoint::Revision(_) | TargetPoint::Index(_), _) => !is_passed(target, &span.to),
             // A cluster with the same ID may have been idle since its last upload.
-            (Target::Time(_), Some(Conflict::Concurrent)) => {
-                line.cluster_id == newest.0.cluster_id || !is_passed(target, &span.to)
+            (TargetPoint::Time(_), Some(Conflict::Concurrent)) => {
+                timeline.cluster_id == newest.0.cluster_id || !is_passed(target, &span.to)
             }
-            (_, conflict) => *line == newest.0 || conflict.is_some(),
+            (_, conflict) => *timeline == newest.0 || conflict.is_some(),
         }
     });
     match fitting[..] {
         [] => Ok(newest.0),
-        [(line, _)] => Ok(*line),
+        [(timeline, _)] => Ok(*timeline),
         _ => {
-            let ends = fitting.iter().map(|(line, span)| (*line, span.to));
-            Err(Refusal::Lines(ends.collect()))
+            let ends = fitting.iter().map(|(timeline, span)| (*timeline, span.to));
+            Err(Refusal::AmbiguousTimeline(ends.collect()))
         }
     }
 }
 
-fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
-    let target = wish.target;
-    let (floor, ceiling) = bounds(history, wish)?;
+fn within(
+    timeline: Timeline,
+    history: &History,
+    restore_target: RestoreTarget,
+) -> Result<Plan, Refusal> {
+    let target = restore_target.target;
+    let (floor, ceiling) = bounds(history, restore_target)?;
     let fits = |at: &Point| at.index <= floor || is_reached(target, at) && at.index <= ceiling;
     let spans = history.spans();
-    let damage_after = |end| history.problems().into_iter().find(|p| p.good == end);
+    let corruption_after = |end| history.problems().into_iter().find(|p| p.good == end);
     let outside = |end, next: Option<&Span>| {
-        let damage = damage_after(end).map(|problem| problem.what);
-        Refusal::Outside(end, next.map(|span| span.from), damage)
+        let corruption = corruption_after(end).map(|problem| problem.what);
+        Refusal::Outside(end, next.map(|span| span.from), corruption)
     };
-    let Some(base) = history.bases().into_iter().rfind(|base| fits(&base.at)) else {
+    let Some(full_backup) = history
+        .full_backups()
+        .into_iter()
+        .rfind(|full_backup| fits(&full_backup.at))
+    else {
         return Err(outside(None, spans.first()));
     };
-    let (mut pieces, mut until) = (Vec::new(), base.at);
+    let (mut segments, mut until) = (Vec::new(), full_backup.at);
     let mut is_met = false;
-    for (object, piece) in history.chain(base.at.index) {
+    for (object, segment) in history.chain(full_backup.at.index) {
         is_met = match target {
-            Target::Time(time_ms) => {
+            TargetPoint::Time(time_ms) => {
                 // The entry at the floor has the time before the jump.
                 let is_late = until.index > floor && until.time_ms > time_ms;
-                is_late || until.index >= floor && piece.first_ms > time_ms
+                is_late || until.index >= floor && segment.first_ms > time_ms
             }
             _ => !is_passed(target, &until),
         };
         if is_met {
             break;
         }
-        pieces.push(object);
-        until = piece.last;
+        segments.push(object);
+        until = segment.last;
     }
     if !is_met && (is_passed(target, &until) || until.index < floor) {
         let next = spans.iter().find(|span| span.from.index > until.index);
         let is_cut_short = next.is_none() && history.tip().is_some_and(|t| t.index > until.index);
-        match damage_after(Some(until)) {
+        match corruption_after(Some(until)) {
             Some(problem) if is_cut_short => return Err(Refusal::Broken(problem)),
             _ if next.is_none() && history.is_stale() => return Err(Refusal::Stale(until)),
             // An idle cluster uploads nothing, so its last point holds for all later times.
-            _ if next.is_none() && matches!(target, Target::Newest | Target::Time(_)) => {}
+            _ if next.is_none() && matches!(target, TargetPoint::Newest | TargetPoint::Time(_)) => {
+            }
             _ => return Err(outside(Some(until), next)),
         }
     }
     Ok(Plan {
-        line,
-        base,
-        pieces,
+        timeline,
+        full_backup,
+        segments,
         target,
         floor,
         until,
@@ -299,12 +327,12 @@ fn within(line: Line, history: &History, wish: Wish) -> Result<Plan, Refusal> {
 }
 
 /// The indexes between which the wished occurrence of a time lies.
-fn bounds(history: &History, wish: Wish) -> Result<(u64, u64), Refusal> {
+fn bounds(history: &History, restore_target: RestoreTarget) -> Result<(u64, u64), Refusal> {
     let mut jumps = history.jumps();
     jumps.retain(|jump| {
-        matches!(wish.target, Target::Time(time) if (jump.to_ms..jump.after.time_ms).contains(&time))
+        matches!(restore_target.target, TargetPoint::Time(time) if (jump.to_ms..jump.after.time_ms).contains(&time))
     });
-    match (jumps.first(), jumps.last(), wish.occurrence) {
+    match (jumps.first(), jumps.last(), restore_target.occurrence) {
         (Some(first), _, None) => Err(Refusal::Twice(*first)),
         (Some(first), _, Some(Occurrence::Earlier)) => Ok((0, first.after.index)),
         (_, Some(last), _) => Ok((last.after.index, u64::MAX)),

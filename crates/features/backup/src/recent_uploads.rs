@@ -9,15 +9,15 @@ const OBJECTS_MAX: usize = 8_192;
 
 /// Objects that the store has acknowledged, oldest first.
 #[derive(Clone, Default)]
-pub(crate) struct Written(VecDeque<Object>);
+pub(crate) struct RecentUploads(VecDeque<Object>);
 
 /// A listing, completed with the uploads that it lacked.
-pub(crate) struct Survey {
+pub(crate) struct RepositoryScan {
     pub(crate) inventory: Inventory,
     unlisted: Vec<Object>,
 }
 
-impl Written {
+impl RecentUploads {
     pub(crate) fn push(&mut self, object: Object) {
         if let Kind::Log(new) = object.kind {
             self.retain(|old| !matches!(old.kind, Kind::Log(old) if old.first >= new.first));
@@ -33,37 +33,41 @@ impl Written {
     }
 
     /// Lists the store. An upload counts as lost only if it can't be read either.
-    pub(crate) fn survey(mut self, store: &dyn Store, scope: Scope) -> Result<Survey, StoreError> {
+    pub(crate) fn scan(
+        mut self,
+        store: &dyn Store,
+        scope: Scope,
+    ) -> Result<RepositoryScan, StoreError> {
         let (mut inventory, mut unlisted) = (store.list_scope(scope)?, Vec::new());
         self.retain(|object| {
-            let history = inventory.lines.get(&object.line);
+            let history = inventory.timelines.get(&object.timeline);
             !history.is_some_and(|history| history.objects.contains_key(object))
                 && !inventory.omitted.excludes(object)
         });
         for (object, read) in self.0.iter().zip(store.read(self.0.clone().into())) {
             match read {
                 Ok(_) | Err(Unreadable::Locked) => unlisted.push(*object),
-                Err(Unreadable::Missing | Unreadable::Damaged(_)) => {}
+                Err(Unreadable::Missing | Unreadable::Corrupt(_)) => {}
                 Err(Unreadable::Store(why)) => return Err(why),
             }
         }
         for object in &unlisted {
             let (size, written_ms) = (object.size, 0);
-            let history = inventory.lines.entry(object.line).or_default();
+            let history = inventory.timelines.entry(object.timeline).or_default();
             history.objects.insert(*object, Listed { size, written_ms });
         }
-        Ok(Survey {
+        Ok(RepositoryScan {
             inventory,
             unlisted,
         })
     }
 }
 
-impl Survey {
+impl RepositoryScan {
     /// The listing as a restore sees it. Retention must not rely on anything else.
     pub(crate) fn into_listed(mut self) -> Inventory {
         for object in &self.unlisted {
-            let history = self.inventory.lines.get_mut(&object.line);
+            let history = self.inventory.timelines.get_mut(&object.timeline);
             history.expect("it was added").objects.remove(object);
         }
         self.inventory

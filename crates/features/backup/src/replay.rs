@@ -13,11 +13,11 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::segments::SegmentsOptions;
 
-use crate::evidence::{self, Witness, first_witness};
+use crate::evidence::{self, HashEvidence, first_evidence};
 use crate::name::{differ, mark_of};
 use crate::{
-    Base, Hashes, History, Line, Object, Piece, Plan, Point, ShowTime, Store, Target, Unreadable,
-    content,
+    FullBackup, Hashes, History, LogSegment, Object, Plan, Point, Store, TargetPoint,
+    TimeFormatter, Timeline, Unreadable, content,
 };
 
 /// Bytes of entries between two checkpoints.
@@ -38,7 +38,7 @@ pub struct Problem {
 impl Problem {
     /// For the operator.
     #[must_use]
-    pub fn text(&self, time: ShowTime<'_>) -> String {
+    pub fn text(&self, time: TimeFormatter<'_>) -> String {
         let Some(good) = self.good else {
             return format!("{}; no point before that can be restored", self.what);
         };
@@ -56,13 +56,13 @@ pub enum Failure {
     /// No key opens an object.
     Locked,
     Store(String),
-    /// A fault of the [`Site`].
-    Site(Fault),
+    /// A fault of the [`RestoreContext`].
+    RestoreContext(Fault),
 }
 
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
-        Failure::Site(fault)
+        Failure::RestoreContext(fault)
     }
 }
 
@@ -70,7 +70,7 @@ impl From<Fault> for Failure {
 pub type Progress<'a> = &'a mut dyn FnMut(u64) -> Result<(), Fault>;
 
 /// The place where a state is built.
-pub struct Site<'a> {
+pub struct RestoreContext<'a> {
     pub disk: Arc<dyn Disk>,
     /// Must exist. Its files are removed.
     pub dir: &'a Path,
@@ -79,7 +79,7 @@ pub struct Site<'a> {
     pub progress: Progress<'a>,
 }
 
-impl Site<'_> {
+impl RestoreContext<'_> {
     fn options(&self) -> SegmentsOptions {
         SegmentsOptions {
             salt: self.salt,
@@ -108,7 +108,7 @@ pub struct Restored {
     pub at: Point,
     /// Damage that other objects have made up for.
     pub bypassed: Vec<String>,
-    line: Line,
+    timeline: Timeline,
     state: State,
     catalog: Catalog,
     unsaved_bytes: usize,
@@ -120,19 +120,23 @@ pub struct Restored {
 /// a base has wrong data, tries others that lead to the same point.
 ///
 /// # Errors
-/// The directory of `site` may have files then.
-pub fn restore(store: &dyn Store, plan: &Plan, site: &mut Site<'_>) -> Result<Restored, Failure> {
-    let (mut bases, mut bypassed) = (plan.history.bases(), Vec::new());
-    bases.retain(|base| base.head <= plan.base.head);
+/// The directory of `context` may have files then.
+pub fn restore(
+    store: &dyn Store,
+    plan: &Plan,
+    context: &mut RestoreContext<'_>,
+) -> Result<Restored, Failure> {
+    let (mut full_backups, mut bypassed) = (plan.history.full_backups(), Vec::new());
+    full_backups.retain(|full_backup| full_backup.head <= plan.full_backup.head);
     let mut failure: fn(Problem) -> Failure = Failure::Broken;
-    while let Some(base) = bases.pop() {
+    while let Some(full_backup) = full_backups.pop() {
         let mut attempt = Attempt {
             store,
             plan,
             history: plan.history.clone(),
-            base: &base,
+            full_backup: &full_backup,
         };
-        match attempt.run(site) {
+        match attempt.run(context) {
             Ok((mut restored, is_complete)) => {
                 bypassed.append(&mut restored.bypassed);
                 if is_complete {
@@ -159,27 +163,27 @@ struct Attempt<'a> {
     store: &'a dyn Store,
     plan: &'a Plan,
     history: History,
-    base: &'a Base,
+    full_backup: &'a FullBackup,
 }
 
 impl Plan {
     /// Whether the entry with this time, which follows `at`, is part of the target.
     fn wants(&self, at: &Point, time_ms: u64) -> bool {
         match self.target {
-            _ if at.index < self.floor.max(self.base.at.index) => true,
-            Target::Newest => true,
-            Target::Time(last_ms) => time_ms <= last_ms,
-            Target::Revision(revision) => at.revision < revision,
-            Target::Index(index) => at.index < index,
+            _ if at.index < self.floor.max(self.full_backup.at.index) => true,
+            TargetPoint::Newest => true,
+            TargetPoint::Time(last_ms) => time_ms <= last_ms,
+            TargetPoint::Revision(revision) => at.revision < revision,
+            TargetPoint::Index(index) => at.index < index,
         }
     }
 }
 
 impl Attempt<'_> {
     /// Returns the state, and whether the log has led to the target.
-    fn run(&mut self, site: &mut Site<'_>) -> Result<(Restored, bool), Failure> {
+    fn run(&mut self, context: &mut RestoreContext<'_>) -> Result<(Restored, bool), Failure> {
         let (store, plan) = (self.store, self.plan);
-        let head = Witness::read(store, &self.base.head)?;
+        let head = HashEvidence::read(store, &self.full_backup.head)?;
         let mut later = evidence::reachable(&self.history, &head);
         later.retain(|_| plan.is_checked);
         let is_passed = |at: &Point| at.index <= plan.until.index && plan.wants(at, at.time_ms);
@@ -190,11 +194,11 @@ impl Attempt<'_> {
         passed.reverse();
 
         // The last hashes on the way are enough: a difference that is gone by then does no harm.
-        let find = |objects, is_wanted: &dyn Fn(&Witness) -> bool| {
-            first_witness(store, &self.history, objects, is_wanted)
+        let find = |objects, is_wanted: &dyn Fn(&HashEvidence) -> bool| {
+            first_evidence(store, &self.history, objects, is_wanted)
         };
         let mut on_the_way = Vec::from_iter(find(passed.clone(), &|_| true)?);
-        let is_independent = |witness: &Witness| witness.is_independent_of(&head);
+        let is_independent = |evidence: &HashEvidence| evidence.is_independent_of(&head);
         let mut beyond = None;
         if !head.record.is_agreed && !on_the_way.iter().any(is_independent) {
             match find(passed, &is_independent)? {
@@ -203,23 +207,23 @@ impl Attempt<'_> {
             }
         }
         let mut is_confirmed = false;
-        if let Some(witness) = beyond {
+        if let Some(evidence) = beyond {
             // A state can't go back, so this takes a replay of its own.
-            let mut trial = Restored::from_base(store, self.base, &head, site)?;
-            is_confirmed = self.pass(&mut trial, &head, &witness, &|_, _| true, site)?;
+            let mut trial = Restored::from_full_backup(store, self.full_backup, &head, context)?;
+            is_confirmed = self.pass(&mut trial, &head, &evidence, &|_, _| true, context)?;
             self.history.clone_from(&plan.history);
         }
 
-        let mut restored = Restored::from_base(store, self.base, &head, site)?;
+        let mut restored = Restored::from_full_backup(store, self.full_backup, &head, context)?;
         let wants = |at: &Point, time_ms| plan.wants(at, time_ms);
-        for witness in &on_the_way {
-            let is_equal = self.pass(&mut restored, &head, witness, &wants, site)?;
-            is_confirmed |= is_equal && is_independent(witness);
+        for evidence in &on_the_way {
+            let is_equal = self.pass(&mut restored, &head, evidence, &wants, context)?;
+            is_confirmed |= is_equal && is_independent(evidence);
         }
-        let is_stopped = self.follow(&mut restored, &head, plan.until.index, &wants, site)?;
+        let is_stopped = self.follow(&mut restored, &head, plan.until.index, &wants, context)?;
         later.retain(|(at, _)| at.index == restored.at.index);
-        if let Some(witness) = first_witness(store, &self.history, objects(&later), |_| true)? {
-            self.pass(&mut restored, &head, &witness, &wants, site)?;
+        if let Some(evidence) = first_evidence(store, &self.history, objects(&later), |_| true)? {
+            self.pass(&mut restored, &head, &evidence, &wants, context)?;
         }
         let suspicion = head.suspicion(&self.history);
         if let Some(finding) = suspicion.filter(|_| plan.is_checked && !is_confirmed) {
@@ -235,28 +239,28 @@ impl Attempt<'_> {
     fn pass(
         &mut self,
         restored: &mut Restored,
-        head: &Witness,
-        witness: &Witness,
+        head: &HashEvidence,
+        evidence: &HashEvidence,
         wants: &dyn Fn(&Point, u64) -> bool,
-        site: &mut Site<'_>,
+        context: &mut RestoreContext<'_>,
     ) -> Result<bool, Failure> {
-        self.follow(restored, head, witness.at.index, wants, site)?;
-        if restored.at.index != witness.at.index {
+        self.follow(restored, head, evidence.at.index, wants, context)?;
+        if restored.at.index != evidence.at.index {
             return Ok(false);
         }
-        let compared = restored.compare(witness);
+        let compared = restored.compare(evidence);
         compared.map(|()| true).map_err(|why| refuted(head, why))
     }
 
     fn follow(
         &mut self,
         restored: &mut Restored,
-        head: &Witness,
+        head: &HashEvidence,
         until: u64,
         wants: &dyn Fn(&Point, u64) -> bool,
-        site: &mut Site<'_>,
+        context: &mut RestoreContext<'_>,
     ) -> Result<bool, Failure> {
-        let followed = restored.follow(self.store, &mut self.history, until, wants, site);
+        let followed = restored.follow(self.store, &mut self.history, until, wants, context);
         followed.map_err(|why| match restored.contradicts(head) {
             true => refuted(head, why),
             false => why,
@@ -265,7 +269,7 @@ impl Attempt<'_> {
 }
 
 /// Blames a difference on the base with this head.
-pub(crate) fn refuted(head: &Witness, difference: Failure) -> Failure {
+pub(crate) fn refuted(head: &HashEvidence, difference: Failure) -> Failure {
     let Failure::Broken(Problem { what, .. }) = difference else {
         return difference;
     };
@@ -278,7 +282,9 @@ pub(crate) fn refuted(head: &Witness, difference: Failure) -> Failure {
 /// # Errors
 /// Never damage: a restore may get around that.
 pub fn try_key(store: &dyn Store, plan: &Plan) -> Result<(), Failure> {
-    let objects = [&plan.base.head].into_iter().chain(plan.pieces.last());
+    let objects = [&plan.full_backup.head]
+        .into_iter()
+        .chain(plan.segments.last());
     let objects: Vec<Object> = objects.copied().collect();
     let mut contents = objects.iter().zip(store.read(objects.clone()));
     contents.try_for_each(|(object, read)| match content_of(object, read) {
@@ -291,7 +297,7 @@ fn broken(what: String) -> Failure {
     Failure::Broken(Problem { what, good: None })
 }
 
-pub(crate) fn damaged(object: &Object, why: impl std::fmt::Display) -> Failure {
+pub(crate) fn corrupt(object: &Object, why: impl std::fmt::Display) -> Failure {
     broken(format!("{object} is corrupt: {why}"))
 }
 
@@ -301,7 +307,7 @@ pub(crate) fn content_of(
 ) -> Result<Bytes, Failure> {
     read.map_err(|why| match why {
         Unreadable::Missing => broken(format!("{object} is missing")),
-        Unreadable::Damaged(why) => damaged(object, why),
+        Unreadable::Corrupt(why) => corrupt(object, why),
         Unreadable::Locked => Failure::Locked,
         Unreadable::Store(why) => Failure::Store(why.message),
     })
@@ -313,7 +319,7 @@ fn blame(object: &Object) -> impl Fn(Fault) -> Failure {
         FaultKind::Corrupted | FaultKind::Gap | FaultKind::Format => {
             broken(format!("{object} can't be used: {}", fault.finding()))
         }
-        _ => Failure::Site(fault),
+        _ => Failure::RestoreContext(fault),
     }
 }
 
@@ -324,45 +330,57 @@ impl Restored {
         self.state.view()
     }
 
-    /// Makes the site's directory the store of a new cluster: see [`State::refound`].
+    /// Makes the site's directory the store of a new cluster: see [`State::start_new_cluster`].
     ///
     /// # Errors
     /// A fault of the site.
     pub fn found(mut self, members: &[Member], term: u64, bump: u64) -> Result<(), Fault> {
         self.save()?;
-        let mut job = self.state.refound(members, term, bump)?;
+        let mut job = self.state.start_new_cluster(members, term, bump)?;
         job.run(&mut self.catalog).map(drop)
     }
 
-    pub(crate) fn from_base(
+    pub(crate) fn from_full_backup(
         store: &dyn Store,
-        base: &Base,
-        head: &Witness,
-        site: &mut Site<'_>,
+        full_backup: &FullBackup,
+        head: &HashEvidence,
+        context: &mut RestoreContext<'_>,
     ) -> Result<Restored, Failure> {
-        site.clear()?;
+        context.clear()?;
         // Segments without a catalog count as damage, so it comes first.
-        let (mut catalog, _) = Catalog::open(site.disk.clone(), site.dir)?;
-        let mut importer = Importer::new(params(), site.disk.clone(), site.dir, site.options())?;
+        let (mut catalog, _) = Catalog::open(context.disk.clone(), context.dir)?;
+        let mut importer = Importer::new(
+            params(),
+            context.disk.clone(),
+            context.dir,
+            context.options(),
+        )?;
         let (mut bucket, mut key) = (Vec::new(), Vec::new());
-        for (part, read) in base.parts.iter().zip(store.read(base.parts.clone())) {
-            let (content, bad) = (content_of(part, read)?, |why: io::Error| damaged(part, why));
+        for (part, read) in full_backup
+            .parts
+            .iter()
+            .zip(store.read(full_backup.parts.clone()))
+        {
+            let (content, bad) = (content_of(part, read)?, |why: io::Error| corrupt(part, why));
             let mut rows = content::open(&content).map_err(bad)?;
             while let Some(value) = rows.row(&mut bucket, &mut key).map_err(bad)? {
                 let bucket = String::from_utf8_lossy(&bucket);
                 importer.row(&bucket, &key, value).map_err(blame(part))?;
             }
-            (site.progress)(part.size)?;
+            (context.progress)(part.size)?;
         }
-        let (mut state, mut job) = importer.finish().map_err(blame(&base.head))?;
+        let (mut state, mut job) = importer.finish().map_err(blame(&full_backup.head))?;
         state.checkpointed(job.run(&mut catalog)?);
-        if state.applied() != (base.at.index, base.at.term) {
-            return Err(damaged(&base.head, "its rows belong to another index"));
+        if state.applied() != (full_backup.at.index, full_backup.at.term) {
+            return Err(corrupt(
+                &full_backup.head,
+                "its rows belong to another index",
+            ));
         }
         let restored = Restored {
-            at: base.at,
+            at: full_backup.at,
             bypassed: Vec::new(),
-            line: base.head.line,
+            timeline: full_backup.head.timeline,
             state,
             catalog,
             unsaved_bytes: 0,
@@ -373,12 +391,15 @@ impl Restored {
     }
 
     /// Whether the log of a later leader does not fit a base that no majority has agreed with.
-    pub(crate) fn contradicts(&self, head: &Witness) -> bool {
+    pub(crate) fn contradicts(&self, head: &HashEvidence) -> bool {
         self.is_wrong && !head.record.is_agreed && self.at.term != head.at.term
     }
 
     /// Compares the data with the hashes of the same index.
-    pub(crate) fn compare(&self, Witness { object, record, .. }: &Witness) -> Result<(), Failure> {
+    pub(crate) fn compare(
+        &self,
+        HashEvidence { object, record, .. }: &HashEvidence,
+    ) -> Result<(), Failure> {
         match Hashes::of(&self.view())?.difference(&record.hashes) {
             None => Ok(()),
             Some(part) => Err(broken(format!(
@@ -395,21 +416,21 @@ impl Restored {
         history: &mut History,
         until: u64,
         wants: &dyn Fn(&Point, u64) -> bool,
-        site: &mut Site<'_>,
+        context: &mut RestoreContext<'_>,
     ) -> Result<bool, Failure> {
         let mut bad = Vec::new();
         'chain: while self.at.index < until {
             let mut chain = history.chain(self.at.index);
-            chain.retain(|(_, piece)| piece.first <= until);
+            chain.retain(|(_, segment)| segment.first <= until);
             let contents = store.read(chain.iter().map(|(object, _)| *object).collect());
-            for ((object, piece), read) in chain.iter().zip(contents) {
+            for ((object, segment), read) in chain.iter().zip(contents) {
                 let before = self.at;
                 let is_missing = read == Err(Unreadable::Missing);
                 let applied = content_of(object, read)
-                    .and_then(|content| self.apply(object, piece, &content, until, wants));
+                    .and_then(|content| self.apply(object, segment, &content, until, wants));
                 let problem = match applied {
                     Ok(false) => {
-                        (site.progress)(object.size)?;
+                        (context.progress)(object.size)?;
                         continue;
                     }
                     Err(Failure::Broken(problem)) if !self.is_wrong => problem,
@@ -422,11 +443,11 @@ impl Restored {
                 bad.push(*object);
                 // The uploader may have joined it with others meanwhile.
                 if is_missing {
-                    let mut lines = store
+                    let mut timelines = store
                         .list()
                         .map_err(|why| Failure::Store(why.message))?
-                        .lines;
-                    *history = lines.remove(&self.line).unwrap_or_default();
+                        .timelines;
+                    *history = timelines.remove(&self.timeline).unwrap_or_default();
                 }
                 history.objects.retain(|object, _| !bad.contains(object));
                 if !is_missing || history.chain(self.at.index).is_empty() {
@@ -447,20 +468,20 @@ impl Restored {
     fn apply(
         &mut self,
         object: &Object,
-        piece: &Piece,
+        segment: &LogSegment,
         content: &[u8],
         until: u64,
         wants: &dyn Fn(&Point, u64) -> bool,
     ) -> Result<bool, Failure> {
-        let bad = |why: io::Error| damaged(object, why);
+        let bad = |why: io::Error| corrupt(object, why);
         let mut entries = content::open(content).map_err(bad)?;
-        for index in piece.first..=piece.last.index.min(until) {
+        for index in segment.first..=segment.last.index.min(until) {
             let next = entries.entry().map_err(bad)?;
             let (time_ms, entry) = (next.filter(|(_, entry)| entry.index() == index))
-                .ok_or_else(|| damaged(object, format!("entry {index} is missing")))?;
+                .ok_or_else(|| corrupt(object, format!("entry {index} is missing")))?;
             let is_foreign = match index.checked_sub(self.at.index) {
                 Some(0) => differ(mark_of(&entry), self.at.mark),
-                Some(1) => index == piece.first && differ(piece.follows, self.at.mark),
+                Some(1) => index == segment.first && differ(segment.follows, self.at.mark),
                 _ => false,
             };
             if is_foreign {
@@ -475,8 +496,8 @@ impl Restored {
                 self.step(&entry, time_ms).map_err(blame(object))?;
             }
         }
-        if self.at.index == piece.last.index && self.at.revision != piece.last.revision {
-            let (got, live) = (self.at.revision, piece.last.revision);
+        if self.at.index == segment.last.index && self.at.revision != segment.last.revision {
+            let (got, live) = (self.at.revision, segment.last.revision);
             self.is_wrong = true;
             return Err(broken(format!(
                 "{object} restores revision {got}, but the cluster was at {live}"

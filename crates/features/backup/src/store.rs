@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::{Inventory, Kind, Line, Object, Scope};
+use crate::{Inventory, Kind, Object, Scope, Timeline};
 
 /// A store of objects. Calls block, and a failed call may still have its effect. No conditional put is
 /// needed: different bytes never get the same name.
@@ -36,7 +36,7 @@ pub trait Store {
     ///
     /// # Errors
     /// As [`Store::list`].
-    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, StoreError>;
+    fn put(&self, timeline: Timeline, kind: Kind, content: Bytes) -> Result<Object, StoreError>;
 
     /// Removes an object, if it is there.
     ///
@@ -52,7 +52,7 @@ pub type Contents<'s> = Box<dyn Iterator<Item = Result<Bytes, Unreadable>> + 's>
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unreadable {
     Missing,
-    Damaged(String),
+    Corrupt(String),
     /// Its checksum is right, but no key opens it.
     Locked,
     /// The store has failed.

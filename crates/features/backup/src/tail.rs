@@ -28,7 +28,7 @@ struct Chunk {
 }
 
 /// Entries for one upload.
-pub(crate) struct Cut {
+pub(crate) struct UploadBatch {
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) first_ms: u64,
     pub(crate) last: Point,
@@ -160,14 +160,14 @@ impl Tail {
     }
 
     /// The entries after `index`, up to about `bytes_max` or a jump of the clock.
-    pub(crate) fn cut(&mut self, index: u64, bytes_max: usize) -> Cut {
+    pub(crate) fn cut(&mut self, index: u64, bytes_max: usize) -> UploadBatch {
         assert!((self.start.index..self.last.index).contains(&index));
         self.close();
         let mut later = (self.chunks.iter()).skip_while(|chunk| chunk.last.index <= index);
         let first = later.next().expect("it ends after the index");
         let bytes = from(first, index + 1);
         let mut size = bytes.len();
-        let mut cut = Cut {
+        let mut cut = UploadBatch {
             first_ms: first_of(&bytes).0,
             chunks: vec![bytes],
             last: first.last,

@@ -4,7 +4,7 @@ use proto::raftpb::Entry;
 
 use crate::content::Record;
 use crate::content::{self, Reader};
-use crate::{DAY_MS, Inventory, Listed, Object, Retention, Target, Wish};
+use crate::{DAY_MS, Inventory, Listed, Object, RestoreTarget, Retention, TargetPoint};
 
 const NAMES: [&str; 6] = [
     "v1-line0001-00000000000000aa/base-000000000005-2-3-1800000000000-77-9-1-2-0-80-123.zst",
@@ -33,9 +33,9 @@ fn inventory_of<'a>(names: impl Iterator<Item = &'a str>) -> Result<Inventory, S
 #[test]
 fn names_of_version_1_keep_their_meaning() {
     let inventory = inventory_of(NAMES.into_iter()).unwrap();
-    let (line, history) = inventory.lines.first_key_value().unwrap();
+    let (timeline, history) = inventory.timelines.first_key_value().unwrap();
     assert_eq!(
-        (line.number, line.cluster_id, history.objects.len()),
+        (timeline.number, timeline.cluster_id, history.objects.len()),
         (1, 0xaa, 6)
     );
     let end = history.restorable().unwrap();
@@ -43,8 +43,8 @@ fn names_of_version_1_keep_their_meaning() {
         (end.index, end.revision, end.time_ms),
         (12, 9, 1_800_000_004_000)
     );
-    assert_eq!(history.proof(), Some((5, 1_800_000_000_500)));
-    assert!(inventory.is_sound());
+    assert_eq!(history.restore_test(), Some((5, 1_800_000_000_500)));
+    assert!(inventory.is_intact());
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn names_of_markers_keep_their_meaning() {
     let with = |marker: &str| {
         let name = format!("v1-line0001-00000000000000aa/{marker}-9-7.zst");
         let mut inventory = inventory_of(NAMES.into_iter().chain([name.as_str()])).unwrap();
-        inventory.lines.pop_first().unwrap().1
+        inventory.timelines.pop_first().unwrap().1
     };
     assert_eq!(with("expired-000000000004").expired(), 4);
     assert!(with("stale-000000000013-3").is_stale());
@@ -63,7 +63,7 @@ fn names_of_markers_keep_their_meaning() {
 fn a_cut_object_is_one_problem() {
     for name in NAMES {
         let mut inventory = inventory_of(NAMES.into_iter()).unwrap();
-        let history = inventory.lines.values_mut().next().unwrap();
+        let history = inventory.timelines.values_mut().next().unwrap();
         let listed = history.objects.get_mut(&Object::parse(name).unwrap());
         listed.unwrap().size -= 1;
         let problems = history.problems();
@@ -78,7 +78,7 @@ fn a_cut_object_is_one_problem() {
 fn foreign_names_are_ignored_and_newer_ones_refused() {
     let (copy, nested) = (format!("{}.bak", NAMES[0]), format!("prod/{}", NAMES[0]));
     let inventory = inventory_of(["notes.txt", &copy, &nested].into_iter()).unwrap();
-    assert!(inventory.lines.is_empty());
+    assert!(inventory.timelines.is_empty());
     assert_eq!(inventory.nested.as_deref(), Some("prod"));
     let newer = inventory_of(["v2-line0001/x"].into_iter()).unwrap_err();
     assert!(newer.contains("format 2"), "{newer}");
@@ -96,32 +96,33 @@ fn changed_listings_never_make_retention_lose_the_newest_point() {
             return;
         };
         for target in [
-            Target::Newest,
-            Target::Time(1_800_000_002_500),
-            Target::Revision(8),
+            TargetPoint::Newest,
+            TargetPoint::Time(1_800_000_002_500),
+            TargetPoint::Revision(8),
         ] {
-            let wish = Wish {
+            let restore_target = RestoreTarget {
                 target,
-                line: None,
+                timeline: None,
                 occurrence: None,
             };
-            let _ = crate::plan(&inventory, wish).map_err(|why| why.text(&|time| time.to_string()));
+            let _ = crate::plan(&inventory, restore_target)
+                .map_err(|why| why.text(&|time| time.to_string()));
         }
         let ends = |inventory: &Inventory| -> Vec<_> {
-            let ends = inventory.lines.values().map(crate::History::restorable);
+            let ends = inventory.timelines.values().map(crate::History::restorable);
             ends.map(|end| end.map(|point| point.index)).collect()
         };
         let before = ends(&inventory);
-        let cleanup = |line: &_| {
+        let cleanup = |timeline: &_| {
             retention
-                .cleanup(&inventory, *line, 1_800_000_000_000 + 99 * DAY_MS)
+                .cleanup(&inventory, *timeline, 1_800_000_000_000 + 99 * DAY_MS)
                 .objects
         };
-        let surplus: Vec<_> = inventory.lines.keys().flat_map(cleanup).collect();
+        let surplus: Vec<_> = inventory.timelines.keys().flat_map(cleanup).collect();
         for object in surplus {
             inventory
-                .lines
-                .get_mut(&object.line)
+                .timelines
+                .get_mut(&object.timeline)
                 .unwrap()
                 .objects
                 .remove(&object);
@@ -159,8 +160,8 @@ fn changed_contents_never_panic() {
 
 #[test]
 fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() {
-    use crate::{Kind, Line, Piece, Point};
-    const LINE: Line = Line {
+    use crate::{Kind, LogSegment, Point, Timeline};
+    const TIMELINE: Timeline = Timeline {
         number: 1,
         cluster_id: 7,
     };
@@ -168,8 +169,8 @@ fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() 
         index,
         ..Point::default()
     };
-    let piece = |first, last| {
-        Kind::Log(Piece {
+    let segment = |first, last| {
+        Kind::Log(LogSegment {
             first,
             first_ms: 0,
             last: at(last),
@@ -177,18 +178,20 @@ fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() 
             begins: false,
         })
     };
-    let base = |index| Kind::Base {
+    let full_backup = |index| Kind::FullBackup {
         at: at(index),
         id: 0,
         parts: 0,
         keys: 0,
         recipients: 0,
     };
-    let small = (1..=20_000).map(|index| piece(index, index));
-    let joined = (0..200).map(|number| piece(100 * number + 1, 100 * number + 100));
-    let kinds = small.chain(joined).chain([base(0), base(15_000)]);
+    let small = (1..=20_000).map(|index| segment(index, index));
+    let joined = (0..200).map(|number| segment(100 * number + 1, 100 * number + 100));
+    let kinds = small
+        .chain(joined)
+        .chain([full_backup(0), full_backup(15_000)]);
     let mut names: Vec<String> = kinds
-        .map(|kind| Object::of(LINE, kind, b"", false).to_string())
+        .map(|kind| Object::of(TIMELINE, kind, b"", false).to_string())
         .collect();
     names.sort();
     let sorted = names.clone();
@@ -205,13 +208,13 @@ fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() 
                     .try_for_each(|name| visit(name, listed).map(drop))
             });
             let inventory = inventory.unwrap();
-            let history = &inventory.lines[&LINE];
+            let history = &inventory.timelines[&TIMELINE];
             assert!(history.objects.len() <= objects_max);
             assert_eq!(inventory.count(), names.len() as u64);
             let spans = history.spans();
             let ends: Vec<_> = spans.iter().map(|s| (s.from.index, s.to.index)).collect();
             assert_eq!(ends, [(oldest, 20_000)]);
-            assert!(inventory.is_sound());
+            assert!(inventory.is_intact());
         }
     }
 }

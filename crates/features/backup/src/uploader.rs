@@ -23,7 +23,8 @@ use state::ReadView;
 
 use crate::tail::Tail;
 use crate::{
-    Conflict, Finding, Line, Piece, Point, Problem, Retention, StoreErrorKind, Upload, Uploaded,
+    Conflict, Finding, LogSegment, Point, Problem, Retention, StoreErrorKind, Timeline, Upload,
+    Uploaded,
 };
 use findings::Findings;
 use schedule::Schedule;
@@ -34,7 +35,7 @@ use states::{Leadership, State};
 const EXPEDITED_MS: u64 = 800;
 /// The longest pause after a failure.
 const PAUSE_MS_MAX: u64 = 8_000;
-/// A follower keeps entries of this age only up to [`Sizes::piece_bytes`].
+/// A follower keeps entries of this age only up to [`Sizes::segment_bytes`].
 const STALE_MS: u64 = 60_000;
 /// A failure that lasts is logged this often, and so is a change that waits this long.
 const REMIND_MS: u64 = 60_000;
@@ -62,10 +63,10 @@ pub struct Options {
     pub upload_interval_ms: u64,
     /// The repository is a directory, so the same URL may name a different one on each machine.
     pub is_directory: bool,
-    /// The timeline of this member's last [`Note::Began`] or [`Note::Continued`], and the term
+    /// The timeline of this member's last [`UploaderEvent::Began`] or [`UploaderEvent::Continued`], and the term
     /// in which it led then, if they are known.
-    pub previous_line: Option<(Line, u64)>,
-    pub proves: bool,
+    pub previous_timeline: Option<(Timeline, u64)>,
+    pub tests_restores: bool,
     pub retention: Retention,
     pub sizes: Sizes,
 }
@@ -75,47 +76,47 @@ pub struct Options {
 pub struct Sizes {
     /// Entries that wait for the store. If there are more, a new base takes their place.
     pub tail_bytes: usize,
-    pub piece_bytes: usize,
+    pub segment_bytes: usize,
     pub part_bytes: usize,
     /// Small pieces are joined when they are this many, or this large together.
-    pub run_pieces: usize,
+    pub run_segments: usize,
     pub run_bytes: usize,
     /// A base is due after this much log, if that is twice the size of the data.
-    pub base_after_bytes: u64,
+    pub full_backup_after_bytes: u64,
 }
 
 impl Default for Sizes {
     fn default() -> Sizes {
         Sizes {
             tail_bytes: 64 << 20,
-            piece_bytes: 4 << 20,
+            segment_bytes: 4 << 20,
             part_bytes: 2 << 20,
-            run_pieces: 128,
+            run_segments: 128,
             run_bytes: 1 << 20,
-            base_after_bytes: 1 << 30,
+            full_backup_after_bytes: 1 << 30,
         }
     }
 }
 
 /// A line for the member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
-    Began(Line),
-    Continued(Line),
+pub enum UploaderEvent {
+    Began(Timeline),
+    Continued(Timeline),
     /// The log can't lead on from this point, so a base follows.
     Gap(Option<Point>),
     /// The newest base is older than this, so another one follows.
     Suspect(Finding),
-    Based(Point),
-    Proven,
-    Damaged(Problem),
+    FullBackupStored(Point),
+    RestoreTested,
+    Corrupt(Problem),
     Failed(String),
     /// A follower could not take over the uploads.
     Unusable(String),
     /// The store refuses to delete surplus objects.
     Undeletable(String),
     /// Another timeline, and its newest point.
-    Conflict(Conflict, Line, Point),
+    Conflict(Conflict, Timeline, Point),
     Recovered,
     /// A change has waited this long, although nothing has failed.
     Slow(u64),
@@ -126,20 +127,20 @@ pub enum Note {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub is_uploading: bool,
-    pub line: Option<Line>,
+    pub timeline: Option<Timeline>,
     pub restorable: Option<Point>,
-    pub base: Option<Point>,
+    pub full_backup: Option<Point>,
     /// Age of the oldest change that can't be restored yet. 0 without one.
     pub behind_ms: u64,
     /// Age of the last proof; without one, of this member's leadership. 0 if proofs are off.
-    pub unproven_ms: u64,
-    pub is_proven: bool,
+    pub unverified_ms: u64,
+    pub is_verified: bool,
     /// A failure that has not passed.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Damage found by the last proof.
-    pub damage: Option<Problem>,
+    pub corruption: Option<Problem>,
     /// Time since a base that is still due first failed. 0 without one.
-    pub base_overdue_ms: u64,
+    pub full_backup_overdue_ms: u64,
     /// Number of objects at the last listing.
     pub objects: u64,
     /// Surplus objects that the last cleanup had to leave.
@@ -147,8 +148,8 @@ pub struct Status {
     /// Number of other timelines with a [`Conflict`].
     pub conflicts: u64,
     pub failures: u64,
-    pub damages: u64,
-    pub bases: u64,
+    pub corruptions: u64,
+    pub full_backups: u64,
 }
 
 /// One of the two threads.
@@ -157,7 +158,7 @@ struct Lane {
     is_busy: bool,
     not_before: u64,
     failures: u32,
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 impl Lane {
@@ -189,7 +190,7 @@ pub struct Uploader {
     reminded: Option<u64>,
     counts: Status,
     /// The driver takes them after each call.
-    notes: Vec<Note>,
+    events: Vec<UploaderEvent>,
 }
 
 fn point_of(view: &ReadView, now: Now) -> Point {
@@ -222,7 +223,7 @@ impl Uploader {
             flush_to: 0,
             reminded: None,
             counts: Status::default(),
-            notes: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -244,8 +245,8 @@ impl Uploader {
             self.findings.of_entries(&self.view, entries);
             let jump = self.tail.push(entries, view.revision(), is_change, now);
             if self.state.leadership().is_some() {
-                self.notes.truncate(64);
-                self.notes.extend(jump.map(Note::ClockWentBack));
+                self.events.truncate(64);
+                self.events.extend(jump.map(UploaderEvent::ClockWentBack));
                 if is_change {
                     self.behind_since.get_or_insert(now.mono_ms);
                 }
@@ -267,7 +268,7 @@ impl Uploader {
             self.behind_since.get_or_insert(now.mono_ms);
             self.flush_to = self.tail.last.index;
             self.uploads.expedite(now);
-            self.notes.push(Note::Suspect(finding));
+            self.events.push(UploaderEvent::Suspect(finding));
         }
     }
 
@@ -282,11 +283,11 @@ impl Uploader {
             self.behind_since = term.map(|_| since_ms);
             self.reminded = None;
             for lane in [&mut self.uploads, &mut self.tasks] {
-                (lane.not_before, lane.failures, lane.trouble) = (0, 0, None);
+                (lane.not_before, lane.failures, lane.last_error) = (0, 0, None);
             }
         }
         if term.is_none() {
-            let most = self.options.sizes.piece_bytes;
+            let most = self.options.sizes.segment_bytes;
             let is_stale = |last: &Point| {
                 last.time_ms.abs_diff(now.wall_ms) > STALE_MS + self.options.upload_interval_ms
             };
@@ -298,7 +299,7 @@ impl Uploader {
         if let State::Uploading(leadership, cursor) = &state {
             let term = self.state.leadership().map(|listed| listed.term);
             assert_eq!(term, Some(leadership.term), "a listing precedes uploads");
-            assert_eq!(cursor.line.cluster_id, self.options.cluster_id);
+            assert_eq!(cursor.timeline.cluster_id, self.options.cluster_id);
             assert!(cursor.sent.index <= self.tail.last.index, "the log is ours");
         }
         self.epoch += 1;
@@ -338,27 +339,27 @@ impl Uploader {
             let was_streaming = cursor.is_streaming();
             cursor.skip(&self.tail);
             if was_streaming && !cursor.is_streaming() {
-                self.notes.push(Note::Gap(cursor.restorable));
+                self.events.push(UploaderEvent::Gap(cursor.restorable));
             }
         }
         let sent = cursor.sent.index;
         self.tail.trim(|_, last| last.index <= sent);
-        let is_large = self.tail.bytes >= sizes.piece_bytes.min(sizes.tail_bytes / 4);
+        let is_large = self.tail.bytes >= sizes.segment_bytes.min(sizes.tail_bytes / 4);
         let is_wanted = self.tail.changed.max(self.flush_to) > sent || is_large;
         let is_due = now.mono_ms >= lane.not_before || is_large && lane.failures == 0;
         if sent == self.tail.last.index || !is_wanted || !is_due {
             return None;
         }
         (lane.is_busy, lane.not_before) = (true, now.mono_ms + self.options.upload_interval_ms);
-        let cut = self.tail.cut(sent, sizes.piece_bytes);
+        let cut = self.tail.cut(sent, sizes.segment_bytes);
         assert!(cut.last.index > sent, "a piece has entries");
         if cut.last.index < self.tail.last.index {
             lane.not_before = 0;
         }
         Some(Upload {
             epoch: self.epoch,
-            line: cursor.line,
-            piece: Piece {
+            timeline: cursor.timeline,
+            segment: LogSegment {
                 first: sent + 1,
                 first_ms: cut.first_ms,
                 last: cut.last,
@@ -380,11 +381,11 @@ impl Uploader {
             return;
         };
         let next = cursor.sent.index + 1;
-        assert_eq!(uploaded.piece.first, next, "pieces leave no gap");
+        assert_eq!(uploaded.segment.first, next, "pieces leave no gap");
         cursor.run = uploaded.run;
         match &uploaded.outcome {
             Ok(object) => {
-                cursor.logged(uploaded.piece.last);
+                cursor.logged(uploaded.segment.last);
                 cursor.written.push(*object);
                 cursor.stored_finding = cursor.stored_finding.max(uploaded.finding);
                 self.schedule.uploaded(now);
@@ -396,7 +397,7 @@ impl Uploader {
             // A listing would add to the load of a store that throttles.
             Err(why) if why.kind == StoreErrorKind::Retryable => self.schedule.tidy_soon(now),
             // A cleanup may free space, or the directory may have been emptied.
-            Err(_) => self.schedule.survey_at = 0,
+            Err(_) => self.schedule.scan_at = 0,
         }
         let failure = uploaded.outcome.err().map(String::from);
         self.ended(|this| &mut this.uploads, failure, now);
@@ -418,27 +419,27 @@ impl Uploader {
     /// Notes the end of a job of one lane.
     fn ended(&mut self, of: fn(&mut Uploader) -> &mut Lane, failure: Option<String>, now: Now) {
         let Some(why) = failure else {
-            (of(self).failures, of(self).trouble) = (0, None);
-            if self.trouble().is_none() && !self.is_slow(now) && self.reminded.take().is_some() {
-                self.notes.push(Note::Recovered);
+            (of(self).failures, of(self).last_error) = (0, None);
+            if self.last_error().is_none() && !self.is_slow(now) && self.reminded.take().is_some() {
+                self.events.push(UploaderEvent::Recovered);
             }
             return;
         };
         let lane = of(self);
         lane.not_before = now.mono_ms + PAUSE_MS_MAX.min(250 << lane.failures.min(16));
         lane.failures += 1;
-        lane.trouble = Some(why.clone());
+        lane.last_error = Some(why.clone());
         self.counts.failures += 1;
-        self.remind(Note::Failed(why), now);
+        self.remind(UploaderEvent::Failed(why), now);
     }
 
-    fn trouble(&self) -> Option<&String> {
+    fn last_error(&self) -> Option<&String> {
         let overdue = self.schedule.overdue.as_ref().map(|(_, why)| why);
         let lanes = self
             .uploads
-            .trouble
+            .last_error
             .as_ref()
-            .or(self.tasks.trouble.as_ref());
+            .or(self.tasks.last_error.as_ref());
         lanes.or(overdue).or(self.schedule.unlistable.as_ref())
     }
 
@@ -451,20 +452,25 @@ impl Uploader {
         self.behind_ms(now) >= REMIND_MS + self.options.upload_interval_ms
     }
 
-    fn remind(&mut self, note: Note, now: Now) {
+    fn remind(&mut self, event: UploaderEvent, now: Now) {
         if self.reminded.is_none_or(|at| now.mono_ms >= at + REMIND_MS) {
             self.reminded = Some(now.mono_ms);
-            self.notes.push(note);
+            self.events.push(event);
         }
     }
 
     /// Takes the lines for the log. Call it from a third thread too, because the store may hang.
-    pub fn notes(&mut self, now: Now) -> Vec<Note> {
+    pub fn events(&mut self, now: Now) -> Vec<UploaderEvent> {
         if self.is_slow(now) {
-            let slow = Note::Slow(self.behind_ms(now));
-            self.remind(self.trouble().cloned().map_or(slow, Note::Failed), now);
+            let slow = UploaderEvent::Slow(self.behind_ms(now));
+            self.remind(
+                self.last_error()
+                    .cloned()
+                    .map_or(slow, UploaderEvent::Failed),
+                now,
+            );
         }
-        std::mem::take(&mut self.notes)
+        std::mem::take(&mut self.events)
     }
 
     /// For the metrics and the console.
@@ -472,28 +478,31 @@ impl Uploader {
     pub fn status(&self, now: Now) -> Status {
         let since = match &self.state {
             State::Follower(standby) => {
-                let trouble = standby.trouble.clone();
+                let last_error = standby.last_error.clone();
                 return Status {
-                    trouble,
+                    last_error,
                     ..self.counts.clone()
                 };
             }
             State::Listing(leadership) | State::Uploading(leadership, _) => leadership.since_ms,
         };
         let cursor = self.state.cursor();
-        let proven = cursor.and_then(|cursor| cursor.proven_ms);
-        let unproven_ms = now.mono_ms.saturating_sub(proven.unwrap_or(since));
+        let verified = cursor.and_then(|cursor| cursor.verified_ms);
+        let unverified_ms = now.mono_ms.saturating_sub(verified.unwrap_or(since));
         Status {
             is_uploading: true,
-            line: cursor.map(|cursor| cursor.line),
+            timeline: cursor.map(|cursor| cursor.timeline),
             restorable: cursor.and_then(|cursor| cursor.restorable),
-            base: cursor.and_then(|cursor| cursor.base),
+            full_backup: cursor.and_then(|cursor| cursor.full_backup),
             behind_ms: self.behind_ms(now),
-            unproven_ms: unproven_ms * u64::from(self.options.proves),
-            is_proven: proven.is_some(),
-            trouble: (self.trouble().or(self.schedule.unprovable.as_ref())).cloned(),
-            damage: cursor.and_then(|cursor| cursor.damage.clone()),
-            base_overdue_ms: (self.schedule.overdue.as_ref())
+            unverified_ms: unverified_ms * u64::from(self.options.tests_restores),
+            is_verified: verified.is_some(),
+            last_error: (self
+                .last_error()
+                .or(self.schedule.restore_test_error.as_ref()))
+            .cloned(),
+            corruption: cursor.and_then(|cursor| cursor.corruption.clone()),
+            full_backup_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
             objects: self.schedule.objects,
             undeletable: self.schedule.undeletable,

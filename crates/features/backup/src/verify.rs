@@ -1,15 +1,16 @@
 //! Restores each base, follows the log to the next one, and compares with the hashes of the live data.
 
-use crate::evidence::{self, Witness};
+use crate::evidence::{self, HashEvidence};
 use crate::replay::{content_of, refuted};
 use crate::{
-    Base, Failure, History, Kind, Object, Point, Problem, Restored, Site, Store, Unreadable,
+    Failure, FullBackup, History, Kind, Object, Point, Problem, RestoreContext, Restored, Store,
+    Unreadable,
 };
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    pub bases: Vec<Verified>,
+    pub full_backups: Vec<Verified>,
     pub problems: Vec<Problem>,
 }
 
@@ -33,35 +34,35 @@ pub fn verify(
     store: &dyn Store,
     history: &History,
     first: u64,
-    site: &mut Site<'_>,
+    context: &mut RestoreContext<'_>,
 ) -> Result<Report, Failure> {
-    let (mut report, mut bases) = (Report::default(), history.bases());
-    bases.retain(|base| base.at.index >= first);
+    let (mut report, mut full_backups) = (Report::default(), history.full_backups());
+    full_backups.retain(|full_backup| full_backup.at.index >= first);
     // For each base in the report, the number of problems before it.
     let (mut counts, mut bad) = (Vec::new(), Vec::new());
-    while let Some(base) = bases.get(counts.len()) {
-        let (index, count) = (base.at.index, report.problems.len());
+    while let Some(full_backup) = full_backups.get(counts.len()) {
+        let (index, count) = (full_backup.at.index, report.problems.len());
         let mut check = Check {
             store,
             history: history.clone(),
-            next: bases.get(counts.len() + 1),
-            good: report.bases.last().and_then(|before| before.to),
+            next: full_backups.get(counts.len() + 1),
+            good: report.full_backups.last().and_then(|before| before.to),
             problems: &mut report.problems,
             is_confirmed: false,
         };
-        match check.base(base, site) {
+        match check.full_backup(full_backup, context) {
             Ok(verified) => {
-                report.bases.push(verified);
+                report.full_backups.push(verified);
                 counts.push(count);
             }
             Err(Failure::Broken(problem) | Failure::Wrong(problem)) => {
                 report.problems.truncate(count);
                 bad.push((index, problem.what));
-                bases.remove(counts.len());
+                full_backups.remove(counts.len());
                 // Like a restore, go on from the base before.
                 let leads_here =
                     |before: &mut Verified| before.to.is_none_or(|to| to.index >= index);
-                if report.bases.pop_if(leads_here).is_some() {
+                if report.full_backups.pop_if(leads_here).is_some() {
                     report
                         .problems
                         .truncate(counts.pop().expect("one for each"));
@@ -75,7 +76,7 @@ pub fn verify(
     }
     let named = history.problems_after(first);
     if !report.problems.is_empty() || !named.is_empty() {
-        report.add_unreached(store, history, first, site)?;
+        report.add_unreached(store, history, first, context)?;
     }
     report.problems.extend(named);
     Ok(report)
@@ -83,8 +84,11 @@ pub fn verify(
 
 impl Report {
     fn add(&mut self, index: u64, what: String) {
-        let before = self.bases.iter().rfind(|base| base.from.index <= index);
-        let good = before.and_then(|base| base.to);
+        let before = self
+            .full_backups
+            .iter()
+            .rfind(|full_backup| full_backup.from.index <= index);
+        let good = before.and_then(|full_backup| full_backup.to);
         self.problems.push(Problem { what, good });
     }
 
@@ -94,13 +98,15 @@ impl Report {
         store: &dyn Store,
         history: &History,
         first: u64,
-        site: &mut Site<'_>,
+        context: &mut RestoreContext<'_>,
     ) -> Result<(), Failure> {
         let is_reached = |object: &Object| {
-            self.bases
+            self.full_backups
                 .iter()
                 .any(|Verified { from, to, .. }| match object.kind {
-                    Kind::Base { .. } | Kind::Part { .. } => object.kind.index() == from.index,
+                    Kind::FullBackup { .. } | Kind::Part { .. } => {
+                        object.kind.index() == from.index
+                    }
                     _ => {
                         to.is_some_and(|to| (from.index..=to.index).contains(&object.kind.index()))
                     }
@@ -119,7 +125,7 @@ impl Report {
                 Err(why @ Failure::Store(_)) => return Err(why),
                 _ => {}
             }
-            (site.progress)(object.size)?;
+            (context.progress)(object.size)?;
         }
         Ok(())
     }
@@ -129,7 +135,7 @@ impl Report {
 struct Check<'a> {
     store: &'a dyn Store,
     history: History,
-    next: Option<&'a Base>,
+    next: Option<&'a FullBackup>,
     good: Option<Point>,
     problems: &'a mut Vec<Problem>,
     /// A majority or another member had the same data, or the next base has, and that is checked next.
@@ -138,23 +144,31 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Damage is an error only if it is in the base.
-    fn base(&mut self, base: &Base, site: &mut Site<'_>) -> Result<Verified, Failure> {
+    fn full_backup(
+        &mut self,
+        full_backup: &FullBackup,
+        context: &mut RestoreContext<'_>,
+    ) -> Result<Verified, Failure> {
         let mut verified = Verified {
-            from: base.at,
+            from: full_backup.at,
             to: None,
             compared: 0,
             locked: 0,
         };
         let mut unread = Vec::new();
         let until = self.next.map_or(u64::MAX, |next| next.at.index);
-        let mut reached = base.at.index;
-        let restored = Witness::read(self.store, &base.head)
-            .and_then(|head| Ok((Restored::from_base(self.store, base, &head, site)?, head)));
+        let mut reached = full_backup.at.index;
+        let restored = HashEvidence::read(self.store, &full_backup.head).and_then(|head| {
+            Ok((
+                Restored::from_full_backup(self.store, full_backup, &head, context)?,
+                head,
+            ))
+        });
         match restored {
             Ok((mut restored, head)) => {
-                (verified.compared, self.good) = (1, Some(base.at));
+                (verified.compared, self.good) = (1, Some(full_backup.at));
                 self.is_confirmed = head.record.is_agreed;
-                let followed = match self.log(&mut restored, &head, until, &mut verified, site) {
+                let followed = match self.log(&mut restored, &head, until, &mut verified, context) {
                     Err(why) if restored.contradicts(&head) && !self.is_confirmed => {
                         Err(refuted(&head, why))
                     }
@@ -163,33 +177,33 @@ impl Check<'_> {
                 verified.to = self.good;
                 reached = restored.at.index;
                 if !matches!(followed, Err(Failure::Locked)) {
-                    followed.or_else(|why| self.note(why))?;
+                    followed.or_else(|why| self.event(why))?;
                     return match head.suspicion(&self.history) {
                         Some(finding) if !self.is_confirmed => Err(Failure::Wrong(Problem {
-                            what: evidence::unconfirmed(&base.head, finding),
+                            what: evidence::unconfirmed(&full_backup.head, finding),
                             good: None,
                         })),
                         _ => Ok(verified),
                     };
                 }
             }
-            Err(Failure::Locked) => unread.clone_from(&base.parts),
+            Err(Failure::Locked) => unread.clone_from(&full_backup.parts),
             Err(why) => return Err(why),
         }
         let chain = self.history.chain(reached).into_iter();
         unread.extend(chain.filter_map(|(object, p)| (p.first <= until).then_some(object)));
         verified.locked = unread.len() as u64;
-        self.checksums(&unread, site)?;
+        self.checksums(&unread, context)?;
         Ok(verified)
     }
 
     fn log(
         &mut self,
         restored: &mut Restored,
-        head: &Witness,
+        head: &HashEvidence,
         until: u64,
         verified: &mut Verified,
-        site: &mut Site<'_>,
+        context: &mut RestoreContext<'_>,
     ) -> Result<(), Failure> {
         let from = restored.at.index;
         let end = self.history.chain(from).last().map(|(_, p)| p.last.index);
@@ -202,7 +216,7 @@ impl Check<'_> {
         let stops: Vec<_> = hashes.chain([(end, next)]).collect();
         for (index, recorded) in stops {
             let followed =
-                restored.follow(self.store, &mut self.history, index, &|_, _| true, site);
+                restored.follow(self.store, &mut self.history, index, &|_, _| true, context);
             followed?;
             let good = Some(restored.at);
             let found = restored.bypassed.drain(..);
@@ -213,11 +227,11 @@ impl Check<'_> {
                 break;
             }
             if let Some(object) = recorded {
-                match Witness::read(self.store, &object) {
-                    Ok(witness) => verified.compared += self.compare(restored, head, &witness)?,
+                match HashEvidence::read(self.store, &object) {
+                    Ok(evidence) => verified.compared += self.compare(restored, head, &evidence)?,
                     // The next base has its own check.
                     Err(_) if recorded == next => {}
-                    Err(why) => self.note(why)?,
+                    Err(why) => self.event(why)?,
                 }
             }
             self.good = good;
@@ -229,12 +243,15 @@ impl Check<'_> {
     fn compare(
         &mut self,
         restored: &Restored,
-        head: &Witness,
-        witness: &Witness,
+        head: &HashEvidence,
+        evidence: &HashEvidence,
     ) -> Result<u64, Failure> {
-        let is_next = self.next.is_some_and(|next| next.head == witness.object);
-        let is_independent = witness.is_independent_of(head);
-        match (restored.compare(witness), witness.suspicion(&self.history)) {
+        let is_next = self.next.is_some_and(|next| next.head == evidence.object);
+        let is_independent = evidence.is_independent_of(head);
+        match (
+            restored.compare(evidence),
+            evidence.suspicion(&self.history),
+        ) {
             (Ok(()), suspicion) => {
                 self.is_confirmed |= is_next || is_independent && suspicion.is_none();
                 Ok(1)
@@ -245,26 +262,30 @@ impl Check<'_> {
         }
     }
 
-    fn checksums(&mut self, objects: &[Object], site: &mut Site<'_>) -> Result<(), Failure> {
+    fn checksums(
+        &mut self,
+        objects: &[Object],
+        context: &mut RestoreContext<'_>,
+    ) -> Result<(), Failure> {
         let mut is_whole = true;
         for (object, read) in objects.iter().zip(self.store.read(objects.to_vec())) {
             match (content_of(object, read), object.kind) {
-                (Ok(_) | Err(Failure::Locked), Kind::Log(piece)) if is_whole => {
-                    self.good = Some(piece.last);
+                (Ok(_) | Err(Failure::Locked), Kind::Log(segment)) if is_whole => {
+                    self.good = Some(segment.last);
                 }
                 (Ok(_) | Err(Failure::Locked), _) => {}
                 (Err(why), _) => {
                     is_whole = false;
-                    self.note(why)?;
+                    self.event(why)?;
                 }
             }
-            (site.progress)(object.size)?;
+            (context.progress)(object.size)?;
         }
         Ok(())
     }
 
     /// Keeps damage for the report, and passes other failures on.
-    fn note(&mut self, failure: Failure) -> Result<(), Failure> {
+    fn event(&mut self, failure: Failure) -> Result<(), Failure> {
         let Failure::Broken(Problem { what, good }) = failure else {
             return Err(failure);
         };

@@ -42,7 +42,7 @@ pub async fn clients(domain: &str, name: &str) -> Result<Vec<Endpoint>, String> 
 
 /// The member that asks.
 #[derive(Clone, Copy, Debug)]
-pub struct Asking<'a> {
+pub struct LocalMember<'a> {
     pub name: &'a str,
     pub advertised: &'a [Url],
 }
@@ -55,10 +55,10 @@ pub struct Asking<'a> {
 pub async fn members(
     domain: &str,
     name: &str,
-    asking: Asking<'_>,
+    local_member: LocalMember<'_>,
 ) -> Result<Vec<(String, Url)>, String> {
     let mut own = Vec::new();
-    for url in asking.advertised {
+    for url in local_member.advertised {
         let addresses = addresses(url.host_port()).await;
         let addresses =
             addresses.map_err(|why| format!("error querying DNS SRV records: {why}"))?;
@@ -85,16 +85,16 @@ pub async fn members(
                 ));
                 return false;
             }
-            members.push((asking.name.to_owned(), url.clone()));
+            members.push((local_member.name.to_owned(), url.clone()));
             true
         });
         let shown: Vec<_> = here.into_iter().map(|(url, _)| url).collect();
         tracing::info!(
             "service-scheme" = scheme,
             "service-name" = service,
-            "server-name" = asking.name,
+            "server-name" = local_member.name,
             "discovery-srv" = domain,
-            "advertise-peer-urls" = show_list(asking.advertised),
+            "advertise-peer-urls" = show_list(local_member.advertised),
             "found-cluster" = show_list(&shown),
             error = last.as_deref(),
             "get cluster for {service} SRV"

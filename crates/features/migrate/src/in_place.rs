@@ -10,7 +10,7 @@ use state::{Importer, Params};
 use storage::bolt::Entry;
 use storage::catalog::Catalog;
 use storage::datadir::Layout;
-use storage::datadir::conversion::{Owner, Switch, is_interrupted};
+use storage::datadir::conversion::{Conversion, Owner, is_interrupted};
 use storage::disk::Disk;
 use storage::fault::Fault;
 use storage::segments::SegmentsOptions;
@@ -22,15 +22,15 @@ use crate::{Progress, Source, need_space};
 /// Bytes of entries that are written at once, and of rows between two reports of progress.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// Replaces the files of etcd, which `source` has read under the lock of `switch`. The entries that the
+/// Replaces the files of etcd, which `source` has read under the lock of `conversion`. The entries that the
 /// backend file lacks are applied by the next start.
 ///
 /// # Errors
 /// Damage in the backend file, too little space, those of `progress` and of the disk.
-pub fn take_over(
+pub fn migrate_in_place(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    switch: &mut Switch,
+    conversion: &mut Conversion,
     source: &Source,
     options: wal::Options,
     progress: &mut Progress<'_>,
@@ -42,14 +42,14 @@ pub fn take_over(
     let done = need_space(&**disk, &layout.member_dir(), bytes)
         .and_then(|()| need_space(&**disk, &layout.wal_dir(), source.log_bytes()))
         .and_then(|()| {
-            switch.to(Owner::Quorate, |staging| {
+            conversion.to(Owner::Quorate, |staging| {
                 write_store(disk, &staging.data, source, progress)?;
                 write_log(disk, &staging.log, source, options)
             })
         });
     done.map_err(|fault| {
-        let is_unchanged =
-            is_interrupted(&**disk, layout) == Ok(false) && switch.owner() == Ok(Some(Owner::Etcd));
+        let is_unchanged = is_interrupted(&**disk, layout) == Ok(false)
+            && conversion.owner() == Ok(Some(Owner::Etcd));
         match is_unchanged {
             true => explained(layout, &fault),
             false => fault,

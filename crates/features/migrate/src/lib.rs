@@ -1,11 +1,11 @@
 //! Makes the data directory of a member of etcd one of ours, and the other way round.
 //!
 //! ```text
-//!   etcd's files --Source::read--> Source --take_over--> store and log --back--> etcd's files
+//!   etcd's files --Source::read--> Source --migrate_in_place--> store and log --back--> etcd's files
 //! ```
 //!
 //! The member keeps its id, term, vote and entries. A refusal comes before the first change, and says
-//! how to go on. `storage::datadir::switch` makes the change atomic.
+//! how to go on. `storage::datadir::conversion` makes the change atomic.
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
@@ -25,9 +25,9 @@ use storage::fault::{Fault, FaultKind};
 use storage::human;
 
 pub use backup::backup;
-pub use in_place::take_over;
-pub use new_cluster::refound;
-pub use rollback::{Returned, back};
+pub use in_place::migrate_in_place;
+pub use new_cluster::start_new_cluster;
+pub use rollback::{RollbackSummary, roll_back};
 pub use source::{Size, Source};
 
 /// Gets the bytes done so far and in all. An error ends the work, and leaves the directory as it was.

@@ -19,7 +19,7 @@ use crate::opened::Opened;
 ///
 /// # Errors
 /// The data is corrupt or has a corruption alarm; those of the disk.
-pub fn refound(
+pub fn start_new_cluster(
     disk: &Arc<dyn Disk>,
     from: &Layout,
     store: &Path,
@@ -51,7 +51,7 @@ pub fn refound(
     while state.maintain(usize::MAX) {}
     let done = state.checkpoint().run(&mut catalog)?;
     state.checkpointed(done);
-    let mut job = state.refound(std::slice::from_ref(member), term, bump)?;
+    let mut job = state.start_new_cluster(std::slice::from_ref(member), term, bump)?;
     job.run(&mut catalog)?;
     (disk.sync_dir(store)).map_err(|error| Fault::sync_failed(store.display(), &error))?;
     Ok(former)

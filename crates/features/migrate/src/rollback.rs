@@ -12,7 +12,7 @@ use state::membership::{self, Witness, id_to_hex};
 use state::version::Version;
 use state::{BUCKETS, ReadView, RowWalk, alarm, v2};
 use storage::bolt::{Planner, Row};
-use storage::datadir::conversion::{Owner, Staging, Switch};
+use storage::datadir::conversion::{Conversion, Owner, Staging};
 use storage::datadir::{Layout, need_log};
 use storage::disk::Disk;
 use storage::etcd;
@@ -29,7 +29,7 @@ const ETCD_LOG_BYTES: u64 = 2 * 64_000_000;
 
 /// What the directory of etcd has.
 #[derive(Debug)]
-pub struct Returned {
+pub struct RollbackSummary {
     pub identity: Identity,
     pub revision: i64,
     pub last_index: u64,
@@ -45,17 +45,17 @@ pub(crate) struct Member {
     pub(crate) uncommitted: Vec<Entry>,
 }
 
-/// Replaces our files, which `switch` has locked, by those of etcd `target`.
+/// Replaces our files, which `conversion` has locked, by those of etcd `target`.
 ///
 /// # Errors
 /// All that `target` can't hold; too little space; those of `progress` and of the disk.
-pub fn back(
+pub fn roll_back(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
-    switch: &mut Switch,
+    conversion: &mut Conversion,
     target: Version,
     progress: &mut Progress<'_>,
-) -> Result<Returned, Fault> {
+) -> Result<RollbackSummary, Fault> {
     let member = Member::read(disk, layout)?;
     let obstacles = obstacles(&member, target);
     if !obstacles.is_empty() {
@@ -76,13 +76,13 @@ pub fn back(
     let plan = planner.finish();
     let other = member.view.v2().memory_bytes() + (1 << 20);
     need_space(&**disk, &layout.member_dir(), plan.bytes() + other)?;
-    switch.to(Owner::Etcd, |staging| {
+    conversion.to(Owner::Etcd, |staging| {
         let path = etcd::backend_path(&staging.data);
         let rows = Rows::of(&member.view, version);
         etcd::write_backend(&**disk, &path, plan, rows, progress)?;
         write_raft(&**disk, staging, &member, version, target)
     })?;
-    Ok(Returned {
+    Ok(RollbackSummary {
         identity: member.identity,
         revision: member.view.revision(),
         last_index: member.view.applied().0 + member.uncommitted.len() as u64,

@@ -332,7 +332,7 @@ fn newest_snapshot(
     records: &[proto::walpb::Snapshot],
     log: &Log,
 ) -> Result<Option<Snapshot>, Fault> {
-    let mut damage = None;
+    let mut corruption = None;
     let mut found = None;
     for record in records {
         match snap::read(disk, &layout.etcds_dir(), record.index(), record.term()) {
@@ -341,12 +341,14 @@ fn newest_snapshot(
                 found = Some((record.index(), snapshot));
                 break;
             }
-            Err(fault) if fault.kind() == FaultKind::Corrupted => damage = damage.or(Some(fault)),
+            Err(fault) if fault.kind() == FaultKind::Corrupted => {
+                corruption = corruption.or(Some(fault))
+            }
             Err(fault) => return Err(fault),
         }
     }
     let next = found.as_ref().map_or(0, |(index, _)| *index) + 1;
-    match damage {
+    match corruption {
         Some(fault) if log.term_and_bytes(next).is_none() => Err(fault),
         _ => Ok(found.map(|(_, snapshot)| snapshot)),
     }

@@ -9,7 +9,7 @@ use proto::etcdserverpb as pb;
 use proto::raftpb::{self, Entry, HardState};
 use state::membership::{self, ChangeContext};
 use state::version::Version;
-use storage::datadir::conversion::{Owner, Switch};
+use storage::datadir::conversion::{Conversion, Owner};
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::enumerate::{Limits, crash_states};
 use storage::disk::{self, Disk, MemDisk, Open};
@@ -18,7 +18,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::wal::{self, Batch, Identity};
 
 use crate::rollback::Member;
-use crate::{Source, back, take_over};
+use crate::{Source, migrate_in_place, roll_back};
 
 const ID: Identity = Identity {
     cluster_id: 0xc1,
@@ -126,21 +126,23 @@ fn theirs(layout: &Layout) -> MemDisk {
 }
 
 fn go_back(disk: &MemDisk, layout: &Layout, to: Version) -> Result<(), Fault> {
-    let mut switch = Switch::lock(shared(disk), layout.clone())?;
-    if switch.owner()? == Some(Owner::Quorate) {
-        back(&shared(disk), layout, &mut switch, to, &mut |_, _| Ok(()))?;
+    let mut conversion = Conversion::lock(shared(disk), layout.clone())?;
+    if conversion.owner()? == Some(Owner::Quorate) {
+        roll_back(&shared(disk), layout, &mut conversion, to, &mut |_, _| {
+            Ok(())
+        })?;
     }
     Ok(())
 }
 
 fn start(disk: &MemDisk, layout: &Layout) -> Result<(), Fault> {
-    let mut switch = Switch::lock(shared(disk), layout.clone())?;
-    if switch.owner()? == Some(Owner::Etcd) {
+    let mut conversion = Conversion::lock(shared(disk), layout.clone())?;
+    if conversion.owner()? == Some(Owner::Etcd) {
         let source = Source::read(disk, layout)?.expect("it has data");
-        take_over(
+        migrate_in_place(
             &shared(disk),
             layout,
-            &mut switch,
+            &mut conversion,
             &source,
             options(),
             &mut |_, _| Ok(()),
@@ -301,12 +303,12 @@ fn a_full_disk_or_a_stop_leaves_etcds_directory_as_it_was() {
     let refused = start(&disk, layout).unwrap_err();
     assert_eq!(refused.kind(), FaultKind::NoSpace, "{refused}");
     disk.faults(|faults| faults.capacity_bytes = None);
-    let mut switch = Switch::lock(shared(&disk), layout.clone()).unwrap();
-    let stopped = switch.to(Owner::Quorate, |staging| {
+    let mut conversion = Conversion::lock(shared(&disk), layout.clone()).unwrap();
+    let stopped = conversion.to(Owner::Quorate, |staging| {
         disk.open(&staging.log.join("half"), Open::Create).unwrap();
         Err(refused.clone())
     });
-    drop(switch);
+    drop(conversion);
     assert_eq!(stopped, Err(refused));
     assert!(files(&disk, Path::new("data")) == before);
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use discovery::srv;
-use logging::{Level, Note};
+use logging::{Level, LogRecord};
 use transport::dial::Dialer;
 use transport::go_errors;
 use transport::tls::{Connector, ToolOptions};
@@ -27,7 +27,7 @@ pub async fn discover(
             .collect()
     };
     let note = |level, text: &str, found: &[srv::Endpoint]| {
-        Note::new(level, text)
+        LogRecord::new(level, text)
             .with("srv-server", domain)
             .with("endpoints", shown(found))
     };

@@ -31,6 +31,6 @@ mod value;
 pub use follow::{Source, watch_listing};
 pub use layout::{PREFIX, Prefixes};
 pub use limits::Limits;
-pub use listing::{LeftOut, ListedInstance, ListedService, Listing};
+pub use listing::{IgnoredKey, ListedInstance, ListedService, Listing};
 pub use server::{Host, Ports, Server};
-pub use settings::{Given, Mistake, Settings};
+pub use settings::{Given, OptionError, Settings};

@@ -25,7 +25,7 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Listing {
     pub services: Vec<ListedService>,
-    pub left_out: Vec<LeftOut>,
+    pub left_out: Vec<IgnoredKey>,
 }
 
 /// A name and its instances.
@@ -58,7 +58,7 @@ pub struct ListedInstance {
 
 /// A key below the prefix that is no instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct LeftOut {
+pub struct IgnoredKey {
     pub key: String,
     api: Api,
     pub reason: String,
@@ -97,12 +97,12 @@ impl Listing {
             }
         })
         .await?;
-        for (key, value, life) in v2_bodies
+        for (key, value, lifetime) in v2_bodies
             .iter()
             .filter_map(|body| v2::keys(body, 0))
             .flatten()
         {
-            directory.put(Api::V2, key.as_bytes(), value.as_bytes(), life);
+            directory.put(Api::V2, key.as_bytes(), value.as_bytes(), lifetime);
         }
         Ok(Listing::of(&directory))
     }
@@ -112,12 +112,12 @@ impl Listing {
             name: name.to_owned(),
             instances: service.entries().map(listed).collect(),
         });
-        let left_out = directory.left_out().map(|(key, why)| LeftOut {
+        let left_out = directory.left_out().map(|(key, why)| IgnoredKey {
             key: String::from_utf8_lossy(&key.bytes).into_owned(),
             api: key.api,
             reason: why.to_owned(),
         });
-        let overflow = (directory.overflow > 0).then(|| LeftOut {
+        let overflow = (directory.overflow > 0).then(|| IgnoredKey {
             key: String::new(),
             api: Api::V3,
             reason: format!(
@@ -136,7 +136,7 @@ impl Listing {
     pub fn keep(&mut self, prefixes: &Prefixes, name: &str) {
         self.services
             .retain(|service| service.name.eq_ignore_ascii_case(name));
-        self.left_out.retain(|LeftOut { key, .. }| {
+        self.left_out.retain(|IgnoredKey { key, .. }| {
             let parts = prefixes.locate(key.as_bytes());
             key.is_empty()
                 || parts.is_some_and(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes()))

@@ -9,7 +9,7 @@ use contain::Boundary;
 use transport::listen::{BindError, Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
-use crate::agent::cache_file::CopyFile;
+use crate::agent::cache_file::CacheFile;
 use crate::catalog::Catalog;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
@@ -104,7 +104,7 @@ impl Server {
         Ports { dns, catalog }: Ports,
         source: Source,
         host: Host,
-        copy: Option<CopyFile>,
+        copy: Option<CacheFile>,
     ) -> Result<Server, String> {
         for port in &dns {
             tracing::info!(

@@ -45,9 +45,9 @@ pub(crate) struct Zones {
 
 /// The name of a flag, and what is wrong with it.
 #[derive(Debug)]
-pub struct Mistake(pub &'static str, pub String);
+pub struct OptionError(pub &'static str, pub String);
 
-impl std::fmt::Display for Mistake {
+impl std::fmt::Display for OptionError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "--{}: {}", self.0, self.1)
     }
@@ -56,8 +56,8 @@ impl std::fmt::Display for Mistake {
 impl Settings {
     /// # Errors
     /// The first option that can't be used.
-    pub fn new(given: &Given) -> Result<Settings, Mistake> {
-        let of = |flag| move |why| Mistake(flag, why);
+    pub fn new(given: &Given) -> Result<Settings, OptionError> {
+        let of = |flag| move |why| OptionError(flag, why);
         let listen_dns = filled(&given.listen_dns).map(|text| listen_address(text, 8600));
         let listen_dns: Vec<_> = listen_dns
             .collect::<Result<_, _>>()
@@ -74,7 +74,7 @@ impl Settings {
             .collect::<Result<_, _>>()
             .map_err(of("dns-skydns-zone"))?;
         let datacenter = given.services_datacenter.trim().to_ascii_lowercase();
-        let wrong = |flag, why: &str| Err(Mistake(flag, why.to_owned()));
+        let wrong = |flag, why: &str| Err(OptionError(flag, why.to_owned()));
         if skydns.contains(&domain) {
             return wrong(
                 "dns-skydns-zone",
@@ -185,7 +185,7 @@ pub(crate) mod tests {
         let flag = |change: fn(&mut Given)| {
             let mut given = given();
             change(&mut given);
-            Settings::new(&given).err().map(|Mistake(flag, _)| flag)
+            Settings::new(&given).err().map(|OptionError(flag, _)| flag)
         };
         assert_eq!(flag(|_| {}), None);
         assert_eq!(

@@ -129,8 +129,8 @@ impl Waiter {
     /// Waits until every older key of the queue is deleted.
     ///
     /// # Errors
-    /// A call fails, or the own key is gone: [`Lost`].
-    pub async fn wait(&mut self, cluster: &impl WatchClient) -> Result<(), Lost> {
+    /// A call fails, or the own key is gone: [`WaitError`].
+    pub async fn wait(&mut self, cluster: &impl WatchClient) -> Result<(), WaitError> {
         if self.is_first {
             return Ok(());
         }
@@ -156,7 +156,7 @@ impl Waiter {
         let answer = cluster.call(&own).await?;
         let is_there = |pair: &KeyValue| pair.create_revision == self.created;
         if !answer.kvs.first().is_some_and(is_there) {
-            return Err(Lost::Expired);
+            return Err(WaitError::Expired);
         }
         self.header = answer.header;
         Ok(())
@@ -194,16 +194,16 @@ impl Waiter {
 
 /// Why a place did not come to its turn.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum WaitError {
     /// The key is gone, because the lease has ended or someone has deleted it.
     Expired,
     /// A call has failed.
     Failed(Error),
 }
 
-impl From<Error> for Lost {
+impl From<Error> for WaitError {
     fn from(why: Error) -> Self {
-        Lost::Failed(why)
+        WaitError::Failed(why)
     }
 }
 

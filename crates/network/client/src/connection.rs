@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use transport::grpc::status::Status;
 
 use crate::body::Body;
-use crate::preface::Greeted;
+use crate::preface::PrefaceStream;
 use crate::{Connections, Endpoint, Options, Stream};
 
 /// Delay before the next endpoint is tried in parallel.
@@ -42,7 +42,8 @@ pub(crate) struct Connected {
     connection: Weak<std::sync::Mutex<Connection>>,
 }
 
-type Connection = http2::Connection<TokioIo<Greeted<transport::dial::Stream>>, Body, TokioExecutor>;
+type Connection =
+    http2::Connection<TokioIo<PrefaceStream<transport::dial::Stream>>, Body, TokioExecutor>;
 
 /// A failure to open a response stream.
 pub(crate) struct SendError {
@@ -155,7 +156,7 @@ async fn open(
         .max_local_error_reset_streams(None)
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20);
-    let (stream, greeting) = Greeted::new(stream);
+    let (stream, greeting) = PrefaceStream::new(stream);
     let opened = settings.handshake(TokioIo::new(stream)).await;
     let (requests, connection) = opened.map_err(|why| format!("{endpoint}: {why}"))?;
     let driven = Arc::new(std::sync::Mutex::new(connection));

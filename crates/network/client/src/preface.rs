@@ -16,20 +16,20 @@ const TYPE_AT: usize = 3;
 const SETTINGS: u8 = 4;
 
 /// Whether the first frame is HTTP/2's, or why the connection failed before.
-pub type Greeting = Result<bool, String>;
+pub type PrefaceResult = Result<bool, String>;
 
 /// A connection that reports what the server sends first.
-pub struct Greeted<S> {
+pub struct PrefaceStream<S> {
     stream: S,
     received: usize,
-    report: Option<oneshot::Sender<Greeting>>,
+    report: Option<oneshot::Sender<PrefaceResult>>,
 }
 
-impl<S> Greeted<S> {
+impl<S> PrefaceStream<S> {
     /// The receiver gets an error if the connection ends without a frame.
-    pub fn new(stream: S) -> (Self, oneshot::Receiver<Greeting>) {
+    pub fn new(stream: S) -> (Self, oneshot::Receiver<PrefaceResult>) {
         let (report, reported) = oneshot::channel();
-        let greeted = Greeted {
+        let greeted = PrefaceStream {
             stream,
             received: 0,
             report: Some(report),
@@ -38,7 +38,7 @@ impl<S> Greeted<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -67,7 +67,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

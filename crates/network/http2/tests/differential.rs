@@ -34,9 +34,9 @@ impl fmt::Debug for Seen {
 }
 
 /// SplitMix64.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -52,7 +52,7 @@ impl Dice {
 
 /// Frames of a client that keeps the rules.
 struct Client {
-    dice: Dice,
+    rng: SeededRng,
     bytes: Vec<u8>,
     /// Number of requests.
     count: u32,
@@ -71,10 +71,10 @@ impl Client {
 
     /// Adds padding to a payload, sometimes. Returns the flag for it.
     fn pad(&mut self, payload: &mut Vec<u8>) -> u8 {
-        if !self.dice.one_in(4) {
+        if !self.rng.one_in(4) {
             return 0;
         }
-        let padding = self.dice.below(20) as usize;
+        let padding = self.rng.below(20) as usize;
         payload.insert(0, padding as u8);
         payload.resize(payload.len() + padding, 0);
         8
@@ -85,18 +85,18 @@ impl Client {
         self.count += 1;
         let path = format!("/{stream}");
         // Method and scheme by index, the path as a text that the table keeps or not.
-        let mut block = vec![0x83, 0x86, [0x04, 0x44][self.dice.below(2) as usize]];
+        let mut block = vec![0x83, 0x86, [0x04, 0x44][self.rng.below(2) as usize]];
         block.push(path.len() as u8);
         block.extend_from_slice(path.as_bytes());
-        for _ in 0..self.dice.below(4) {
+        for _ in 0..self.rng.below(4) {
             block.extend_from_slice(b"\x40\x01a\x03bcd");
         }
-        let is_last = self.dice.one_in(4);
+        let is_last = self.rng.one_in(4);
         if !is_last {
             self.open.push(stream);
         }
         let end = u8::from(is_last);
-        let cut = self.dice.below(block.len() as u64 * 3) as usize;
+        let cut = self.rng.below(block.len() as u64 * 3) as usize;
         if cut < block.len() {
             self.frame(1, end, stream, &block[..cut]);
             self.frame(9, 4, stream, &block[cut..]);
@@ -110,11 +110,11 @@ impl Client {
         if self.open.is_empty() {
             return;
         }
-        let place = self.dice.below(self.open.len() as u64) as usize;
+        let place = self.rng.below(self.open.len() as u64) as usize;
         let stream = self.open[place];
-        let length = self.dice.below(500) as usize;
-        let mut payload = vec![self.dice.below(256) as u8; length];
-        let is_last = self.dice.one_in(3);
+        let length = self.rng.below(500) as usize;
+        let mut payload = vec![self.rng.below(256) as u8; length];
+        let is_last = self.rng.one_in(3);
         if is_last {
             self.open.remove(place);
         }
@@ -124,14 +124,14 @@ impl Client {
 
     fn session(seed: u64) -> Vec<u8> {
         let mut client = Client {
-            dice: Dice(seed),
+            rng: SeededRng(seed),
             bytes: PREFACE.to_vec(),
             count: 0,
             open: Vec::new(),
         };
         client.frame(4, 0, 0, &[]);
-        for _ in 0..client.dice.below(40) {
-            match client.dice.below(8) {
+        for _ in 0..client.rng.below(40) {
+            match client.rng.below(8) {
                 0..3 => client.request(),
                 3..6 => client.data(),
                 6 => client.frame(8, 0, 0, &[0, 0, 0, 9]),
@@ -139,10 +139,10 @@ impl Client {
             }
         }
         // Half of the clients break something.
-        if client.dice.one_in(2) {
+        if client.rng.one_in(2) {
             let begin = PREFACE.len() as u64;
-            let place = begin + client.dice.below(client.bytes.len() as u64 - begin);
-            client.bytes[place as usize] ^= 1 << client.dice.below(8);
+            let place = begin + client.rng.below(client.bytes.len() as u64 - begin);
+            client.bytes[place as usize] ^= 1 << client.rng.below(8);
         }
         client.bytes
     }

@@ -37,19 +37,19 @@ pub async fn discard(mut body: impl Body<Data = Bytes> + Unpin) -> bool {
 }
 
 /// Where the handler of a request leaves a body that it has not read to the end.
-pub(crate) type Left = Rc<Cell<Option<hyper::body::Incoming>>>;
+pub(crate) type DrainSlot = Rc<Cell<Option<hyper::body::Incoming>>>;
 
 /// A body that returns to its connection when nobody reads it any more.
-pub struct Returning {
+pub struct DrainOnDrop {
     /// `None` only while it is dropped.
     body: Option<hyper::body::Incoming>,
-    left: Left,
+    slot: DrainSlot,
 }
 
-impl Returning {
-    pub(crate) fn new(body: hyper::body::Incoming, left: Left) -> Self {
+impl DrainOnDrop {
+    pub(crate) fn new(body: hyper::body::Incoming, slot: DrainSlot) -> Self {
         let body = Some(body);
-        Returning { body, left }
+        DrainOnDrop { body, slot }
     }
 
     pub(crate) fn body(&self) -> &hyper::body::Incoming {
@@ -61,8 +61,8 @@ impl Returning {
     }
 }
 
-impl Drop for Returning {
+impl Drop for DrainOnDrop {
     fn drop(&mut self) {
-        self.left.set(self.body.take());
+        self.slot.set(self.body.take());
     }
 }

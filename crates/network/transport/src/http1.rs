@@ -14,12 +14,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::disconnect::DisconnectDetector;
-use super::drain::{self, Left, Returning};
+use super::drain::{self, DrainOnDrop, DrainSlot};
 use super::grpc::body::Body;
 use super::http2::linger;
 use super::incoming::Incoming;
 use super::listen::Stream;
-use super::sniff::Opening;
+use super::sniff::SniffedStream;
 use super::targets::RequestLineState;
 use super::{Caller, Handler, Options};
 
@@ -27,7 +27,7 @@ use super::{Caller, Handler, Options};
 const BUFFER_MAX: usize = 64 << 10;
 
 pub async fn serve<H: Handler>(
-    mut stream: Opening<Stream>,
+    mut stream: SniffedStream<Stream>,
     caller: Rc<Caller>,
     options: &Options,
     handler: Rc<H>,
@@ -42,8 +42,8 @@ pub async fn serve<H: Handler>(
     let service = service_fn(move |request: Request<_>| {
         let (head, body) = request.into_parts();
         caller.cancel_on_half_close.set(false);
-        let left = Left::default();
-        let body = Incoming::Http1(Returning::new(body, left.clone()));
+        let left = DrainSlot::default();
+        let body = Incoming::Http1(DrainOnDrop::new(body, left.clone()));
         // A client that waits for permission to send its body does not get it any more.
         let is_waiting = head.headers.contains_key(header::EXPECT);
         let answer = handler.clone().handle(Rc::new(head), body, caller.clone());

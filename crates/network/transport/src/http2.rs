@@ -28,7 +28,7 @@ use tokio::time::Sleep;
 use super::grpc::body::Body;
 use super::grpc::status::GRPC_STATUS;
 use super::incoming::{Aborted, Incoming};
-use super::{Answering, Caller, Handler, Options, Socket};
+use super::{Caller, Handler, Options, ResponseFuture, Socket};
 
 /// Time for a client to close its connection after GOAWAY.
 const LINGER: Duration = Duration::from_secs(1);
@@ -168,14 +168,14 @@ impl Shared {
 }
 
 /// The body of a request that arrives in parts.
-pub struct Arriving {
+pub struct StreamingBody {
     shared: Rc<Shared>,
     stream: u32,
     /// The length that the head declares.
     pub length: Option<u64>,
 }
 
-impl Arriving {
+impl StreamingBody {
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Aborted>>> {
         let mut connection = self.shared.connection.borrow_mut();
         let Some(slot) = connection.stream(self.stream) else {
@@ -295,7 +295,7 @@ struct Call {
     is_head: bool,
     /// Whether it waits within [`Caller::unpaused`].
     must_run: bool,
-    response: Answering,
+    response: ResponseFuture,
 }
 
 /// The work that is left of a [`Call`].
@@ -573,7 +573,7 @@ where
                 }
                 // The handler may look at the body at once.
                 drop(connection);
-                let body = Incoming::Http2(Arriving {
+                let body = Incoming::Http2(StreamingBody {
                     shared: self.shared.clone(),
                     stream,
                     length: declared_length(&head),
@@ -683,7 +683,7 @@ mod tests {
     struct Slow;
 
     impl Handler for Slow {
-        fn handle(self: Rc<Self>, _: Rc<Parts>, body: Incoming, _: Rc<Caller>) -> Answering {
+        fn handle(self: Rc<Self>, _: Rc<Parts>, body: Incoming, _: Rc<Caller>) -> ResponseFuture {
             assert!(!body.is_end_stream());
             Box::pin(async {
                 tokio::task::yield_now().await;

@@ -7,14 +7,14 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::drain::Returning;
-use super::http2::Arriving;
+use super::drain::DrainOnDrop;
+use super::http2::StreamingBody;
 
 /// A body that arrives, or has arrived.
 pub enum Incoming {
-    Http1(Returning),
+    Http1(DrainOnDrop),
     /// On a stream of HTTP/2.
-    Http2(Arriving),
+    Http2(StreamingBody),
     /// It came together with the head.
     Whole(Bytes),
 }

@@ -55,7 +55,7 @@ use connections::{Callers, ConnectionLimit, ConnectionPermit};
 use grpc::body::Body;
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Listener, Remote, Stream};
-use sniff::{Opening, Protocol};
+use sniff::{Protocol, SniffedStream};
 
 /// Protocols that a listener accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +93,12 @@ pub struct Options {
 pub trait Handler: 'static {
     /// `head` may be shared with other requests, because clients repeat theirs. The future is on the
     /// heap, because passing on a future copies all of it.
-    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering;
+    fn handle(
+        self: Rc<Self>,
+        head: Rc<Parts>,
+        body: Incoming,
+        caller: Rc<Caller>,
+    ) -> ResponseFuture;
 
     /// Whether connections with many streams must not open more.
     fn is_short_of_memory(&self) -> bool {
@@ -117,7 +122,7 @@ pub trait Handler: 'static {
 }
 
 /// The answer of a request.
-pub type Answering = Pin<Box<dyn Future<Output = Response<Body>>>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>>>>;
 
 /// Bytes in both directions.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin {}
@@ -317,11 +322,11 @@ async fn serve<H: Handler>(
 async fn open(
     accepted: Accepted,
     timeout: Duration,
-) -> io::Result<Option<(Opening<Stream>, Remote)>> {
+) -> io::Result<Option<(SniffedStream<Stream>, Remote)>> {
     let Some((stream, remote)) = accepted.open().await? else {
         return Ok(None);
     };
-    match tokio::time::timeout(timeout, Opening::read(stream)).await {
+    match tokio::time::timeout(timeout, SniffedStream::read(stream)).await {
         Ok(opening) => Ok(Some((opening?, remote))),
         Err(_) => Ok(None),
     }

@@ -570,7 +570,7 @@ impl AsyncWrite for Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sniff::Opening;
+    use crate::sniff::SniffedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     async fn bind(path: &Path) -> Result<Listener, String> {
@@ -588,7 +588,7 @@ mod tests {
         let accepted = listener.accept().await.expect("accepted");
         let (server, _) = accepted.open().await.expect("taken over").expect("open");
         client.write_all(b"ping").await.expect("sent");
-        let mut server = Opening::read(server).await.expect("read");
+        let mut server = SniffedStream::read(server).await.expect("read");
         let mut got = [0; 4];
         server.read_exact(&mut got).await.expect("read");
         assert_eq!(&got, b"ping");

@@ -22,7 +22,7 @@ pub enum Protocol {
 
 /// A connection whose first bytes are read twice.
 #[derive(Debug)]
-pub struct Opening<S> {
+pub struct SniffedStream<S> {
     stream: S,
     /// Empty when all of it has been read again.
     begin: Vec<u8>,
@@ -32,10 +32,10 @@ pub struct Opening<S> {
     pub next: Rc<Cell<RequestLineState>>,
 }
 
-impl<S: AsyncRead + Unpin> Opening<S> {
+impl<S: AsyncRead + Unpin> SniffedStream<S> {
     /// Reads until the protocol is clear.
     pub async fn read(stream: S) -> io::Result<Self> {
-        let mut opening = Opening {
+        let mut opening = SniffedStream {
             stream,
             begin: Vec::with_capacity(PREFACE.len()),
             passed: 0,
@@ -52,10 +52,10 @@ impl<S: AsyncRead + Unpin> Opening<S> {
     }
 }
 
-impl<S> Opening<S> {
+impl<S> SniffedStream<S> {
     /// Puts a layer between this and the connection.
-    pub fn wrap<T>(self, layer: impl FnOnce(S) -> T) -> Opening<T> {
-        Opening {
+    pub fn wrap<T>(self, layer: impl FnOnce(S) -> T) -> SniffedStream<T> {
+        SniffedStream {
             stream: layer(self.stream),
             begin: self.begin,
             passed: self.passed,
@@ -89,7 +89,7 @@ impl<S> Opening<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Opening<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for SniffedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -119,7 +119,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Opening<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Opening<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for SniffedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -172,7 +172,7 @@ mod tests {
                     drop(client);
                 };
                 let read = async {
-                    let mut opening = Opening::read(server).await.expect("an opening");
+                    let mut opening = SniffedStream::read(server).await.expect("an opening");
                     assert_eq!(opening.protocol(), expected);
                     let mut got = Vec::new();
                     opening.read_to_end(&mut got).await.expect("read");
@@ -191,7 +191,7 @@ mod tests {
             (b"CONNECT host:1 HTTP/1.1", Some(Protocol::Http1)),
             (b"GET http://a/ HTTP/1.1", Some(Protocol::Http1)),
         ] {
-            let opening = Opening::read(sent).await.expect("an opening");
+            let opening = SniffedStream::read(sent).await.expect("an opening");
             assert_eq!(opening.protocol(), expected);
         }
     }
@@ -201,7 +201,7 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(1 << 10);
         let request = b"GET /<<<< HTTP/1.1\r\n\r\n";
         client.write_all(request).await.expect("sent");
-        let mut server = Opening::read(server).await.expect("an opening");
+        let mut server = SniffedStream::read(server).await.expect("an opening");
         let mut read = vec![0; request.len()];
         server.read_exact(&mut read).await.expect("the same");
         assert_eq!(read, request);
@@ -225,7 +225,7 @@ mod tests {
     async fn one_byte_is_enough_for_http1() {
         let (mut client, server) = tokio::io::duplex(64);
         client.write_all(b"G").await.expect("sent");
-        let opening = Opening::read(server).await.expect("an opening");
+        let opening = SniffedStream::read(server).await.expect("an opening");
         assert_eq!(opening.protocol(), Some(Protocol::Http1));
     }
 }

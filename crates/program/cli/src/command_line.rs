@@ -4,7 +4,7 @@
 //! command. So a flag may stand anywhere. clap has no such mode: it gets the line in order, with
 //! the command first and each flag as `--name=value`.
 //!
-//! Start with [`Line::read`]. Source: cobra's `Command.Find`, pflag's `FlagSet.Parse`, and for the
+//! Start with [`CommandLine::read`]. Source: cobra's `Command.Find`, pflag's `FlagSet.Parse`, and for the
 //! v2 API Go's package `flag`.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub enum Syntax {
 
 /// The first thing that is wrong with a line.
 #[derive(Debug)]
-pub enum Mistake {
+pub enum UsageError {
     UnknownCommand(String),
     /// `word` is the flag without its value.
     UnknownFlag {
@@ -40,7 +40,7 @@ pub enum Mistake {
 
 /// A command line that has been read.
 #[derive(Debug)]
-pub struct Line {
+pub struct CommandLine {
     table: Command,
     syntax: Syntax,
     /// Whole names of the command and the groups above it, without the tool's name.
@@ -52,17 +52,17 @@ pub struct Line {
     /// The arguments, with the `--` among them.
     args: Vec<OsString>,
     pub wants_help: bool,
-    pub mistake: Option<Mistake>,
+    pub usage_error: Option<UsageError>,
 }
 
-impl Line {
+impl CommandLine {
     /// Reads `words`, which begin behind the tool's name.
-    pub fn read(table: Command, syntax: Syntax, words: &[OsString]) -> Line {
+    pub fn read(table: Command, syntax: Syntax, words: &[OsString]) -> CommandLine {
         let table = table
             .args_override_self(true)
             .disable_help_flag(true)
             .disable_help_subcommand(true);
-        let mut line = Line {
+        let mut line = CommandLine {
             table,
             syntax,
             path: Vec::new(),
@@ -70,11 +70,11 @@ impl Line {
             aliases: BTreeMap::new(),
             args: Vec::new(),
             wants_help: false,
-            mistake: None,
+            usage_error: None,
         };
         let mut words: Vec<&OsStr> = words.iter().map(OsString::as_os_str).collect();
         let read = line.take_commands(&mut words);
-        line.mistake = read.and_then(|()| line.take_flags(&words)).err();
+        line.usage_error = read.and_then(|()| line.take_flags(&words)).err();
         line
     }
 
@@ -129,7 +129,7 @@ impl Line {
     pub fn matches(&mut self) -> Result<ArgMatches, String> {
         let mut words = vec![OsString::from(self.table.get_name())];
         words.extend(self.path.iter().map(OsString::from));
-        let (word, why) = match &self.mistake {
+        let (word, why) = match &self.usage_error {
             None => {
                 words.extend(self.flags.iter().map(|(name, value)| {
                     let mut flag = OsString::from(format!("--{name}="));
@@ -140,9 +140,9 @@ impl Line {
                 let given = self.pruned_table().try_get_matches_from(words);
                 return given.map_err(|error| reason(&error));
             }
-            Some(Mistake::Value(why)) => return Err(why.clone()),
-            Some(Mistake::UnknownFlag { word, why }) => (word, why.clone()),
-            Some(Mistake::UnknownCommand(word)) => (
+            Some(UsageError::Value(why)) => return Err(why.clone()),
+            Some(UsageError::UnknownFlag { word, why }) => (word, why.clone()),
+            Some(UsageError::UnknownCommand(word)) => (
                 word,
                 format!("unknown command {word:?} for {:?}", self.name()),
             ),
@@ -178,7 +178,7 @@ impl Line {
     }
 
     /// Moves the names of commands from `words` to the path.
-    fn take_commands(&mut self, words: &mut Vec<&OsStr>) -> Result<(), Mistake> {
+    fn take_commands(&mut self, words: &mut Vec<&OsStr>) -> Result<(), UsageError> {
         while self.command().has_subcommands() {
             let Some(at) = self.first_argument(words) else {
                 break;
@@ -187,7 +187,7 @@ impl Line {
             match self.command_named(&word) {
                 Some(name) => self.path.push(name.to_owned()),
                 None if self.is_help(&word) => self.wants_help = true,
-                None => return Err(Mistake::UnknownCommand(word.into_owned())),
+                None => return Err(UsageError::UnknownCommand(word.into_owned())),
             }
         }
         Ok(())
@@ -269,7 +269,7 @@ impl Line {
     }
 
     /// Sorts the remaining words into flags and arguments.
-    fn take_flags(&mut self, words: &[&OsStr]) -> Result<(), Mistake> {
+    fn take_flags(&mut self, words: &[&OsStr]) -> Result<(), UsageError> {
         let allows_negative = self.flag(Arg::is_allow_negative_numbers_set).is_some();
         let is_number = |word: &OsStr| {
             let is_digit = |byte: &u8| byte.is_ascii_digit();
@@ -288,9 +288,9 @@ impl Line {
             }
         }
         match self.args.iter().find(|arg| *arg != "--") {
-            Some(arg) if self.command().has_subcommands() => {
-                Err(Mistake::UnknownCommand(arg.to_string_lossy().into_owned()))
-            }
+            Some(arg) if self.command().has_subcommands() => Err(UsageError::UnknownCommand(
+                arg.to_string_lossy().into_owned(),
+            )),
             _ => Ok(()),
         }
     }
@@ -300,7 +300,7 @@ impl Line {
         &mut self,
         word: &'a OsStr,
         rest: &mut impl Iterator<Item = &'a OsStr>,
-    ) -> Result<(), Mistake> {
+    ) -> Result<(), UsageError> {
         let bytes = word.as_bytes();
         let (written, value) = match bytes.iter().position(|byte| *byte == b'=') {
             Some(at) => (&bytes[..at], Some(OsStr::from_bytes(&bytes[at + 1..]))),
@@ -324,14 +324,14 @@ impl Line {
                 Some(_) => format!("unknown flag: {written}"),
             };
             let word = written.into_owned();
-            return Err(Mistake::UnknownFlag { word, why });
+            return Err(UsageError::UnknownFlag { word, why });
         };
         let value = match value {
             Some(value) => Some(value),
             None if flags::is_switch(flag) => Some(OsStr::new("true")),
             None => rest.next(),
         };
-        let missing = || Mistake::Value(format!("flag needs an argument: {written}"));
+        let missing = || UsageError::Value(format!("flag needs an argument: {written}"));
         let checked = checked(flag, value.ok_or_else(missing)?)?;
         if checked.0 != name {
             self.aliases.insert(checked.0.clone(), name.to_owned());
@@ -345,7 +345,7 @@ impl Line {
         &mut self,
         mut letters: &'a [u8],
         rest: &mut impl Iterator<Item = &'a OsStr>,
-    ) -> Result<(), Mistake> {
+    ) -> Result<(), UsageError> {
         let help = flags::help();
         while let [letter, after @ ..] = letters {
             let letter = char::from(*letter);
@@ -353,7 +353,7 @@ impl Line {
             let Some(flag) = self.flag_or(&help, |flag| flag.get_short() == Some(letter)) else {
                 let word = format!("-{letter}");
                 let why = format!("unknown shorthand flag: {place}");
-                return Err(Mistake::UnknownFlag { word, why });
+                return Err(UsageError::UnknownFlag { word, why });
             };
             let value;
             (value, letters) = match after {
@@ -362,14 +362,14 @@ impl Line {
                 [] => (rest.next().map(OsStr::as_bytes), after),
                 value => (Some(value), &[][..]),
             };
-            let missing = || Mistake::Value(format!("flag needs an argument: {place}"));
+            let missing = || UsageError::Value(format!("flag needs an argument: {place}"));
             let checked = checked(flag, OsStr::from_bytes(value.ok_or_else(missing)?))?;
             self.add(checked);
         }
         Ok(())
     }
 
-    /// As [`Line::flag`], with one more flag to choose from.
+    /// As [`CommandLine::flag`], with one more flag to choose from.
     fn flag_or<'a>(&'a self, more: &'a Arg, is_it: impl Fn(&Arg) -> bool) -> Option<&'a Arg> {
         self.flag(&is_it).or(Some(more).filter(|more| is_it(more)))
     }
@@ -384,13 +384,13 @@ impl Line {
 }
 
 /// The long name of a flag and its value, if that is of the flag's type.
-fn checked(flag: &Arg, value: &OsStr) -> Result<(String, OsString), Mistake> {
+fn checked(flag: &Arg, value: &OsStr) -> Result<(String, OsString), UsageError> {
     let name = flag.get_long().unwrap_or_default();
     if let Err(why) = Kind::of(flag).check(&value.to_string_lossy()) {
         let short = flag.get_short().map(|letter| format!("-{letter}, "));
         let (short, value) = (short.unwrap_or_default(), go::quote(value.as_bytes()));
         let why = format!("invalid argument {value} for \"{short}--{name}\" flag: {why}");
-        return Err(Mistake::Value(why));
+        return Err(UsageError::Value(why));
     }
     Ok((name.to_owned(), value.to_owned()))
 }

@@ -10,7 +10,7 @@
 use clap::{Arg, ArgMatches, Command};
 
 use crate::CommandError;
-use crate::command_line::{Line, Mistake};
+use crate::command_line::{CommandLine, UsageError};
 use crate::show;
 
 /// Titles, and the names of the commands below them. Empty: one list.
@@ -21,19 +21,21 @@ pub type Groups = &'static [(&'static str, &'static [&'static str])];
 ///
 /// # Errors
 /// The line has a mistake.
-pub fn parse(line: &mut Line, groups: Groups) -> Result<Option<ArgMatches>, CommandError> {
-    if line.mistake.is_none() && (line.wants_help || line.command().has_subcommands()) {
+pub fn parse(line: &mut CommandLine, groups: Groups) -> Result<Option<ArgMatches>, CommandError> {
+    if line.usage_error.is_none() && (line.wants_help || line.command().has_subcommands()) {
         show!("{}", of(line, groups));
         return Ok(None);
     }
-    line.matches().map(Some).map_err(|why| match line.mistake {
-        Some(Mistake::UnknownCommand(_)) => with_pointer_to_help(line, &why),
-        _ => complain(line, groups, &why),
-    })
+    line.matches()
+        .map(Some)
+        .map_err(|why| match line.usage_error {
+            Some(UsageError::UnknownCommand(_)) => with_pointer_to_help(line, &why),
+            _ => complain(line, groups, &why),
+        })
 }
 
 /// An error text, followed by the usage of the line's command.
-pub fn complain(line: &Line, groups: Groups, why: &str) -> CommandError {
+pub fn complain(line: &CommandLine, groups: Groups, why: &str) -> CommandError {
     if groups.is_empty() {
         format!("{why}\n{}", of(line, groups)).into()
     } else {
@@ -42,12 +44,12 @@ pub fn complain(line: &Line, groups: Groups, why: &str) -> CommandError {
 }
 
 /// An error text, followed by the command that shows the usage.
-pub fn with_pointer_to_help(line: &Line, why: &str) -> CommandError {
+pub fn with_pointer_to_help(line: &CommandLine, why: &str) -> CommandError {
     format!("{why}\nRun '{} --help' for usage.", line.name()).into()
 }
 
 /// The usage of the line's command.
-pub fn of(line: &Line, groups: Groups) -> String {
+pub fn of(line: &CommandLine, groups: Groups) -> String {
     let (root, path, command) = (line.root(), line.name(), line.command());
     let is_root = line.path().is_empty();
     let mut out = String::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ca::protocol::{ADMIN_PATH, Command};
 use clap::{Arg, ArgMatches};
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use client::http1::Http;
@@ -65,7 +65,7 @@ pub(crate) fn session(given: &ArgMatches) -> Result<Session, CommandError> {
 
 /// Root's session with a managed member of this machine, whatever the environment says.
 pub(crate) fn local_session(config: &Config) -> Result<Session, CommandError> {
-    let mut line = Line::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
+    let mut line = CommandLine::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
     as_root(Session::new(&line.matches()?)?, config)
 }
 

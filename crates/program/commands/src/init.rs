@@ -6,7 +6,7 @@ use cli::flags::{self, Given as _};
 use config::Config;
 use lifecycle::recover::Local;
 
-use crate::setup::{self, Site, Stage, State};
+use crate::setup::{self, Installation, Stage, State};
 use crate::table::{Action, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -53,31 +53,36 @@ edited configuration.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let given = call.given;
-    let site = Site::open(given.get_one("dir"))?;
-    let has_joined = site.state()?.is_some_and(|state| state.token.is_some());
-    if has_joined && site.dir.file(ca::Dir::AUTHORITY).exists() {
-        let flag = site.flag();
+    let installation = Installation::open(given.get_one("dir"))?;
+    let has_joined = installation
+        .state()?
+        .is_some_and(|state| state.token.is_some());
+    if has_joined && installation.dir.file(ca::Dir::AUTHORITY).exists() {
+        let flag = installation.flag();
         return Err(format!(
             "this member has already joined a cluster; `quorate join{flag}` starts it"
         )
         .into());
     }
-    if let Some((config, state)) = site.existing(given.is_on("use-existing-data"))? {
-        setup::check_unchanged(given, &site, &config)?;
-        return setup::start(site, config, state, call.allocator);
+    if let Some((config, state)) = installation.existing(given.is_on("use-existing-data"))? {
+        setup::check_unchanged(given, &installation, &config)?;
+        return setup::start(installation, config, state, call.allocator);
     }
-    let mut draft = setup::draft(given, &site, None)?;
+    let mut draft = setup::draft(given, &installation, None)?;
     draft.lifetime = crate::admin::seconds(given, "cert-lifetime")?;
-    let (config, uses_data) = (draft.config(&site)?, given.is_on("use-existing-data"));
-    site.check_empty(&config, uses_data)?;
+    let (config, uses_data) = (
+        draft.config(&installation)?,
+        given.is_on("use-existing-data"),
+    );
+    installation.check_empty(&config, uses_data)?;
     if uses_data {
-        site.as_user(|| check_sole_member(&config))?;
+        installation.as_user(|| check_sole_member(&config))?;
     }
     let state = State::new(Stage::Begun, None);
-    site.begin(&state)?;
+    installation.begin(&state)?;
     let authority = Authority::new(ca::now()).map_err(String::from)?;
-    let config = setup::commit(&site, &draft, &authority)?;
-    setup::start(site, config, state, call.allocator)
+    let config = setup::commit(&installation, &draft, &authority)?;
+    setup::start(installation, config, state, call.allocator)
 }
 
 /// Other members would not trust the new CAs.

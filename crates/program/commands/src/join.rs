@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
 use crate::runtime::block_on;
-use crate::setup::{self, Site, Stage, State};
+use crate::setup::{self, Installation, Stage, State};
 use crate::table::{Action, Invocation, Row};
 use contact::{Contact, Failure};
 
@@ -60,26 +60,26 @@ the token may be omitted.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let token = given_token(call)?;
-    let site = Site::open(call.given.get_one("dir"))?;
-    let (config, state) = match (site.existing(token.is_some())?, token) {
+    let installation = Installation::open(call.given.get_one("dir"))?;
+    let (config, state) = match (installation.existing(token.is_some())?, token) {
         (Some((_, state)), Some(token)) if state.token != Some(fingerprint(&token.secret)) => {
             return Err(format!(
                 "{} already describes a member, which was not created with this token. To start it, \
                  run `quorate join{flag}` without a token. To join again, first run \
                  `quorate leave{flag}`, or, if it was removed, move the contents of {} away",
-                site.conf.display(),
-                site.dir.0.display(),
-                flag = site.flag()
+                installation.conf.display(),
+                installation.dir.0.display(),
+                flag = installation.flag()
             )
             .into());
         }
         (Some((config, state)), _) => {
-            setup::check_unchanged(call.given, &site, &config)?;
+            setup::check_unchanged(call.given, &installation, &config)?;
             if call.given.is_on("read-replica") && !config.raft.read_replica {
                 return Err(format!(
                     "{} already describes a voter. To convert it, first run `quorate leave{}`",
-                    site.conf.display(),
-                    site.flag()
+                    installation.conf.display(),
+                    installation.flag()
                 )
                 .into());
             }
@@ -87,10 +87,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         }
         (None, token) => {
             let token = token.map_or_else(read_stdin, Ok)?;
-            block_on(async { Ok(enroll(call, &site, &token).await?) })?
+            block_on(async { Ok(enroll(call, &installation, &token).await?) })?
         }
     };
-    setup::start(site, config, state, call.allocator)
+    setup::start(installation, config, state, call.allocator)
 }
 
 /// A token that was wrapped arrives as several arguments.
@@ -129,22 +129,24 @@ fn parse(bytes: &[u8]) -> Result<Token, String> {
 /// Has the cluster add this machine as a learner, and writes its files.
 async fn enroll(
     call: &Invocation<'_>,
-    site: &Site,
+    installation: &Installation,
     token: &Token,
 ) -> Result<(Config, State), String> {
     let contact = Contact::verify(token).await?;
-    let mut draft = setup::draft(call.given, site, contact.local_address().await)?;
+    let mut draft = setup::draft(call.given, installation, contact.local_address().await)?;
     if call.given.is_on("read-replica") {
         draft.set_read_replica();
     }
-    site.check_empty(&draft.config(site)?, false)?;
+    installation.check_empty(&draft.config(installation)?, false)?;
     let hash = Some(fingerprint(&token.secret));
-    let earlier = site.state()?.filter(|state| state.stage == Stage::Begun);
+    let earlier = installation
+        .state()?
+        .filter(|state| state.stage == Stage::Begun);
     let mut state = State {
         token: hash,
         ..earlier.unwrap_or(State::new(Stage::Begun, None))
     };
-    site.begin(&state)?;
+    installation.begin(&state)?;
     let request = JoinRequest {
         secret: token.secret.clone(),
         claim: state.claim.clone(),
@@ -155,7 +157,7 @@ async fn enroll(
     let listener = TcpListener::bind(draft.address.peer).await;
     let listener =
         listener.map_err(|why| format!("cannot listen on {}: {why}", draft.address.peer))?;
-    let votes = !draft.config(site)?.raft.read_replica;
+    let votes = !draft.config(installation)?.raft.read_replica;
     let admitted = tokio::select! {
         admitted = negotiate(&contact, request, votes) => admitted?,
         never = greet(listener, fingerprint(&state.claim)) => never,
@@ -177,13 +179,13 @@ async fn enroll(
     draft.lifetime = admitted.lifetime;
     let authority = admitted.authority.ok_or("the cluster has sent no CAs")?;
     authority.check()?;
-    site.store(&state)?;
-    let config = setup::commit(site, &draft, &authority)?;
+    installation.store(&state)?;
+    let config = setup::commit(installation, &draft, &authority)?;
     if admitted.has_backups && config.backups.url.is_empty() {
         eprintln!(
             "warning: the cluster's backups pause whenever this member leads. Copy the \
              ETCD_BACKUP_* options of another member to {}, and restart this one",
-            site.conf.display()
+            installation.conf.display()
         );
     }
     Ok((config, state))

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use cli::{CommandError, say};
 use ctl::quorum::Listing;
 use lifecycle::aside::{self, Reserved};
-use lifecycle::recover::{Local, Survey};
+use lifecycle::recover::{Local, PeerPositions};
 use proto::etcdserverpb::Member;
 
 use crate::rejoin::cluster::{self, Arguments};
-use crate::rejoin::local::Place;
+use crate::rejoin::local::LocalMember;
 use crate::rejoin::plan::own_member;
 use crate::rejoin::steps::{self, Found, Peers};
 use crate::rejoin::{connect_to, dialable, texts};
@@ -64,14 +64,14 @@ It reads the member's options as `quorate rejoin` does.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
-    let place = Place::of(call)?;
-    let remaining = match setup::has_left(&place.config) {
+    let local_member = LocalMember::of(call)?;
+    let remaining = match setup::has_left(&local_member.config) {
         true => None,
-        false => remove(&arguments, &place)?,
+        false => remove(&arguments, &local_member)?,
     };
-    retire(&place)?;
-    if let Some(dir) = place.config.managed_dir.clone() {
-        place.as_user(|| setup::retire(&ca::Dir(dir)))?;
+    retire(&local_member)?;
+    if let Some(dir) = local_member.config.managed_dir.clone() {
+        local_member.as_user(|| setup::retire(&ca::Dir(dir)))?;
         say!(
             "This member has left, and its keys are deleted. To add it again, run `quorate join` with a new token."
         );
@@ -83,18 +83,18 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 /// Removes the member unless it is gone. `None`: it left earlier, and knows no other member.
-fn remove(arguments: &Arguments, place: &Place) -> Result<Option<Remaining>, String> {
-    let config = &place.config;
-    let found = place.as_user(|| steps::inspect(config))?;
-    let local = place.as_user(|| Ok(Local::read(config, found.has_data)))?;
-    let peers = place.as_user(|| Peers::new(config))?;
-    let survey = peers.survey(config, local.members())?;
+fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Remaining>, String> {
+    let config = &local_member.config;
+    let found = local_member.as_user(|| steps::inspect(config))?;
+    let local = local_member.as_user(|| Ok(Local::read(config, found.has_data)))?;
+    let peers = local_member.as_user(|| Peers::new(config))?;
+    let positions = peers.positions(config, local.members())?;
     let has_left = !found.has_data && aside::count(config) > 0;
 
     let mut endpoints = arguments.endpoints.clone();
     if endpoints.is_empty() {
         let own_urls = texts(&config.urls.advertise_peer);
-        let lists = survey.clusters().map(|(_, reply)| reply);
+        let lists = positions.clusters().map(|(_, reply)| reply);
         let lists = lists.filter(|list| found.identity.is_none_or(|own| own.cluster_id == list.id));
         let mut voters: Vec<_> = lists.flat_map(|list| &list.members).collect();
         if voters.is_empty() {
@@ -127,7 +127,7 @@ fn remove(arguments: &Arguments, place: &Place) -> Result<Option<Remaining>, Str
         }
     }
     let (mut cluster, listing) = connect_to(arguments, config, &endpoints)?;
-    let own = identify(place, &found, &listing, &survey)?;
+    let own = identify(local_member, &found, &listing, &positions)?;
     let remaining = Remaining::ask(&peers, &listing, own);
     match own {
         Some(own) => {
@@ -159,13 +159,13 @@ fn remove(arguments: &Arguments, place: &Place) -> Result<Option<Remaining>, Str
 
 /// This member's ID, if the cluster lists it.
 fn identify(
-    place: &Place,
+    local_member: &LocalMember,
     found: &Found,
     listing: &Listing,
-    survey: &Survey,
+    positions: &PeerPositions,
 ) -> Result<Option<u64>, String> {
-    let dir = place.config.data_dir.display();
-    let own = match (found.identity, own_member(&place.config, listing)?) {
+    let dir = local_member.config.data_dir.display();
+    let own = match (found.identity, own_member(&local_member.config, listing)?) {
         (Some(stored), _) if stored.cluster_id != listing.cluster_id => {
             return Err(format!(
                 "{dir} holds a member of cluster {:x}, but the endpoints belong to cluster {:x}",
@@ -180,7 +180,12 @@ fn identify(
             ));
         }
         (Some(stored), _) => listing.member(stored.member_id),
-        (None, None) if listing.members.iter().any(|m| m.name == place.config.name) => {
+        (None, None)
+            if listing
+                .members
+                .iter()
+                .any(|m| m.name == local_member.config.name) =>
+        {
             return Err(
                 "the cluster lists this member's name with other peer URLs; correct \
                         --data-dir or --initial-advertise-peer-urls"
@@ -190,7 +195,9 @@ fn identify(
         (None, listed) => listed,
     };
     match own {
-        Some(own) if !found.is_in_use && survey.responds(listing.cluster_id, &own.peer_ur_ls) => {
+        Some(own)
+            if !found.is_in_use && positions.responds(listing.cluster_id, &own.peer_ur_ls) =>
+        {
             Err(format!(
                 "member {:x} is running, but not from {dir}; run this on its machine, with its options",
                 own.id
@@ -201,12 +208,12 @@ fn identify(
 }
 
 /// Stops the removed member, and sets its data aside.
-fn retire(place: &Place) -> Result<(), String> {
-    let config = &place.config;
-    if place.systemctl(&["disable"])? && place.systemctl(&["stop"])? {
+fn retire(local_member: &LocalMember) -> Result<(), String> {
+    let config = &local_member.config;
+    if local_member.systemctl(&["disable"])? && local_member.systemctl(&["stop"])? {
         say!("Stopped and disabled etcd.service.");
     }
-    place.as_user(|| {
+    local_member.as_user(|| {
         let deadline = Instant::now() + EXIT_TIMEOUT;
         while steps::inspect(config)?.is_in_use {
             if Instant::now() > deadline {

@@ -8,11 +8,11 @@ use clap::{Arg, ArgMatches, value_parser};
 use cli::flags::text;
 use cli::memory::watched;
 use cli::{CommandError, path_error, say};
-use ctl::rollback::back;
+use ctl::rollback::roll_back;
 use migrate::{Size, Source};
 use state::membership::id_to_hex;
 use state::version::Version;
-use storage::datadir::conversion::{self, Owner, Switch};
+use storage::datadir::conversion::{self, Conversion, Owner};
 use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
@@ -80,7 +80,7 @@ migration. Quorate's files are kept until you run `quorate migrate clean`.",
     exit_statuses: EXIT_STATUSES,
     action: Action::Run(|call| {
         let target = call.given.get_one("to").expect("the flag is required");
-        watched(|| back(&layout(call.given)?, *target))
+        watched(|| roll_back(&layout(call.given)?, *target))
     }),
     ..Row::DEFAULT
 };
@@ -242,7 +242,7 @@ fn clean(layout: &Layout) -> Result<(), CommandError> {
     if [Owner::Etcd, Owner::Quorate].iter().any(has_kept) {
         need_log(&OsDisk, layout)?;
     }
-    let removed = Switch::remove_kept(&OsDisk, layout)?;
+    let removed = Conversion::remove_kept(&OsDisk, layout)?;
     for dir in &removed {
         say!("removed {}", dir.display());
     }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, Command};
-use cli::command_line::{self, Line};
+use cli::command_line::{self, CommandLine};
 use cli::{CommandError, flags, usage};
 
 use crate::help::Page;
@@ -22,7 +22,7 @@ pub(crate) struct Parser {
     words: Vec<OsString>,
     /// Whether help and errors have etcd's format.
     imitates_etcd: bool,
-    pub(crate) line: Line,
+    pub(crate) line: CommandLine,
     pub(crate) server_args: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ impl Parser {
                 .args(row.connection_flags())
                 .subcommand(row.command())
         };
-        let line = Line::read(table, command_line::Syntax::Cobra, &words);
+        let line = CommandLine::read(table, command_line::Syntax::Cobra, &words);
         Parser {
             row,
             words,
@@ -73,7 +73,7 @@ impl Parser {
     pub(crate) fn parse(&mut self) -> Result<Parsed, CommandError> {
         let (is_group, is_valid) = (
             self.line.command().has_subcommands(),
-            self.line.mistake.is_none(),
+            self.line.usage_error.is_none(),
         );
         let has_start = self.words.iter().any(|word| word == "start");
         let given = match self.row.syntax {

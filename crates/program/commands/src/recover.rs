@@ -16,20 +16,22 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use archive::Identity;
-use backup::Line;
+use backup::Timeline;
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, repeated, switch, text, unsigned};
 use cli::{CommandError, harmless, say, show};
 use config::Config;
-use ctl::restore::FOUNDING_TERM;
+use ctl::restore::BOOTSTRAP_TERM;
 use lifecycle::aside::Reserved;
 use lifecycle::recover::plan::{self, Choice, Facts, Refusal};
-use lifecycle::recover::{Local, Survey, Swap, WitnessCheck, is_prepared, migrate_from_etcd};
+use lifecycle::recover::{
+    Local, PeerPositions, Swap, WitnessCheck, is_prepared, migrate_from_etcd,
+};
 use state::membership::{Member, Witness};
 
 use crate::backup::restore::BUMP_MAX;
 use crate::backup::source::{self, is_given};
-use crate::rejoin::local::{Place, dir_flag};
+use crate::rejoin::local::{LocalMember, dir_flag};
 use crate::rejoin::steps::{self, Peers};
 use crate::rejoin::texts;
 use crate::table::{Action, Invocation, Row, Syntax};
@@ -102,18 +104,18 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let identities = read_flags(call.given);
     let identities =
         identities.map_err(|why| CommandError::from(why).with_code(ROW.usage_status))?;
-    let place = Place::of(call)?;
-    let config = &place.config;
+    let local_member = LocalMember::of(call)?;
+    let config = &local_member.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
         let why = "these options start a proxy or have --force-new-cluster; correct them first";
         return Err(why.to_owned().into());
     }
     let is_read = !config.backups.url.is_empty() && !call.given.is_on("skip-backups");
-    let repository = is_read.then(|| place.as_user(|| Repository::new(config, identities)));
+    let repository = is_read.then(|| local_member.as_user(|| Repository::new(config, identities)));
     let recovery = Recovery {
         given: call.given,
-        place: &place,
-        peers: place.as_user(|| Peers::new(config))?,
+        local_member: &local_member,
+        peers: local_member.as_user(|| Peers::new(config))?,
         repository: repository.transpose()?,
     };
     Ok(cli::memory::watched(|| recovery.run())?)
@@ -137,7 +139,7 @@ fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
 
 struct Recovery<'a> {
     given: &'a ArgMatches,
-    place: &'a Place,
+    local_member: &'a LocalMember,
     peers: Peers,
     repository: Option<Repository>,
 }
@@ -151,34 +153,36 @@ struct Assessment {
 
 impl Recovery<'_> {
     fn run(&self) -> Result<(), String> {
-        let (place, config) = (self.place, &self.place.config);
+        let (local_member, config) = (self.local_member, &self.local_member.config);
         if is_prepared(config) {
             return self.resume();
         }
         if is_given(self.given, "if-state") {
             let has_data = || steps::inspect(config).map(|found| found.has_data);
             let found =
-                place.as_user(|| Ok(state_of(config, &Local::read(config, has_data()?))))?;
+                local_member.as_user(|| Ok(state_of(config, &Local::read(config, has_data()?))))?;
             if found.as_deref() != Some(self.given.text("if-state")) {
                 say!("Nothing was changed: this member does not match --if-state.");
                 return Ok(());
             }
         }
-        let facts = place.as_user(|| self.facts(false))?;
+        let facts = local_member.as_user(|| self.facts(false))?;
         if is_recovered(&facts) {
             return self.resume();
         }
         report::members(config, &facts);
-        let first = place.as_user(|| self.assess(facts, true))?;
+        let first = local_member.as_user(|| self.assess(facts, true))?;
         let stored = first.facts.local.stored();
         let witness = match stored.and_then(|own| Some((own.witness.as_ref()?, own.identity))) {
-            Some((witness, me)) => place.as_user(|| self.check_witness(witness, me.member_id))?,
+            Some((witness, me)) => {
+                local_member.as_user(|| self.check_witness(witness, me.member_id))?
+            }
             None => None,
         };
         let bumps = self.given.unsigned("bump-revision") > 0;
         report::plan(config, &first, witness.as_ref(), bumps);
-        if !first.facts.is_running && !place.is_service_active() {
-            place.as_user(|| check_start(config))?;
+        if !first.facts.is_running && !local_member.is_service_active() {
+            local_member.as_user(|| check_start(config))?;
         }
         let runs_in_pod = first.facts.is_running && !config.bootstrap.auto.statefulset.is_empty();
         if runs_in_pod {
@@ -191,37 +195,37 @@ impl Recovery<'_> {
         if runs_in_pod {
             return Err("a running pod cannot recover itself; follow the steps above".into());
         }
-        if first.facts.is_running && !place.is_service_active() {
+        if first.facts.is_running && !local_member.is_service_active() {
             return Err("this member is running; stop it, and run this command again".into());
         }
         self.confirm()?;
-        place.systemctl(&["stop"])?;
-        let replaced = place.as_user(|| self.replace(first.choice, witness.as_ref()));
+        local_member.systemctl(&["stop"])?;
+        let replaced = local_member.as_user(|| self.replace(first.choice, witness.as_ref()));
         if replaced.is_err() && first.facts.is_running && !is_prepared(config) {
             // A recovery on another member needs this one's log position.
-            let _ = place.systemctl(&["start", "--no-block"]);
+            let _ = local_member.systemctl(&["start", "--no-block"]);
         }
         self.conclude(&replaced?)
     }
 
     /// Completes a recovery that was confirmed earlier.
     fn resume(&self) -> Result<(), String> {
-        let (place, config) = (self.place, &self.place.config);
+        let (local_member, config) = (self.local_member, &self.local_member.config);
         say!("An earlier run has already built the recovered member.");
         if self.given.is_on("dry-run") {
             say!("Dry run: nothing was changed. Run this without --dry-run to finish.");
             return Ok(());
         }
         if is_prepared(config) {
-            place.systemctl(&["stop"])?;
-            place.as_user(|| finish(config, &Reserved::new(config)?))?;
+            local_member.systemctl(&["stop"])?;
+            local_member.as_user(|| finish(config, &Reserved::new(config)?))?;
         }
         self.conclude(&configured_members(config))
     }
 
     /// `is_locked`: this process holds the data directory.
     fn facts(&self, is_locked: bool) -> Result<Facts, String> {
-        let config = &self.place.config;
+        let config = &self.local_member.config;
         let found = steps::inspect(config)?;
         let local = Local::read(config, found.has_data);
         let members = match local.members() {
@@ -233,13 +237,13 @@ impl Recovery<'_> {
             is_running: found.is_in_use && !is_locked,
             own_urls: texts(&config.urls.advertise_peer),
             members,
-            survey: Survey::default(),
+            positions: PeerPositions::default(),
             ignores_local: self.given.is_on("from-backup"),
         };
         let limit = Duration::from_millis(LEADER_TIMEOUTS * config.raft.election_ms.max(1_000));
         let begun = Instant::now();
         loop {
-            facts.survey = self.peers.survey(config, &facts.members)?;
+            facts.positions = self.peers.positions(config, &facts.members)?;
             let has_leader = matches!(facts.check_quorum_is_lost(), Err(Refusal::HasLeader(_)));
             if !has_leader || begun.elapsed() > limit {
                 return Ok(facts);
@@ -249,10 +253,10 @@ impl Recovery<'_> {
     }
 
     fn assess(&self, facts: Facts, prints: bool) -> Result<Assessment, String> {
-        let config = &self.place.config;
-        let explain = |why| report::refusal(self.place, &facts, &why);
+        let config = &self.local_member.config;
+        let explain = |why| report::refusal(self.local_member, &facts, &why);
         facts.check_quorum_is_lost().map_err(explain)?;
-        let list = |repository| Backups::list(repository, &facts, source::line(self.given));
+        let list = |repository| Backups::list(repository, &facts, source::timeline(self.given));
         let backups = self.repository.as_ref().map(list).transpose()?;
         if prints {
             report::backups(config, backups.as_ref());
@@ -279,13 +283,13 @@ impl Recovery<'_> {
             return Ok(None);
         }
         say!("  witness: {}", harmless(&witness.url));
-        let check = WitnessCheck::take(&self.place.config, witness, me);
+        let check = WitnessCheck::take(&self.local_member.config, witness, me);
         let checked = transport::runtime()?.block_on(check);
         checked.map(Some).map_err(|why| why.to_string())
     }
 
     fn retire_witness(&self, check: &WitnessCheck) -> Result<(), String> {
-        let outcome = transport::runtime()?.block_on(check.retire(&self.place.config));
+        let outcome = transport::runtime()?.block_on(check.retire(&self.local_member.config));
         say!("{}", harmless(&outcome.map_err(|why| why.to_string())?));
         Ok(())
     }
@@ -312,7 +316,7 @@ impl Recovery<'_> {
         confirmed: Choice,
         witness: Option<&WitnessCheck>,
     ) -> Result<Vec<Member>, String> {
-        let config = &self.place.config;
+        let config = &self.local_member.config;
         check_start(config)?;
         if confirmed == Choice::Local {
             migrate_from_etcd(config).map_err(|fault| fault.to_string())?;
@@ -336,12 +340,12 @@ impl Recovery<'_> {
 
     fn conclude(&self, former: &[Member]) -> Result<(), String> {
         say!("Recovered: this member is now a cluster of one, which tolerates no failure.");
-        let started = self.place.systemctl(&["start"]);
+        let started = self.local_member.systemctl(&["start"]);
         match started {
             Ok(true) => say!("Started etcd.service."),
-            _ => say!("{}", self.place.how_to_start()),
+            _ => say!("{}", self.local_member.how_to_start()),
         }
-        report::next_steps(self.place, former, is_given(self.given, "dir"));
+        report::next_steps(self.local_member, former, is_given(self.given, "dir"));
         started.map(drop)
     }
 }
@@ -366,7 +370,7 @@ fn state_of(config: &Config, local: &Local) -> Option<String> {
 fn is_recovered(facts: &Facts) -> bool {
     let stored = facts.local.stored().filter(|_| !facts.is_running);
     stored.is_some_and(|stored| {
-        Line::is_successor(stored.identity.cluster_id) && stored.last.term == FOUNDING_TERM
+        Timeline::is_successor(stored.identity.cluster_id) && stored.last.term == BOOTSTRAP_TERM
     })
 }
 

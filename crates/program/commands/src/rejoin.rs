@@ -29,7 +29,7 @@ use proto::etcdserverpb::Member;
 
 use crate::table::{Action, Invocation, Row, Syntax};
 use cluster::{Arguments, Cluster, NoListing};
-use local::Place;
+use local::LocalMember;
 use plan::Step;
 use steps::{Found, Peers};
 
@@ -85,19 +85,19 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     (call.allocator.return_memory_at_rest)(None);
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
-    let place = Place::of(call)?;
-    CommandError::exit_with(rejoin(&arguments, &place)?)
+    let local_member = LocalMember::of(call)?;
+    CommandError::exit_with(rejoin(&arguments, &local_member)?)
 }
 
 /// Returns the exit status.
-fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
-    let config = &place.config;
+fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, String> {
+    let config = &local_member.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
         let why = "these options start a proxy or have --force-new-cluster; correct them first";
         return Err(why.to_owned());
     }
-    let found = place.as_user(|| steps::inspect(config))?;
-    let peers = place.as_user(|| Peers::new(config))?;
+    let found = local_member.as_user(|| steps::inspect(config))?;
+    let peers = local_member.as_user(|| Peers::new(config))?;
     let (cluster, listing) = connect(arguments, config, &peers)?;
     let own_urls = texts(&config.urls.advertise_peer);
     let answers = peers.ask(&own_urls).iter().any(Result::is_ok);
@@ -106,7 +106,7 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
     relaxed.raft.learners_max = config.raft.learners_max.saturating_add_unsigned(exempt);
     let step = plan::choose(&relaxed, &found, answers, &listing, arguments.sets_aside)?;
     let mut work = Work {
-        place,
+        local_member,
         peers,
         cluster,
     };
@@ -121,7 +121,7 @@ fn rejoin(arguments: &Arguments, place: &Place) -> Result<u8, String> {
             say!("Promoted member {id:x}.");
             return Ok(0);
         }
-        _ if place.is_service_active() => {
+        _ if local_member.is_service_active() => {
             let why = "etcd.service is running or about to restart";
             return Err(format!("{why}; run `systemctl stop etcd` first"));
         }
@@ -260,7 +260,7 @@ fn own_tls(config: &Config) -> TlsOptions {
 }
 
 pub(crate) struct Work<'a> {
-    pub(crate) place: &'a Place,
+    pub(crate) local_member: &'a LocalMember,
     pub(crate) peers: Peers,
     pub(crate) cluster: Cluster,
 }
@@ -273,10 +273,10 @@ impl Work<'_> {
         found: &Found,
         listing: &Listing,
     ) -> Result<(u64, Listing), String> {
-        let (place, config) = (self.place, &self.place.config);
+        let (local_member, config) = (self.local_member, &self.local_member.config);
         self.check_start(old, listing)?;
-        let reserved = place.as_user(|| Reserved::new(config))?;
-        let now = place.as_user(|| steps::inspect(config))?;
+        let reserved = local_member.as_user(|| Reserved::new(config))?;
+        let now = local_member.as_user(|| steps::inspect(config))?;
         if (now.has_data, now.identity) != (found.has_data, found.identity) {
             return Err("another process has changed the data directory; run this again".into());
         }
@@ -290,7 +290,7 @@ impl Work<'_> {
         }
         // Only now: as long as the cluster counts on this data, a start must find it.
         if found.has_data {
-            for dir in place.as_user(|| reserved.set_aside())? {
+            for dir in local_member.as_user(|| reserved.set_aside())? {
                 say!("Moved its data to {}.", dir.display());
             }
         }
@@ -323,7 +323,7 @@ impl Work<'_> {
         }
         let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != old);
         let mut reports = answers.iter().flatten().filter_map(|list| list.log);
-        let is_third = voters.count() > 1 && !self.place.config.raft.read_replica;
+        let is_third = voters.count() > 1 && !self.local_member.config.raft.read_replica;
         if is_third && reports.any(|log| log.witness.is_some()) {
             return Err(state::membership::WITNESS_FORBIDS_THIRD.text.to_owned());
         }
@@ -333,8 +333,10 @@ impl Work<'_> {
                  this member with that release of etcd"
             ));
         }
-        let joining = joining(&self.place.config, old, listing)?;
-        let obstacles = self.place.as_user(|| Ok(steps::obstacles(&joining)))?;
+        let joining = joining(&self.local_member.config, old, listing)?;
+        let obstacles = self
+            .local_member
+            .as_user(|| Ok(steps::obstacles(&joining)))?;
         match obstacles.is_empty() {
             true => Ok(()),
             false => Err(format!(
@@ -370,10 +372,10 @@ impl Work<'_> {
 
     /// Runs the learner until it has caught up, promotes it, and stops it.
     pub(crate) fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, String> {
-        let place = self.place;
-        let learner = place.start(joining(&place.config, Some(id), listing)?, id)?;
+        let local_member = self.local_member;
+        let learner = local_member.start(joining(&local_member.config, Some(id), listing)?, id)?;
         say!("Started it; waiting until it has caught up.");
-        let votes = !place.config.raft.read_replica;
+        let votes = !local_member.config.raft.read_replica;
         let may_promote = |listing: &Listing| votes && can_do_without(&self.peers, id, listing);
         let probe = || learner.progress();
         let promoted = self.cluster.promote(id, Some(&probe), &may_promote);
@@ -387,13 +389,13 @@ impl Work<'_> {
         }
         let stopped = learner.stop();
         let listing = stopped.and(promoted)?;
-        let start = place.how_to_start();
+        let start = local_member.how_to_start();
         if !votes {
             say!("Read replica {id:x} has caught up, and is stopped.\n{start}");
             return Ok(0);
         }
         if listing.member(id).is_some_and(|member| member.is_learner) {
-            let promote = match place.config.managed_dir {
+            let promote = match local_member.config.managed_dir {
                 Some(_) => "That also promotes it.",
                 None => "Then run this command again to promote it.",
             };

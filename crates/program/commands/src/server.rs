@@ -70,7 +70,7 @@ pub(crate) fn run(args: &[String], allocator: Allocator) -> ExitCode {
 pub(crate) fn serve(
     allocator: Allocator,
     mut config: config::Config,
-    notes: &[config::Note],
+    notes: &[config::LogRecord],
 ) -> ExitCode {
     let image_notes = match image::prepare(&mut config) {
         Ok(notes) => notes,
@@ -92,7 +92,7 @@ pub(crate) fn serve(
         log.note(note);
     }
     for line in config.not_yet() {
-        log.note(&config::Note::new(config::Level::Warn, line));
+        log.note(&config::LogRecord::new(config::Level::Warn, line));
     }
     match lifecycle::is_proxy(&config) {
         Ok(false) => daemon::run(&config),
@@ -104,6 +104,6 @@ pub(crate) fn serve(
 /// Logs the reason for the end of the process.
 #[track_caller]
 fn fatal(why: String) -> ExitCode {
-    logging::note(&config::Note::new(config::Level::Fatal, why));
+    logging::note(&config::LogRecord::new(config::Level::Fatal, why));
     ExitCode::FAILURE
 }

@@ -21,7 +21,7 @@ use config::Config;
 
 pub(crate) use address::Address;
 pub(crate) use conf::Draft;
-pub(crate) use installation::{Site, Stage, State, has_left, read_config, retire};
+pub(crate) use installation::{Installation, Stage, State, has_left, read_config, retire};
 pub(crate) use start::start;
 
 pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
@@ -68,17 +68,17 @@ pub(crate) fn dir_argument(dir: &std::path::Path, is_service: bool) -> String {
 /// the cluster is reached.
 pub(crate) fn draft(
     given: &ArgMatches,
-    site: &Site,
+    installation: &Installation,
     route: Option<IpAddr>,
 ) -> Result<Draft, String> {
-    let address = Address::new(given, route, site.is_service())?;
+    let address = Address::new(given, route, installation.is_service())?;
     let name = match given.text("name").trim() {
         "" => address.default_name(),
         name => name.to_owned(),
     };
     ca::protocol::check_name(&name).map_err(|why| format!("--name: {why}"))?;
     let draft = Draft::new(name, address, &given.repeated("set"))?;
-    draft.config(site)?;
+    draft.config(installation)?;
     draft.address.check_ports()?;
     Ok(draft)
 }
@@ -86,7 +86,7 @@ pub(crate) fn draft(
 /// Rejects flags that contradict the existing `etcd.conf`, because they would have no effect.
 pub(crate) fn check_unchanged(
     given: &ArgMatches,
-    site: &Site,
+    installation: &Installation,
     config: &Config,
 ) -> Result<(), String> {
     let (name, host) = (
@@ -94,7 +94,7 @@ pub(crate) fn check_unchanged(
         address::host(given.text("address"))?,
     );
     let urls = &config.urls.advertise_peer;
-    let conf = site.conf.display();
+    let conf = installation.conf.display();
     if !name.is_empty() && name != config.name
         || !host.is_empty() && urls.iter().all(|url| url.hostname() != host)
     {
@@ -107,7 +107,7 @@ pub(crate) fn check_unchanged(
     }
     for text in given.repeated("set") {
         let wanted = conf::assignment(text)?;
-        if !site.has_variable(&wanted) {
+        if !installation.has_variable(&wanted) {
             eprintln!(
                 "warning: ignoring --set {}, which applies only to a new member",
                 wanted.0
@@ -119,21 +119,25 @@ pub(crate) fn check_unchanged(
 }
 
 /// Writes the keys, the certificates and the configuration.
-pub(crate) fn commit(site: &Site, draft: &Draft, authority: &Authority) -> Result<Config, String> {
-    let config = draft.config(site)?;
-    site.as_user(|| {
-        site.dir.store(authority)?;
+pub(crate) fn commit(
+    installation: &Installation,
+    draft: &Draft,
+    authority: &Authority,
+) -> Result<Config, String> {
+    let config = draft.config(installation)?;
+    installation.as_user(|| {
+        installation.dir.store(authority)?;
         let managed = member::managed::Managed::open(&config)?;
         Ok(managed
             .expect("the draft sets the directory")
             .bind(Default::default())?)
     })?;
-    site.write_defaults(&draft.etcdctl_conf(site))?;
-    site.write_conf(&draft.etcd_conf(site))?;
+    installation.write_defaults(&draft.etcdctl_conf(installation))?;
+    installation.write_conf(&draft.etcd_conf(installation))?;
     eprintln!(
         "Wrote {} and the certificates in {}.",
-        site.conf.display(),
-        site.dir.0.display()
+        installation.conf.display(),
+        installation.dir.0.display()
     );
     Ok(config)
 }

@@ -110,7 +110,7 @@ pub(crate) struct Invocation<'a> {
     /// Flags and arguments of the innermost command.
     pub(crate) given: &'a ArgMatches,
     /// The flags as they were typed, including overridden values.
-    pub(crate) line: &'a cli::command_line::Line,
+    pub(crate) line: &'a cli::command_line::CommandLine,
     /// All words after the top-level command's name.
     pub(crate) words: &'a [OsString],
     /// See [`Syntax::WithServerOptions`].

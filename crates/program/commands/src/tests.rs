@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 
 use crate::help::{Page, overview};
 use crate::parse::{Parsed, Parser};
@@ -79,7 +79,7 @@ fn every_example_parses() {
             match row.action {
                 Action::Tool(table, _) => {
                     let args: Vec<_> = args.iter().map(OsString::from).collect();
-                    Line::read(table(), Syntax::Cobra, &args)
+                    CommandLine::read(table(), Syntax::Cobra, &args)
                         .matches()
                         .expect(example);
                 }

@@ -54,35 +54,35 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let dir = |name| given.get_one::<PathBuf>(name).cloned();
     let layout = Layout::new(dir("DATA-DIR").expect("it is required"), dir("wal-dir"));
     let _held = reserve(&layout)?;
-    let mut damage = Vec::new();
-    let log = note(&mut damage, Wal::verify(&OsDisk, &layout.wal_dir()));
+    let mut corruption = Vec::new();
+    let log = note(&mut corruption, Wal::verify(&OsDisk, &layout.wal_dir()));
     if let Some(log) = &log {
         report_log(log);
     }
     match Catalog::inspect(&OsDisk, &layout.store_dir()) {
         Ok(None) => {
             say!("catalog  no checkpoint yet");
-            damage.extend(log.as_ref().and_then(|log| gap(&layout.wal_dir(), log, 0)));
+            corruption.extend(log.as_ref().and_then(|log| gap(&layout.wal_dir(), log, 0)));
         }
         Ok(Some(recovered)) => {
             let salt = log.as_ref().map_or(0, |log| log.identity.member_id as u32);
-            check_store(&layout.store_dir(), &recovered, salt, &mut damage);
+            check_store(&layout.store_dir(), &recovered, salt, &mut corruption);
             // A start completes the installation of a snapshot that a crash has interrupted.
             if let Some(log) = log.as_ref().filter(|_| !recovered.replaces_log()) {
-                damage.extend(gap(&layout.wal_dir(), log, recovered.applied.0));
+                corruption.extend(gap(&layout.wal_dir(), log, recovered.applied.0));
             }
         }
-        Err(fault) => damage.push(fault.to_string()),
+        Err(fault) => corruption.push(fault.to_string()),
     }
-    for what in &damage {
+    for what in &corruption {
         say!("CORRUPT  {what}");
     }
-    if !damage.is_empty() {
+    if !corruption.is_empty() {
         say!(
             "A member repairs most corruption from its peers: start it while they are running. Follow the advice above only if that fails."
         );
     }
-    match damage.len() {
+    match corruption.len() {
         0 => Ok(()),
         1 => Err("found corruption in 1 location".to_owned().into()),
         count => Err(format!("found corruption in {count} locations").into()),
@@ -165,9 +165,9 @@ fn report_log(log: &Log) {
     }
 }
 
-fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<String>) {
+fn check_store(store: &Path, recovered: &Recovered, salt: u32, corruption: &mut Vec<String>) {
     say!("catalog  checkpoint of entry {}", recovered.applied.0);
-    note(damage, state::check_tables(&recovered.tables));
+    note(corruption, state::check_tables(&recovered.tables));
     let all: u64 = recovered
         .segments
         .iter()
@@ -187,7 +187,7 @@ fn check_store(store: &Path, recovered: &Recovered, salt: u32, damage: &mut Vec<
         seen.records,
         seen.bytes
     );
-    damage.extend(seen.damage.iter().map(ToString::to_string));
+    corruption.extend(seen.corruption.iter().map(ToString::to_string));
 }
 
 /// Entries missing between log and store. A start fails because of them.
@@ -209,6 +209,8 @@ fn gap(wal_dir: &Path, log: &Log, applied: u64) -> Option<String> {
 }
 
 /// The value. A fault is added to the damage instead.
-fn note<T>(damage: &mut Vec<String>, result: Result<T, storage::fault::Fault>) -> Option<T> {
-    result.map_err(|fault| damage.push(fault.to_string())).ok()
+fn note<T>(corruption: &mut Vec<String>, result: Result<T, storage::fault::Fault>) -> Option<T> {
+    result
+        .map_err(|fault| corruption.push(fault.to_string()))
+        .ok()
 }

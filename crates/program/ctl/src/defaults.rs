@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use cli::command_line::Line;
+use cli::command_line::CommandLine;
 use cli::flags::Kind;
 use cli::path_error;
 
@@ -105,7 +105,7 @@ impl Defaults {
     }
 
     /// Adds flags to a line of either API. An empty variable switches its default off.
-    pub(crate) fn apply(&self, line: &mut Line) {
+    pub(crate) fn apply(&self, line: &mut CommandLine) {
         let flags = line.inherited_flags().filter_map(clap::Arg::get_long);
         let flags: Vec<String> = flags.map(str::to_owned).collect();
         let is_v2 = flags.iter().any(|flag| flag == "no-sync");

@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 
-use cli::command_line::{Line, Mistake, Syntax};
+use cli::command_line::{CommandLine, Syntax, UsageError};
 use cli::{CommandError, usage};
 
 use crate::defaults::Defaults;
@@ -24,15 +24,15 @@ enum Tool {
 
 /// Runs the command named by `args`.
 pub fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let (defaults, mistake) = match Defaults::read() {
+    let (defaults, usage_error) = match Defaults::read() {
         Ok(defaults) => (defaults, None),
-        Err(mistake) => (Defaults::default(), Some(mistake)),
+        Err(usage_error) => (Defaults::default(), Some(usage_error)),
     };
     let (tool, mut line) = choose(args, &defaults.api())?;
     let is_local = matches!(line.path()[..], [] | ["completion" | "options" | "version"]);
     if tool != Tool::Offline && !is_local && !line.wants_help {
-        if let Some(mistake) = mistake {
-            return Err(mistake.into());
+        if let Some(usage_error) = usage_error {
+            return Err(usage_error.into());
         }
         defaults.apply(&mut line);
     }
@@ -46,11 +46,16 @@ pub fn run(args: &[OsString]) -> Result<(), CommandError> {
     }
 }
 
-fn choose(args: &[OsString], api: &str) -> Result<(Tool, Line), CommandError> {
-    let as_v2 = || (Tool::V2, Line::read(v2::table(), Syntax::UrfaveCli, args));
+fn choose(args: &[OsString], api: &str) -> Result<(Tool, CommandLine), CommandError> {
+    let as_v2 = || {
+        (
+            Tool::V2,
+            CommandLine::read(v2::table(), Syntax::UrfaveCli, args),
+        )
+    };
     let as_v3 = || {
         let table = etcdutl::add_to_etcdctl(online::table());
-        let line = Line::read(table, Syntax::Cobra, args);
+        let line = CommandLine::read(table, Syntax::Cobra, args);
         let is_offline = etcdutl::is_named_by(&line);
         (if is_offline { Tool::Offline } else { Tool::V3 }, line)
     };
@@ -80,10 +85,10 @@ fn choose(args: &[OsString], api: &str) -> Result<(Tool, Line), CommandError> {
     Ok(if is_meant { (tool, line) } else { first })
 }
 
-fn has_unknown_name(line: &Line) -> bool {
+fn has_unknown_name(line: &CommandLine) -> bool {
     matches!(
-        line.mistake,
-        Some(Mistake::UnknownCommand(_) | Mistake::UnknownFlag { .. })
+        line.usage_error,
+        Some(UsageError::UnknownCommand(_) | UsageError::UnknownFlag { .. })
     )
 }
 

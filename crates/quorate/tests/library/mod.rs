@@ -31,7 +31,7 @@ fn watch_of(key: &'static str) -> WatchCreateRequest {
 }
 
 /// Overwrites the files with the history of a member.
-fn damage(data_dir: &Path) {
+fn corrupt_data(data_dir: &Path) {
     for entry in std::fs::read_dir(data_dir.join("member/store")).expect("the store") {
         let path = entry.expect("an entry").path();
         let len = path.metadata().expect("a file").len();

@@ -12,7 +12,7 @@ use quorate::{Config, ErrorKind, Server};
 use tracing::field::Field;
 use tracing::span;
 
-use super::{damage, ready, soon, watch_of};
+use super::{corrupt_data, ready, soon, watch_of};
 
 /// Runs the calling test again in a new process, which must write nothing to standard error. Returns
 /// whether this is that process.
@@ -116,7 +116,7 @@ async fn nothing_is_left_after_a_stop_a_failed_start_or_a_fault() {
     assert!(!path("socket").exists());
 
     let server = ready(config).await;
-    damage(&path("data"));
+    corrupt_data(&path("data"));
     assert!(server.client().get("k").await.is_err(), "it is damaged");
     let fault = soon(server.ended()).await;
     assert_eq!(fault.kind(), ErrorKind::Fault, "{fault}");

@@ -12,7 +12,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, HeaderValue};
 use member::Error;
 use member::Member;
-use member::audit::Line;
+use member::audit::AuditEntry;
 use member::auth;
 use member::metrics::MethodMetrics;
 use prost::Message;
@@ -48,7 +48,7 @@ pub(crate) struct Call {
     /// Set in calls that a handler makes: the user of the client's own call.
     pub user: Option<auth::User>,
     /// The call's line in the audit log, from the arrival of the request until the result.
-    pub audit_line: RefCell<Option<Line>>,
+    pub audit_line: RefCell<Option<AuditEntry>>,
     /// The call's span, if its trace is sampled.
     pub trace: Option<Box<Trace>>,
     /// Size of the request, if the method has only one.

@@ -19,7 +19,7 @@ pub(crate) type Requests = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 pub(crate) type Responses = Pin<Box<dyn Stream<Item = Result<Encoded, Error>>>>;
 /// The pieces of one message, made while the client reads. Each ends behind a field, or behind the
 /// length of an inner message.
-pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
+pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 
 /// The requests of a client that has only one.
 pub(crate) fn only(message: Bytes) -> Requests {
@@ -35,7 +35,7 @@ pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Error> {
 pub(crate) enum Response {
     Whole(Encoded),
     /// Its length, and its pieces.
-    Large(usize, Pieces),
+    Large(usize, ChunkStream),
 }
 
 impl Response {
@@ -65,16 +65,19 @@ impl Response {
 
 /// Keeps memory counted against its limit until the bytes that it stands for have left the member.
 #[derive(Clone, Default)]
-pub(crate) struct Hold(Option<Arc<dyn Send + Sync>>);
+pub(crate) struct MemoryGuard(Option<Arc<dyn Send + Sync>>);
 
-impl Hold {
-    pub(crate) fn of(counted: Option<impl Send + Sync + 'static>) -> Hold {
-        Hold(counted.map(|counted| Arc::new(counted) as _))
+impl MemoryGuard {
+    pub(crate) fn of(counted: Option<impl Send + Sync + 'static>) -> MemoryGuard {
+        MemoryGuard(counted.map(|counted| Arc::new(counted) as _))
     }
 
     /// Holds on until `data` is dropped. Attach it to the last form that a message takes.
     pub(crate) fn attach(self, data: impl Into<Bytes>) -> Bytes {
-        struct Held(Bytes, #[expect(dead_code, reason = "only dropped")] Hold);
+        struct Held(
+            Bytes,
+            #[expect(dead_code, reason = "only dropped")] MemoryGuard,
+        );
         impl AsRef<[u8]> for Held {
             fn as_ref(&self) -> &[u8] {
                 &self.0
@@ -96,7 +99,7 @@ pub(crate) struct Encoded {
     count: usize,
     /// Bytes of the message that the next items of the stream have.
     lacking: usize,
-    hold: Hold,
+    hold: MemoryGuard,
 }
 
 impl Encoded {
@@ -143,7 +146,7 @@ impl Encoded {
         self.count == 0 || self.lacking > 0
     }
 
-    pub(crate) fn holding(self, hold: Hold) -> Encoded {
+    pub(crate) fn holding(self, hold: MemoryGuard) -> Encoded {
         Encoded { hold, ..self }
     }
 
@@ -158,21 +161,21 @@ impl Encoded {
     }
 
     /// The frames for gRPC, in two parts.
-    pub(crate) fn into_frames(self) -> ([Bytes; 2], Hold) {
+    pub(crate) fn into_frames(self) -> ([Bytes; 2], MemoryGuard) {
         ([self.frames, self.shared], self.hold)
     }
 
     /// The only message.
-    pub(crate) fn into_message(mut self) -> (Bytes, Hold) {
+    pub(crate) fn into_message(mut self) -> (Bytes, MemoryGuard) {
         assert_eq!(self.count, 1, "a unary method has one response");
         self.next().expect("one message")
     }
 }
 
 impl Iterator for Encoded {
-    type Item = (Bytes, Hold);
+    type Item = (Bytes, MemoryGuard);
 
-    fn next(&mut self) -> Option<(Bytes, Hold)> {
+    fn next(&mut self) -> Option<(Bytes, MemoryGuard)> {
         assert_eq!(self.lacking, 0, "only whole messages are taken singly");
         self.count = self.count.checked_sub(1)?;
         let (_flags, length) = (self.frames.get_u8(), self.frames.get_u32() as usize);
@@ -197,7 +200,7 @@ pub(crate) struct Part {
     pub fields: Bytes,
     /// Whether the message ends here.
     pub is_last: bool,
-    pub hold: Hold,
+    pub hold: MemoryGuard,
 }
 
 /// The messages of a stream, one by one. Large ones come in several parts.
@@ -228,7 +231,7 @@ pub(crate) fn parts(responses: Responses) -> impl Stream<Item = Result<Part, Err
 /// bounded.
 pub(crate) fn each(
     responses: Responses,
-) -> impl Stream<Item = Result<(Bytes, Hold), Error>> + Unpin {
+) -> impl Stream<Item = Result<(Bytes, MemoryGuard), Error>> + Unpin {
     let mut begun = Vec::new();
     parts(responses).try_filter_map(move |part| {
         let message = if part.is_last && begun.is_empty() {
@@ -274,7 +277,7 @@ impl Encoder {
             shared: Bytes::new(),
             count: self.count,
             lacking: 0,
-            hold: Hold::default(),
+            hold: MemoryGuard::default(),
         }
     }
 
@@ -307,7 +310,7 @@ mod tests {
         encoder.push(&(), b"");
         let encoded = encoder.finish_with(&true, "shared".into());
         assert_eq!((encoded.messages(), encoded.len()), (3, 10));
-        let encoded = encoded.holding(Hold::of(Some(counted.clone())));
+        let encoded = encoded.holding(MemoryGuard::of(Some(counted.clone())));
         let failure = Error::internal("no more");
         let mut messages = each(Box::pin(stream::iter([Ok(encoded), Err(failure.clone())])));
         let mut sent = Vec::new();

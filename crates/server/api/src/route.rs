@@ -22,10 +22,10 @@ use crate::services::{range, read_only_txn};
 
 /// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
 /// does not grow with the largest.
-pub(crate) type Answering<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
+pub(crate) type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
 
 /// Answers a unary method.
-pub(crate) fn unary<'a>(call: &'a Call, message: Bytes) -> Answering<'a> {
+pub(crate) fn unary<'a>(call: &'a Call, message: Bytes) -> ResponseFuture<'a> {
     match call.method {
         Method::Range => {
             Box::pin(async move { range::range(call, message::decode(message)?).await })
@@ -109,7 +109,7 @@ pub(crate) async fn stream(call: Rc<Call>, requests: Requests) -> Result<Respons
 }
 
 /// Decodes the request and calls the handler, with the permits that the method's row asks for.
-fn decoded<'a, Q, R, F>(call: &'a Call, message: Bytes, handler: F) -> Answering<'a>
+fn decoded<'a, Q, R, F>(call: &'a Call, message: Bytes, handler: F) -> ResponseFuture<'a>
 where
     Q: Message + Default + 'a,
     R: Message,

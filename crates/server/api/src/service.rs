@@ -8,7 +8,7 @@ use ::http::request::Parts;
 use member::Member;
 use member::calls::{self, watching};
 use transport::grpc::refusals::is_grpc;
-use transport::{Answering, Caller, Handler, Incoming, Protocols, Transport};
+use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport};
 
 use crate::admission::{Budgets, Limits};
 use crate::shard::Shard;
@@ -68,7 +68,12 @@ impl Api {
 struct Service(Rc<Shard>, StartupGate);
 
 impl Handler for Service {
-    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
+    fn handle(
+        self: Rc<Self>,
+        head: Rc<Parts>,
+        body: Incoming,
+        caller: Rc<Caller>,
+    ) -> ResponseFuture {
         // The periodic check would leave a moment of access after a revocation or `auth disable`.
         if self.is_denied(&caller.remote) {
             caller.disconnect();

@@ -12,7 +12,7 @@ use super::table::{self, Row};
 use super::value::Value;
 
 /// Options whose default lets in more than their other values do.
-pub(super) const DOORS: &[&str] = &[
+pub(super) const ACCESS_OPTIONS: &[&str] = &[
     "client-cert-auth",
     "trusted-ca-file",
     "ca-file",
@@ -118,7 +118,7 @@ pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
         .filter(|(known, _)| has_digits(known))
         .map(|(known, row)| (strsim::osa_distance(&name, known), *row))
         .filter(|(mistakes, _)| *mistakes <= mistakes_max)
-        .min_by_key(|(mistakes, row)| (*mistakes, DOORS.contains(&row.name)))
+        .min_by_key(|(mistakes, row)| (*mistakes, ACCESS_OPTIONS.contains(&row.name)))
         .map(|(_, row)| row)
         .or_else(|| {
             let (_, option) = STEMS.iter().find(|(stem, _)| name.contains(stem))?;
@@ -140,7 +140,7 @@ pub(super) fn stays_open(given: &Given, row: &Row, text: &str) -> bool {
 fn closes(row: &Row, value: &Value) -> bool {
     let text = value.to_string();
     let lets_all_in = text.is_empty() || text.split(',').any(|item| item == "*");
-    DOORS.contains(&row.name) && *value != default_of(row) && !lets_all_in
+    ACCESS_OPTIONS.contains(&row.name) && *value != default_of(row) && !lets_all_in
 }
 
 /// The reason to stop for `what`, which has no effect.

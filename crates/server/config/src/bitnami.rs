@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::env_file::EnvFile;
 use crate::finding::Report;
 use crate::given::{Given, Origin};
-use crate::{Env, Level, Note, table};
+use crate::{Env, Level, LogRecord, table};
 use variables::{ALLOW_NONE, is_yes, non_empty};
 
 /// Variable that the container image sets to the ID of its user and of that user's group.
@@ -78,7 +78,7 @@ impl Bitnami {
         report: &mut Report,
     ) -> Option<Given> {
         let text = "applying the conventions of Bitnami's etcd image; see docs/bitnami.md";
-        report.notes.push(Note::new(Level::Info, text));
+        report.notes.push(LogRecord::new(Level::Info, text));
         let env = &variables::with_files(env, report);
         // `command: etcd --flag` bypasses the scripts that read the file and `ETCD_CFG_*`.
         let runs_scripts = !has_flags(&flags) || env.program.ends_with("/run.sh");

@@ -182,7 +182,7 @@ fn verdict(path: &str, report: &Report) -> Exit {
     for mistake in &report.mistakes {
         let _ = writeln!(stdout, "{mistake}");
     }
-    let (code, verdict) = match (report.mistakes.is_empty(), report.has_slips) {
+    let (code, verdict) = match (report.mistakes.is_empty(), report.has_lints) {
         (false, _) => (1, "no member would start with it"),
         (true, true) => (1, "a member would start with it, but not as meant"),
         (true, false) => (0, "a member would start with it"),

@@ -20,7 +20,7 @@ use super::gates::FeatureGates;
 use super::given::Given;
 use super::table::{self, Status};
 use super::validate;
-use super::{Level, Note};
+use super::{Level, LogRecord};
 
 /// Name of a member without `--name`.
 pub(crate) const NAME_DEFAULT: &str = "default";
@@ -517,7 +517,7 @@ impl Config {
 
     /// Computes values that depend on several options. Source: upstream `server/embed/config.go`,
     /// `UpdateDefaultClusterFromName`, `server/etcdmain/etcd.go`, `startEtcdOrProxyV2`.
-    fn derive(&mut self, default_host: &dyn Fn() -> Option<String>, notes: &mut Vec<Note>) {
+    fn derive(&mut self, default_host: &dyn Fn() -> Option<String>, notes: &mut Vec<LogRecord>) {
         let any = |listen: &[Url], advertise: &[Url], default: &str| {
             listen
                 .first()
@@ -551,11 +551,11 @@ impl Config {
                             advertise[0].with_host(format!("{host}:{}", listen[0].port_text()));
                     }
                     notes.push(
-                        Note::new(Level::Info, "detected default host for advertise")
+                        LogRecord::new(Level::Info, "detected default host for advertise")
                             .with("host", host),
                     );
                 }
-                None => notes.push(Note::new(Level::Info, "failed to detect default host")),
+                None => notes.push(LogRecord::new(Level::Info, "failed to detect default host")),
             }
         }
         if self.name != NAME_DEFAULT {
@@ -563,7 +563,7 @@ impl Config {
         }
         if self.data_dir.as_os_str().is_empty() {
             self.data_dir = format!("{}.etcd", self.name).into();
-            let note = Note::new(Level::Warn, "'data-dir' was empty; using default").routine();
+            let note = LogRecord::new(Level::Warn, "'data-dir' was empty; using default").routine();
             notes.push(note.with("data-dir", self.data_dir.display().to_string()));
         }
     }
@@ -582,17 +582,17 @@ impl Config {
         }
     }
 
-    fn note_ignored(&self, notes: &mut Vec<Note>) {
+    fn note_ignored(&self, notes: &mut Vec<LogRecord>) {
         for (name, text) in DEPRECATED {
             if self.given.is_given(name) {
-                notes.push(Note::new(Level::Warn, text));
+                notes.push(LogRecord::new(Level::Warn, text));
             }
         }
         let is_deprecated = |name| DEPRECATED.iter().any(|(flag, _)| *flag == name);
         let rows = table::rows().filter(|row| !is_deprecated(row.name));
         for row in rows.filter(|row| self.given.is_changed(row)) {
             if let Status::Ignored(why) = row.status {
-                let note = Note::new(Level::Warn, "flag is no longer supported - ignoring");
+                let note = LogRecord::new(Level::Warn, "flag is no longer supported - ignoring");
                 notes.push(note.with("flag-name", row.name).with("reason", why));
             }
         }
@@ -623,11 +623,11 @@ fn urls(given: &Given) -> Urls {
     }
 }
 
-fn raft(given: &Given, notes: &mut Vec<Note>) -> Raft {
+fn raft(given: &Given, notes: &mut Vec<LogRecord>) -> Raft {
     let mut timeout = |name: &str| {
         let given = duration(given, name);
         if given < PEER_TIMEOUT_MIN {
-            notes.push(Note::new(
+            notes.push(LogRecord::new(
                 Level::Info,
                 format!("{name} increased to minimum value: 5s"),
             ));
@@ -639,7 +639,7 @@ fn raft(given: &Given, notes: &mut Vec<Note>) -> Raft {
     let mut snapshot_count = given.uint("snapshot-count");
     if snapshot_count == 0 {
         snapshot_count = SNAPSHOT_COUNT_DEFAULT;
-        let note = Note::new(Level::Info, "updating snapshot-count to default")
+        let note = LogRecord::new(Level::Info, "updating snapshot-count to default")
             .with("given-snapshot-count", 0);
         notes.push(note.with("updated-snapshot-count", snapshot_count));
     }
@@ -659,10 +659,10 @@ fn raft(given: &Given, notes: &mut Vec<Note>) -> Raft {
     }
 }
 
-fn limits(given: &Given, notes: &mut Vec<Note>) -> Limits {
+fn limits(given: &Given, notes: &mut Vec<LogRecord>) -> Limits {
     let request_bytes = given.uint("max-request-bytes");
     if request_bytes > REQUEST_BYTES_ADVISED {
-        let note = Note::new(Level::Warn, "exceeded recommended request limit")
+        let note = LogRecord::new(Level::Warn, "exceeded recommended request limit")
             .with("max-request-bytes", request_bytes);
         notes.push(note.with("recommended-request-bytes", REQUEST_BYTES_ADVISED));
     }
@@ -674,10 +674,10 @@ fn limits(given: &Given, notes: &mut Vec<Note>) -> Limits {
     }
 }
 
-fn quota(given: &Given, notes: &mut Vec<Note>) -> Option<u64> {
+fn quota(given: &Given, notes: &mut Vec<LogRecord>) -> Option<u64> {
     let quota = u64::try_from(given.int("quota-backend-bytes")).ok()?;
     if quota > QUOTA_BYTES_ADVISED {
-        let note = Note::new(Level::Warn, "quota exceeds the maximum value")
+        let note = LogRecord::new(Level::Warn, "quota exceeds the maximum value")
             .with("quota-size-bytes", quota);
         notes.push(note.with("quota-maximum-size-bytes", QUOTA_BYTES_ADVISED));
     }
@@ -759,13 +759,13 @@ fn peer_tls(given: &Given) -> Tls {
     }
 }
 
-fn auth(given: &Given, notes: &mut Vec<Note>) -> Auth {
+fn auth(given: &Given, notes: &mut Vec<LogRecord>) -> Auth {
     let wanted = given.uint("bcrypt-cost");
     let cost = u32::try_from(wanted)
         .ok()
         .filter(|cost| (4..=31).contains(cost));
     if cost.is_none() {
-        let note = Note::new(
+        let note = LogRecord::new(
             Level::Warn,
             "use default bcrypt cost instead of the invalid given cost",
         )

@@ -3,7 +3,7 @@
 use super::env_file::EnvFile;
 use super::finding::Report;
 use super::given::{self, Flags, Given};
-use super::{Config, Env, Level, Note, gather};
+use super::{Config, Env, Level, LogRecord, gather};
 
 /// Reads `args` as [`read`](super::read) does. The flags in `overrides` then replace what flags,
 /// variables or a file have set. Also returns the lines for the log.
@@ -14,7 +14,7 @@ pub fn read_embedded(
     args: &[String],
     overrides: &[String],
     env: &Env<'_>,
-) -> Result<(Config, Vec<Note>), Vec<String>> {
+) -> Result<(Config, Vec<LogRecord>), Vec<String>> {
     let (flags, overrides) = (options(args)?, options(overrides)?);
     if overrides.is_given("config-file") {
         return Err(vec!["--config-file cannot be used as an override".into()]);
@@ -32,7 +32,7 @@ pub fn read_embedded(
     let without_effect = config.not_yet().into_iter();
     report
         .notes
-        .extend(without_effect.map(|line| Note::new(Level::Warn, line)));
+        .extend(without_effect.map(|line| LogRecord::new(Level::Warn, line)));
     Ok((config, report.notes))
 }
 

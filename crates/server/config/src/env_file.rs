@@ -6,7 +6,7 @@
 //!
 //! Start with [`EnvFile::find`].
 
-use super::env_file_lints::{self, Slip};
+use super::env_file_lints::{self, Lint};
 use super::finding::{Position, Source};
 use super::systemd::{self, Statement};
 use super::{Env, hints, table, value_diagnostics};
@@ -25,7 +25,7 @@ const STATEMENTS_MAX: usize = 2000;
 pub(super) struct EnvFile {
     /// The variables that the service gets, in the order of the file.
     pub variables: Vec<Variable>,
-    pub lost: Vec<Lost>,
+    pub lost: Vec<IgnoredLine>,
     /// Why no variable at all is taken from the file.
     pub refusal: Option<String>,
 }
@@ -42,7 +42,7 @@ pub(super) struct Variable {
 
 /// A line that sets no option, although it was meant to.
 #[derive(Debug)]
-pub(super) struct Lost {
+pub(super) struct IgnoredLine {
     /// `line 3 of FILE, character 1: CAUSE`. The line itself may have a password.
     pub message: String,
     /// The name as a person reads it.
@@ -149,23 +149,23 @@ impl<'a> Text<'a> {
     fn variable(&self, statement: &Statement) -> Option<Variable> {
         let name = statement.variable()?;
         let is_secret = table::find_variable(name).is_some_and(|row| row.secret);
-        let slip = env_file_lints::of_value(self.bytes, statement, is_secret);
+        let lint = env_file_lints::of_value(self.bytes, statement, is_secret);
         let letters = statement.value.iter();
         Some(Variable {
             place: self.places[statement.span.start],
-            takes_lines: slip.as_ref().is_some_and(|(_, slip)| slip.takes_lines()),
+            takes_lines: lint.as_ref().is_some_and(|(_, lint)| lint.takes_lines()),
             source: Source {
                 path: self.path.to_owned(),
                 name: name.to_owned(),
                 text: String::from_utf8_lossy(&statement.bytes()).into_owned(),
                 start: self.places[statement.value_start],
                 places: letters.map(|letter| self.places[letter.offset]).collect(),
-                slip: slip.map(|(offset, slip)| (self.places[offset], slip.text())),
+                lint: lint.map(|(offset, lint)| (self.places[offset], lint.text())),
             },
         })
     }
 
-    fn lost(&self, statement: &Statement) -> Option<Lost> {
+    fn lost(&self, statement: &Statement) -> Option<IgnoredLine> {
         let line = String::from_utf8_lossy(&self.bytes[statement.span.clone()]);
         let is_blank =
             |letter: char| letter.is_whitespace() || value_diagnostics::is_invisible(letter);
@@ -176,9 +176,9 @@ impl<'a> Text<'a> {
         let line = of_unit.map_or(line, |rest| rest.trim_start_matches(['"', '\'']));
         let (offset, cause) = match (statement.variable(), statement.continued_remark) {
             (Some(name), Some(backslash)) if name.starts_with("ETCD_") => {
-                (backslash, Slip::ContinuedRemark.text())
+                (backslash, Lint::ContinuedRemark.text())
             }
-            _ if of_unit.is_some() => (statement.span.start, Slip::OfUnit.text()),
+            _ if of_unit.is_some() => (statement.span.start, Lint::OfUnit.text()),
             (Some(name), _) => {
                 let meant = hints::variable_with_right_prefix(name)?;
                 let cause = format!("{name} is not an option; did you mean {meant}?");
@@ -186,22 +186,22 @@ impl<'a> Text<'a> {
             }
             (None, _) => {
                 let taken = statement.name.as_ref().and_then(|_| {
-                    let slip = env_file_lints::of_value(self.bytes, statement, true);
-                    slip.filter(|(_, slip)| slip.takes_lines())
+                    let lint = env_file_lints::of_value(self.bytes, statement, true);
+                    lint.filter(|(_, lint)| lint.takes_lines())
                 });
                 // A byte order mark before a remark makes it a line that systemd passes over.
                 if taken.is_none() && (line.is_empty() || line.starts_with(['#', ';'])) {
                     return None;
                 }
-                let (offset, slip) =
+                let (offset, lint) =
                     taken.unwrap_or_else(|| env_file_lints::of_name(self.bytes, statement));
-                (offset, slip.text())
+                (offset, lint.text())
             }
         };
         let (name, value) = line.split_once(['=', '＝', ':']).unwrap_or((line, ""));
         let name = name.trim_matches(is_blank).rsplit(is_blank).next();
         let value = value.trim_matches(|c| is_blank(c) || "\"'“”".contains(c));
-        Some(Lost {
+        Some(IgnoredLine {
             message: self.message(offset, &cause),
             name: name.unwrap_or_default().to_owned(),
             value: value.to_owned(),

@@ -2,12 +2,12 @@
 //!
 //! Start with [`of_value`] and [`of_name`]. Each returns an offset in the file.
 
-use super::systemd::{Letter, Quoting, Statement, is_break};
+use super::systemd::{Quoting, Statement, ValueByte, is_break};
 use super::value_diagnostics::{self, name_of};
 
 /// A slip of the pen that makes another variable than the one meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Slip {
+pub(super) enum Lint {
     /// A quote has no partner on its line, and the value took further lines with it.
     OpenQuote,
     /// A backslash ends the value's line, and the next line is another variable.
@@ -39,47 +39,47 @@ pub(super) enum Slip {
     ContinuedRemark,
 }
 
-impl Slip {
+impl Lint {
     /// Whether other variables are missing because of it.
     pub(crate) fn takes_lines(&self) -> bool {
-        matches!(self, Slip::OpenQuote | Slip::JoinedLines)
+        matches!(self, Lint::OpenQuote | Lint::JoinedLines)
     }
 
     pub(crate) fn text(&self) -> String {
         let text = match self {
-            Slip::OpenQuote => "a quote is missing, so the next lines became part of the value",
-            Slip::JoinedLines => "the backslash made the next line part of the value; remove it",
-            Slip::IdleBackslash => {
+            Lint::OpenQuote => "a quote is missing, so the next lines became part of the value",
+            Lint::JoinedLines => "the backslash made the next line part of the value; remove it",
+            Lint::IdleBackslash => {
                 "this backslash does not continue the line; it must be the last character, with \
                  no trailing space or carriage return (CRLF), and outside single quotes"
             }
-            Slip::MissingBackslash => {
+            Lint::MissingBackslash => {
                 "the value ends here; to continue it on the next line, end this one with a backslash"
             }
-            Slip::Remark => {
+            Lint::Remark => {
                 "the text after the value became part of it; put comments on their own lines"
             }
-            Slip::TwoVariables => {
+            Lint::TwoVariables => {
                 "the second variable became part of the value; put each on its own line"
             }
-            Slip::OfUnit => {
+            Lint::OfUnit => {
                 "Environment= belongs in a unit file and has no effect here; use NAME=value"
             }
-            Slip::StrayQuote => "a quote is missing, so the other one became part of the value",
-            Slip::Expansion => {
+            Lint::StrayQuote => "a quote is missing, so the other one became part of the value",
+            Lint::Expansion => {
                 "systemd does not expand $NAME, commands, ~ or %H in this file, so this text is \
                  part of the value; write the value itself, or use single quotes for literal text"
             }
-            Slip::Template => "the template was not filled in; write the value itself",
-            Slip::Strange(text) => text,
-            Slip::Name(letter) => {
+            Lint::Template => "the template was not filled in; write the value itself",
+            Lint::Strange(text) => text,
+            Lint::Name(letter) => {
                 return format!(
                     "the name contains {}, so the line is ignored",
                     name_of(*letter)
                 );
             }
-            Slip::NoAssignment => "not NAME=value, so the line is ignored",
-            Slip::ContinuedRemark => {
+            Lint::NoAssignment => "not NAME=value, so the line is ignored",
+            Lint::ContinuedRemark => {
                 "this comment ends in a backslash, so systemd before 254 treats the next line as \
                  part of it; remove the backslash"
             }
@@ -89,28 +89,28 @@ impl Slip {
 }
 
 /// Why a statement sets no variable.
-pub(super) fn of_name(file: &[u8], statement: &Statement) -> (usize, Slip) {
+pub(super) fn of_name(file: &[u8], statement: &Statement) -> (usize, Lint) {
     let start = statement.span.start;
     let line = &file[statement.span.clone()];
     let line = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let is_wrong = |(_, c): &(usize, char)| !c.is_ascii_alphanumeric() && *c != '_';
     match line.char_indices().find(is_wrong) {
         Some((at, letter)) if !letter.is_ascii() || (letter == '-' && at > 0) => {
-            (start + at, Slip::Name(letter))
+            (start + at, Lint::Name(letter))
         }
-        _ => (start, Slip::NoAssignment),
+        _ => (start, Lint::NoAssignment),
     }
 }
 
 /// The gravest slip in a value. A secret may have any letters.
-pub(super) fn of_value(file: &[u8], found: &Statement, is_secret: bool) -> Option<(usize, Slip)> {
+pub(super) fn of_value(file: &[u8], found: &Statement, is_secret: bool) -> Option<(usize, Lint)> {
     let of_letters = || match is_secret {
         true => None,
         false => in_letters(&found.value, &found.bytes()),
     };
     taken_lines(file, found)
         .or_else(|| continuation(file, found))
-        .or_else(|| Some((behind_quotes(found)?, Slip::Remark)))
+        .or_else(|| Some((behind_quotes(found)?, Lint::Remark)))
         .or_else(of_letters)
 }
 
@@ -122,10 +122,10 @@ pub(super) fn is_assignment(line: &[u8]) -> bool {
 }
 
 /// Finds a line break in the value after which another variable or a remark was meant.
-fn taken_lines(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
+fn taken_lines(file: &[u8], found: &Statement) -> Option<(usize, Lint)> {
     let open_quote = |before: usize| {
         let quote = found.quotes.iter().rfind(|quote| **quote < before)?;
-        Some((*quote, Slip::OpenQuote))
+        Some((*quote, Lint::OpenQuote))
     };
     let ends_badly = found.is_open || behind_quotes(found).is_some();
     for at in (found.value_start..found.span.end).filter(|at| file[*at] == b'\n') {
@@ -140,7 +140,7 @@ fn taken_lines(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
             Ok(_) if sets_variable || ends_badly || next.starts_with(b"#") => {
                 return open_quote(at);
             }
-            Err(_) if sets_variable => return Some((at - 1, Slip::JoinedLines)),
+            Err(_) if sets_variable => return Some((at - 1, Lint::JoinedLines)),
             _ => {}
         }
     }
@@ -148,7 +148,7 @@ fn taken_lines(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
 }
 
 /// Finds a value that was meant to go on in the next line, and does not.
-fn continuation(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
+fn continuation(file: &[u8], found: &Statement) -> Option<(usize, Lint)> {
     let letter_at = |at: usize| {
         let index = found
             .value
@@ -165,7 +165,7 @@ fn continuation(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
             _ => blanks > 0,
         };
         if is_idle && behind.get(blanks) == Some(&b'\n') {
-            return Some((at, Slip::IdleBackslash));
+            return Some((at, Lint::IdleBackslash));
         }
     }
     let last = found.value.last().filter(|last| last.byte == b',')?;
@@ -173,7 +173,7 @@ fn continuation(file: &[u8], found: &Statement) -> Option<(usize, Slip)> {
     let next = next.split(|byte| is_break(*byte)).next()?;
     let has_url = next.windows(3).any(|signs| signs == b"://");
     let goes_on = has_url && !is_assignment(next) && !next.starts_with(b"#");
-    goes_on.then_some((last.offset, Slip::MissingBackslash))
+    goes_on.then_some((last.offset, Lint::MissingBackslash))
 }
 
 /// Offset of plain text behind a closing quote.
@@ -183,28 +183,28 @@ fn behind_quotes(found: &Statement) -> Option<usize> {
     Some(plain.offset)
 }
 
-fn in_letters(value: &[Letter], bytes: &[u8]) -> Option<(usize, Slip)> {
+fn in_letters(value: &[ValueByte], bytes: &[u8]) -> Option<(usize, Lint)> {
     let of_ascii = value.iter().enumerate().find_map(|(index, letter)| {
-        let slip = match (letter.quoting, &bytes[index..]) {
+        let lint = match (letter.quoting, &bytes[index..]) {
             (Quoting::Single | Quoting::Escaped, _) => return None,
-            (Quoting::Plain, [b'#', ..] | [b' ' | b'\t', b';', ..] | [b';']) => Slip::Remark,
-            (Quoting::Plain, [b'/', b'/', ..]) if bytes[..index].ends_with(b" ") => Slip::Remark,
+            (Quoting::Plain, [b'#', ..] | [b' ' | b'\t', b';', ..] | [b';']) => Lint::Remark,
+            (Quoting::Plain, [b'/', b'/', ..]) if bytes[..index].ends_with(b" ") => Lint::Remark,
             (Quoting::Plain, [b' ' | b'\t', rest @ ..]) if is_assignment(rest) => {
-                Slip::TwoVariables
+                Lint::TwoVariables
             }
-            (_, [b'{', b'{', ..]) => Slip::Template,
-            (Quoting::Plain, [b'"' | b'\'', ..]) if !bytes.starts_with(b"{") => Slip::StrayQuote,
+            (_, [b'{', b'{', ..]) => Lint::Template,
+            (Quoting::Plain, [b'"' | b'\'', ..]) if !bytes.starts_with(b"{") => Lint::StrayQuote,
             (_, [b'$', b'{' | b'(' | b'_' | b'A'..=b'Z' | b'a'..=b'z', ..] | [b'`', ..]) => {
-                Slip::Expansion
+                Lint::Expansion
             }
-            (_, [b'%', b'H' | b'i' | b'm' | b'n', ..]) => Slip::Expansion,
-            (_, [b'~', b'/', ..]) if index == 0 => Slip::Expansion,
+            (_, [b'%', b'H' | b'i' | b'm' | b'n', ..]) => Lint::Expansion,
+            (_, [b'~', b'/', ..]) if index == 0 => Lint::Expansion,
             _ => return None,
         };
-        Some((letter.offset, slip))
+        Some((letter.offset, lint))
     });
     of_ascii.or_else(|| {
         let (at, text) = value_diagnostics::strange_character(std::str::from_utf8(bytes).ok()?)?;
-        Some((value[at].offset, Slip::Strange(text)))
+        Some((value[at].offset, Lint::Strange(text)))
     })
 }

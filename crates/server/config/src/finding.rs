@@ -3,7 +3,7 @@
 //! A rule makes a [`Finding`] about an option. The option's [`Source`] adds the line and the
 //! character. A [`Report`] collects the results, for the log of a start and for `check-config`.
 
-use super::{Level, Note};
+use super::{Level, LogRecord};
 
 /// Position in a file. Both numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub(super) struct Source {
     /// Position of each byte of `text`.
     pub places: Vec<Position>,
     /// A mistake of the file's syntax that made another value than the one meant.
-    pub slip: Option<(Position, String)>,
+    pub lint: Option<(Position, String)>,
 }
 
 /// The part of a value that a finding is about.
@@ -94,14 +94,14 @@ impl Finding {
     /// The whole message: `TEXT (line 3 of FILE, character 7: CAUSE)`. A slip in the file comes
     /// before other causes, because they follow from it.
     pub(super) fn explain(&self, source: Option<&Source>) -> String {
-        let slip = source.and_then(|source| source.slip.as_ref());
-        let cause = slip.map(|(_, cause)| cause).or(self.cause.as_ref());
+        let lint = source.and_then(|source| source.lint.as_ref());
+        let cause = lint.map(|(_, cause)| cause).or(self.cause.as_ref());
         let origin = source.map(|source| {
             let offset = match &self.part {
                 Part::Offset(offset) => *offset,
                 Part::Text(part) => source.text.find(part).unwrap_or(0),
             };
-            let place = slip.map(|(place, _)| place).or(source.places.get(offset));
+            let place = lint.map(|(place, _)| place).or(source.places.get(offset));
             place.unwrap_or(&source.start).in_file(&source.path)
         });
         match (origin, cause) {
@@ -120,11 +120,11 @@ pub(super) type Cause = (usize, String);
 #[derive(Debug, Default)]
 pub struct Report {
     /// Lines for the log.
-    pub(super) notes: Vec<Note>,
+    pub(super) notes: Vec<LogRecord>,
     /// Reasons why no member starts.
     pub(super) mistakes: Vec<String>,
     /// Whether one of the notes says that a member would not run as meant.
-    pub(super) has_slips: bool,
+    pub(super) has_lints: bool,
 }
 
 impl Report {
@@ -140,12 +140,12 @@ impl Report {
 
     /// Adds a warning that leaves the verdict of `check-config` as it is.
     pub fn warn(&mut self, text: String) {
-        self.notes.push(Note::new(Level::Warn, text));
+        self.notes.push(LogRecord::new(Level::Warn, text));
     }
 
     /// Adds a warning that a member starts, but not as meant.
-    pub(super) fn slip(&mut self, note: Note) {
-        self.has_slips = true;
+    pub(super) fn lint(&mut self, note: LogRecord) {
+        self.has_lints = true;
         self.notes.push(note);
     }
 }

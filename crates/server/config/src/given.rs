@@ -11,7 +11,7 @@ use transport::url::Url;
 use super::finding::{Finding, Source};
 use super::table::{self, Row, Status};
 use super::value::{Kind, Value};
-use super::{Level, Note, hints, value_diagnostics};
+use super::{Level, LogRecord, hints, value_diagnostics};
 
 /// Options that were given. All others have their defaults.
 #[derive(Clone, Debug, Default)]
@@ -94,7 +94,7 @@ impl Given {
     }
 
     /// Replaces old names of options by the new ones. If both are given, the new one wins.
-    pub(super) fn translate_old_names(&mut self, notes: &mut Vec<Note>) {
+    pub(super) fn translate_old_names(&mut self, notes: &mut Vec<LogRecord>) {
         let mut gates = Vec::new();
         let given: Vec<_> = table::rows()
             .filter(|row| self.is_given(row.name))
@@ -114,7 +114,7 @@ impl Given {
                 _ => continue,
             };
             let text = format!("--{} is an old name; use {new}", row.name);
-            notes.push(Note::new(Level::Warn, text));
+            notes.push(LogRecord::new(Level::Warn, text));
         }
         if !gates.is_empty() {
             // The last value of a gate wins. So put those given with the new option last.

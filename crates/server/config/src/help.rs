@@ -102,7 +102,7 @@ pub fn version() -> String {
 /// Text of `docs/configuration.md`.
 #[cfg(test)]
 pub(super) fn document() -> String {
-    let doors = super::access_options::DOORS
+    let doors = super::access_options::ACCESS_OPTIONS
         .iter()
         .map(|name| format!("`{name}`"));
     let doors: Vec<_> = doors.collect();

@@ -56,7 +56,7 @@ pub use finding::{Finding, Report};
 pub use gates::FeatureGates;
 pub use help::{VERSION_ETCD, current_options, option_sections, set_commit, version};
 pub use hints::command_of_a_client;
-pub use logging::{Level, Note};
+pub use logging::{Level, LogRecord};
 pub use shell_file::{Assignment, assignments};
 pub use tls::MANAGED_CERT_LIFETIMES;
 pub use waits::Waits;
@@ -117,7 +117,7 @@ impl Env<'static> {
 #[derive(Debug)]
 pub enum Outcome {
     /// Start a member. Log the notes after opening the log.
-    Run(Box<Config>, Vec<Note>),
+    Run(Box<Config>, Vec<LogRecord>),
     /// Print the texts and end the process.
     Exit(Exit),
 }
@@ -133,7 +133,7 @@ pub struct Exit {
     /// Text for standard error.
     pub stderr: String,
     /// Log lines.
-    pub notes: Vec<Note>,
+    pub notes: Vec<LogRecord>,
 }
 
 impl Exit {
@@ -196,7 +196,7 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     let mut command_line = vec![env.program.clone()];
     command_line.extend(shown(args));
     let mut report = Report::default();
-    let running = Note::new(Level::Info, "Running: ").with("args", command_line.clone());
+    let running = LogRecord::new(Level::Info, "Running: ").with("args", command_line.clone());
     report.notes.push(running.routine());
     match load(flags, env, &EnvFile::find(env), &mut report) {
         Some(mut config) => {
@@ -267,7 +267,7 @@ fn from_file(path: &str, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> 
         Ok(bytes) => {
             let given = yaml::read(path, &bytes, report);
             let text = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
-            let note = Note::new(Level::Info, text).with("path", path);
+            let note = LogRecord::new(Level::Info, text).with("path", path);
             report
                 .notes
                 .extend(report.mistakes.is_empty().then_some(note));
@@ -288,7 +288,7 @@ fn from_file(path: &str, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> 
 }
 
 /// Ends a start because of mistakes in the configuration. Logs one line for each, with etcd's text.
-fn failed(mut notes: Vec<Note>, mistakes: Vec<String>) -> Outcome {
+fn failed(mut notes: Vec<LogRecord>, mistakes: Vec<String>) -> Outcome {
     notes.extend(mistakes.into_iter().map(verify_failed));
     Outcome::Exit(Exit {
         code: 1,
@@ -297,8 +297,8 @@ fn failed(mut notes: Vec<Note>, mistakes: Vec<String>) -> Outcome {
     })
 }
 
-fn verify_failed(mistake: String) -> Note {
-    Note::new(Level::Warn, "failed to verify flags").with("error", mistake)
+fn verify_failed(mistake: String) -> LogRecord {
+    LogRecord::new(Level::Warn, "failed to verify flags").with("error", mistake)
 }
 
 /// Returns the arguments for the log, without secret values.

@@ -4,8 +4,8 @@
 //! syntax it may have a byte order mark, `export`, remarks behind values, and `~` or `$HOME` at the
 //! beginning of a value. Whatever else a shell would replace is an error.
 
-use super::env_file_lints::{self, Slip};
-use super::systemd::{self, Letter, Quoting, Statement, is_break};
+use super::env_file_lints::{self, Lint};
+use super::systemd::{self, Quoting, Statement, ValueByte, is_break};
 use super::value_diagnostics;
 
 /// `NAME=value` in a file.
@@ -73,7 +73,7 @@ fn read(
                 "variables and commands are not expanded in this file; write the value itself, or \
                  use single quotes for literal text"
             }
-            (Quoting::Plain, [b'"' | b'\'', ..]) => return Err(Slip::StrayQuote.text()),
+            (Quoting::Plain, [b'"' | b'\'', ..]) => return Err(Lint::StrayQuote.text()),
             (Quoting::Plain, [b' ' | b'\t' | b';', ..]) => {
                 "unquoted space or semicolon; quote the value, and put each variable on its own \
                  line"
@@ -94,20 +94,21 @@ fn read(
 }
 
 /// The value up to a `#` that follows a space or a quote, without spaces at its end.
-fn without_remark<'a>(file: &[u8], value: &'a [Letter]) -> &'a [Letter] {
-    let is_plain = |letter: &Letter, bytes: &[u8]| {
+fn without_remark<'a>(file: &[u8], value: &'a [ValueByte]) -> &'a [ValueByte] {
+    let is_plain = |letter: &ValueByte, bytes: &[u8]| {
         letter.quoting == Quoting::Plain && bytes.contains(&letter.byte)
     };
     let begins_remark =
-        |letter: &Letter| is_plain(letter, b"#") && b" \t\"'".contains(&file[letter.offset - 1]);
+        |letter: &ValueByte| is_plain(letter, b"#") && b" \t\"'".contains(&file[letter.offset - 1]);
     let value = &value[..value.iter().position(begins_remark).unwrap_or(value.len())];
     let last = value.iter().rposition(|letter| !is_plain(letter, b" \t"));
     &value[..last.map_or(0, |last| last + 1)]
 }
 
 /// Length of the text for the home directory at the beginning of a path. 0: there is none.
-fn home_prefix(value: &[Letter]) -> usize {
-    let is_replaced = |letter: &&Letter| matches!(letter.quoting, Quoting::Plain | Quoting::Double);
+fn home_prefix(value: &[ValueByte]) -> usize {
+    let is_replaced =
+        |letter: &&ValueByte| matches!(letter.quoting, Quoting::Plain | Quoting::Double);
     let letters = value.iter().take_while(is_replaced);
     let bytes: Vec<u8> = letters.map(|letter| letter.byte).collect();
     let mut forms = ["~/", "$HOME/", "${HOME}/"].into_iter();

@@ -14,7 +14,7 @@ pub(super) struct Statement {
     pub name: Option<Vec<u8>>,
     /// Offset behind `=`.
     pub value_start: usize,
-    pub value: Vec<Letter>,
+    pub value: Vec<ValueByte>,
     /// Offsets of the opening quotes.
     pub quotes: Vec<usize>,
     /// Whether the file ends inside quotes.
@@ -26,7 +26,7 @@ pub(super) struct Statement {
 
 /// A byte of a value.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Letter {
+pub(super) struct ValueByte {
     pub byte: u8,
     pub offset: usize,
     pub quoting: Quoting,
@@ -111,10 +111,10 @@ impl Reader<'_> {
         self.file.get(self.at).copied()
     }
 
-    fn next(&mut self, quoting: Quoting) -> Option<Letter> {
+    fn next(&mut self, quoting: Quoting) -> Option<ValueByte> {
         let (byte, offset) = (self.peek()?, self.at);
         self.at += 1;
-        Some(Letter {
+        Some(ValueByte {
             byte,
             offset,
             quoting,
@@ -172,7 +172,7 @@ impl Reader<'_> {
     }
 
     /// Reads up to the closing quote. Returns whether there is one.
-    fn quoted(&mut self, quote: u8, value: &mut Vec<Letter>) -> bool {
+    fn quoted(&mut self, quote: u8, value: &mut Vec<ValueByte>) -> bool {
         let quoting = match quote {
             b'"' => Quoting::Double,
             _ => Quoting::Single,
@@ -181,7 +181,7 @@ impl Reader<'_> {
             match letter.byte {
                 end if end == quote => return true,
                 b'\\' if quoting == Quoting::Double => match self.next(Quoting::Escaped) {
-                    Some(Letter { byte: b'\n', .. }) | None => {}
+                    Some(ValueByte { byte: b'\n', .. }) | None => {}
                     Some(escaped) if b"\"\\`$".contains(&escaped.byte) => value.push(escaped),
                     Some(other) => value.extend([letter, other]),
                 },
@@ -192,7 +192,7 @@ impl Reader<'_> {
     }
 
     /// Reads text without quotes. Quotes in it are letters, and spaces at its end vanish.
-    fn plain(&mut self, value: &mut Vec<Letter>) {
+    fn plain(&mut self, value: &mut Vec<ValueByte>) {
         let mut kept = value.len();
         while !self.is_at_line_end()
             && let Some(letter) = self.next(Quoting::Plain)

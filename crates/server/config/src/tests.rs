@@ -42,7 +42,7 @@ fn run(args: &[&str]) -> Config {
     run_in(args, &[], None).0
 }
 
-fn run_in(args: &[&str], env: &[(&str, &str)], file: Option<&str>) -> (Config, Vec<Note>) {
+fn run_in(args: &[&str], env: &[(&str, &str)], file: Option<&str>) -> (Config, Vec<LogRecord>) {
     match read_in(args, env, file) {
         Outcome::Run(config, notes) => (*config, notes),
         Outcome::Exit(exit) => panic!("{args:?} {env:?} ended with {exit:?}"),
@@ -87,7 +87,7 @@ fn assert_words(messages: &[impl AsRef<str>], words: &[&str]) {
     assert!(are_same, "{messages:#?}\nare not\n{words:#?}");
 }
 
-fn has_note(notes: &[Note], message: &str, field: &str) -> bool {
+fn has_note(notes: &[LogRecord], message: &str, field: &str) -> bool {
     notes
         .iter()
         .any(|note| note.message == message && note.fields.iter().any(|(_, value)| value == field))

@@ -23,7 +23,7 @@ use super::gates::FeatureGates;
 use super::given::Given;
 use super::help::VERSION_ETCD;
 use super::value_diagnostics::{self, Spaces, one_of};
-use super::{Level, Note, addresses, table};
+use super::{Level, LogRecord, addresses, table};
 
 /// Values that the checks compute.
 pub(super) struct Checked {
@@ -46,7 +46,7 @@ fn may_be_proxy(given: &Given) -> bool {
 pub(super) fn check(given: &Given, report: &mut Report) -> Option<Checked> {
     let checked = check_all(given, &mut report.notes);
     let mistakes = checked.as_ref().err().map_or(&[][..], Vec::as_slice);
-    note_slips(given, mistakes, report);
+    note_lints(given, mistakes, report);
     for finding in mistakes {
         report.stop(given.explain(finding));
     }
@@ -54,7 +54,7 @@ pub(super) fn check(given: &Given, report: &mut Report) -> Option<Checked> {
 }
 
 /// Warns about values that are valid, but hardly what was meant.
-fn note_slips(given: &Given, mistakes: &[Finding], report: &mut Report) {
+fn note_lints(given: &Given, mistakes: &[Finding], report: &mut Report) {
     let is_valid = |name: &str| mistakes.iter().all(|finding| finding.options[0] != name);
     for row in table::rows().filter(|row| given.is_given(row.name) && is_valid(row.name)) {
         let source = given.source(row.name);
@@ -64,8 +64,8 @@ fn note_slips(given: &Given, mistakes: &[Finding], report: &mut Report) {
         };
         let finding = Finding::new(row.name, format!("check the value of {name}"));
         let doubt = value_diagnostics::of_doubt(row, &text);
-        if doubt.is_some() || source.is_some_and(|source| source.slip.is_some()) {
-            report.slip(Note::new(
+        if doubt.is_some() || source.is_some_and(|source| source.lint.is_some()) {
+            report.lint(LogRecord::new(
                 Level::Warn,
                 finding.caused_by(doubt).explain(source),
             ));
@@ -74,17 +74,17 @@ fn note_slips(given: &Given, mistakes: &[Finding], report: &mut Report) {
             let own = given.text("name");
             if let Some(cause) = space_in_name(&text, &|name| name.trim() != own) {
                 let text = finding.caused_by(Some(cause)).explain(source);
-                report.slip(Note::new(Level::Warn, text));
+                report.lint(LogRecord::new(Level::Warn, text));
             }
         }
     }
 }
 
-fn check_all(given: &Given, notes: &mut Vec<Note>) -> Result<Checked, Vec<Finding>> {
+fn check_all(given: &Given, notes: &mut Vec<LogRecord>) -> Result<Checked, Vec<Finding>> {
     let mut mistakes = Vec::new();
     let log = take(log_config(given, notes), &mut mistakes);
     check_urls(given, notes, &mut mistakes);
-    check_founding(given, &mut mistakes);
+    check_bootstrap(given, &mut mistakes);
     check_timing(given, &mut mistakes);
     if !given.is_from_file()
         && given.is_given("listen-client-urls")
@@ -114,7 +114,7 @@ fn check_all(given: &Given, notes: &mut Vec<Note>) -> Result<Checked, Vec<Findin
         let text = "it isn't recommended to use default name, please set a value for --name. Note that etcd might run into issue when \
                     multiple members have the same default name";
         notes.push(
-            Note::new(Level::Warn, text)
+            LogRecord::new(Level::Warn, text)
                 .with("name", NAME_DEFAULT)
                 .routine(),
         );
@@ -173,7 +173,7 @@ fn take<T>(result: Result<T, Vec<Finding>>, mistakes: &mut Vec<Finding>) -> Opti
     }
 }
 
-fn log_config(given: &Given, notes: &mut Vec<Note>) -> Result<LogConfig, Vec<Finding>> {
+fn log_config(given: &Given, notes: &mut Vec<LogRecord>) -> Result<LogConfig, Vec<Finding>> {
     let mut mistakes = Vec::new();
     match given.text("logger").as_str() {
         "zap" => {}
@@ -206,7 +206,7 @@ fn log_config(given: &Given, notes: &mut Vec<Note>) -> Result<LogConfig, Vec<Fin
         )));
     }
     if journal {
-        notes.push(Note::new(
+        notes.push(LogRecord::new(
             Level::Warn,
             "systemd/journal is written through stderr, which systemd collects",
         ));
@@ -217,7 +217,7 @@ fn log_config(given: &Given, notes: &mut Vec<Note>) -> Result<LogConfig, Vec<Fin
         .then(|| rotation(given, &outputs, &mut mistakes))
         .flatten();
     if rotation.as_ref().is_some_and(|rotation| rotation.localtime) {
-        notes.push(Note::new(
+        notes.push(LogRecord::new(
             Level::Warn,
             "rotated log files are named in UTC; localtime has no effect",
         ));
@@ -277,7 +277,7 @@ fn rotation(given: &Given, outputs: &[Output], mistakes: &mut Vec<Finding>) -> O
     None
 }
 
-fn check_urls(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<Finding>) {
+fn check_urls(given: &Given, notes: &mut Vec<LogRecord>, mistakes: &mut Vec<Finding>) {
     for name in [
         "listen-peer-urls",
         "listen-client-urls",
@@ -293,7 +293,7 @@ fn check_urls(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<Finding>)
     if http.is_empty() {
         let text =
             "Running http and grpc server on single port. This is not recommended for production.";
-        notes.push(Note::new(Level::Warn, text).routine());
+        notes.push(LogRecord::new(Level::Warn, text).routine());
     }
     let peer = given.urls("initial-advertise-peer-urls");
     if let Some(why) = host_mistake(&peer) {
@@ -351,7 +351,7 @@ fn host_mistake(urls: &[Url]) -> Option<String> {
 }
 
 /// Checks that only one option defines the members of a new cluster.
-fn check_founding(given: &Given, mistakes: &mut Vec<Finding>) {
+fn check_bootstrap(given: &Given, mistakes: &mut Vec<Finding>) {
     let endpoints = given.list("discovery-endpoints");
     let discovery = [
         !given.text("discovery").is_empty(),
@@ -497,14 +497,14 @@ fn check_tracing(given: &Given, mistakes: &mut Vec<Finding>) {
 
 fn feature_gates(
     given: &Given,
-    notes: &mut Vec<Note>,
+    notes: &mut Vec<LogRecord>,
     mistakes: &mut Vec<Finding>,
 ) -> FeatureGates {
     let mut gates = FeatureGates::default();
     let refused = gates.set(&given.text("feature-gates")).err();
     mistakes.extend(refused.map(|why| Finding::new("feature-gates", why)));
     match (gates.on("LeaseCheckpoint"), gates.on("LeaseCheckpointPersist")) {
-        (true, false) => notes.push(Note::new(
+        (true, false) => notes.push(LogRecord::new(
             Level::Warn,
             "Detected that checkpointing is enabled without persistence. Consider enabling feature gate LeaseCheckpointPersist",
         )),
@@ -517,7 +517,7 @@ fn feature_gates(
 
 fn check_tls(
     given: &Given,
-    notes: &mut Vec<Note>,
+    notes: &mut Vec<LogRecord>,
     mistakes: &mut Vec<Finding>,
 ) -> (Option<TlsVersion>, Option<TlsVersion>) {
     let mut version = |name: &str| match given.text(name).as_str() {
@@ -571,7 +571,7 @@ fn check_tls(
     let weak = transport::tls::not_offered(&suites);
     if !weak.is_empty() {
         let text = "cipher suites without forward secrecy or with CBC are not offered";
-        notes.push(Note::new(Level::Warn, text).with("cipher-suites", weak));
+        notes.push(LogRecord::new(Level::Warn, text).with("cipher-suites", weak));
     }
     for side in ["client", "peer"] {
         let (cns, hosts) = (
@@ -591,7 +591,7 @@ fn check_tls(
 /// Checks that certificates match the URLs that need them. Source: upstream
 /// `client/pkg/transport/listener.go`, `baseConfig`, `server/embed/etcd.go`,
 /// `configureClientListeners`, `createMetricsListener`.
-fn check_certificates(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<Finding>) {
+fn check_certificates(given: &Given, notes: &mut Vec<LogRecord>, mistakes: &mut Vec<Finding>) {
     for side in ["", "peer-"] {
         let text = |name: &str| given.text(&format!("{side}{name}"));
         let (cert, key) = (text("cert-file"), text("key-file"));
@@ -651,7 +651,7 @@ fn check_certificates(given: &Given, notes: &mut Vec<Note>, mistakes: &mut Vec<F
     ] {
         if given.is_given(rule) && !demands(side) {
             let text = "client certificates are neither requested nor verified; set a trusted CA file, or require client certificates";
-            notes.push(Note::new(Level::Warn, text).with("flag-name", rule));
+            notes.push(LogRecord::new(Level::Warn, text).with("flag-name", rule));
         }
     }
     // Refuse this combination. etcd ignores the authority then. Here members would reject each
@@ -669,7 +669,7 @@ fn note_unused(
     side: &str,
     field: &'static str,
     urls: &[Url],
-    notes: &mut Vec<Note>,
+    notes: &mut Vec<LogRecord>,
 ) {
     let is_given = |name: &str| !given.text(&format!("{side}{name}")).is_empty();
     let has_certificate =
@@ -681,7 +681,7 @@ fn note_unused(
     };
     for url in urls.iter().filter(|url| !url.is_tls()) {
         let mut warn = |text: String| {
-            notes.push(Note::new(Level::Warn, text).with(field, url.to_string()));
+            notes.push(LogRecord::new(Level::Warn, text).with(field, url.to_string()));
         };
         if has_certificate {
             warn(format!(

@@ -10,7 +10,7 @@ use super::env_file::EnvFile;
 use super::finding::{Finding, Report};
 use super::given::{Given, Origin, read_value};
 use super::table::{self, Row};
-use super::{Level, NOT_SHOWN, Note, access_options, hints, value_diagnostics};
+use super::{Level, LogRecord, NOT_SHOWN, access_options, hints, value_diagnostics};
 
 /// Adds the options from variables to those from flags, in the order of their names.
 ///
@@ -32,7 +32,7 @@ pub(super) fn read(
         }
         match table::find_variable(key) {
             Some(row) if row.name == "version" => {
-                let note = Note::new(Level::Warn, "cannot set special environment variable");
+                let note = LogRecord::new(Level::Warn, "cannot set special environment variable");
                 let note = note.with("key", key.as_str()).with("value", text.as_str());
                 report.notes.extend((!text.is_empty()).then_some(note));
             }
@@ -90,11 +90,11 @@ pub(super) fn overridden(
         if access_options::stays_open(given, row, &text) {
             let text = access_options::left_open(&name)
                 + " with a configuration file; set the option there";
-            report.slip(Note::new(Level::Warn, text));
+            report.lint(LogRecord::new(Level::Warn, text));
         }
     }
     for lost in &file.lost {
-        report.slip(Note::new(Level::Warn, lost.message.as_str()));
+        report.lint(LogRecord::new(Level::Warn, lost.message.as_str()));
     }
 }
 
@@ -124,7 +124,7 @@ fn shadowed(given: &Given, row: &Row, text: &str, report: &mut Report) {
         ));
     } else if !text.is_empty() && read_value(row, text) != Ok(given.value(row.name)) {
         let text = "recognized environment variable, but unused: shadowed by corresponding flag";
-        let note = Note::new(Level::Warn, text).with("environment-variable", key);
+        let note = LogRecord::new(Level::Warn, text).with("environment-variable", key);
         report.notes.push(note.with("flag-name", row.name));
     }
 }
@@ -137,7 +137,7 @@ fn read_one(given: &mut Given, row: &'static Row, text: &str, file: &EnvFile, re
         Ok(value) => {
             given.set(row, value, Origin::Env);
             given.set_source(row, source.cloned());
-            let note = Note::new(Level::Info, "recognized and used environment variable");
+            let note = LogRecord::new(Level::Info, "recognized and used environment variable");
             let note = note.with("variable-name", key);
             report.notes.push(note.with("variable-value", shown));
         }
@@ -168,25 +168,25 @@ fn unrecognized(given: &Given, key: &str, text: &str, file: &EnvFile, report: &m
     // Scripts use this one for the API server's `--etcd-cafile`.
     let has_tls = || given.urls("listen-client-urls").iter().any(Url::is_tls);
     let is_of_a_script = name == "CAFILE" && !has_tls();
-    let may_be_slip = line.is_some() || !(is_of_a_service || is_of_a_script);
-    let meant = may_be_slip
+    let may_be_lint = line.is_some() || !(is_of_a_service || is_of_a_script);
+    let meant = may_be_lint
         .then(|| access_options::meant_by(name))
         .flatten();
     if let Some(row) = meant.filter(|row| access_options::stays_open(given, row, text)) {
         return report.stop(misspelled(key, row, origin));
     }
-    let mut note = Note::new(Level::Warn, "unrecognized environment variable");
+    let mut note = LogRecord::new(Level::Warn, "unrecognized environment variable");
     note = note.with("environment-variable", key);
     if let Some(origin) = origin {
         note = note.with("set-by", origin);
     }
-    let nearest = || may_be_slip.then(|| table::find(hints::nearest_flag(name)?))?;
+    let nearest = || may_be_lint.then(|| table::find(hints::nearest_flag(name)?))?;
     let nearest = meant.or_else(nearest);
     if let Some(row) = nearest.filter(|_| !text.is_empty()) {
         note = note.with("did-you-mean", row.env());
     }
     match line {
-        Some(_) => report.slip(note),
+        Some(_) => report.lint(note),
         None => report.notes.push(note),
     }
 }
@@ -208,7 +208,7 @@ fn lost_lines(given: &Given, file: &EnvFile, report: &mut Report) {
                 access_options::left_open(&row.env()),
                 lost.message
             )),
-            None => report.slip(Note::new(Level::Warn, lost.message.as_str())),
+            None => report.lint(LogRecord::new(Level::Warn, lost.message.as_str())),
         }
     }
 }

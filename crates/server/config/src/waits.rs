@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{Env, Level, Note, Report};
+use crate::{Env, Level, LogRecord, Report};
 
 const PERCENT_VARIABLE: &str = "QUORATE_TEST_WAIT_PERCENT";
 
@@ -61,7 +61,7 @@ impl Waits {
             return None;
         };
         let warning = format!("{PERCENT_VARIABLE} shortens safety waits; unset it outside tests");
-        report.notes.push(Note::new(Level::Warn, warning));
+        report.notes.push(LogRecord::new(Level::Warn, warning));
         Some(Waits::scaled(percent))
     }
 }

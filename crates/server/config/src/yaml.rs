@@ -27,8 +27,8 @@ use transport::url::Url;
 use super::finding::{Position, Report};
 use super::given::{Given, Origin};
 use super::table::{self, Row};
-use super::{Level, Note, access_options, env_file_lints, value_diagnostics};
-use document::{Content, Entry, Meaning, Node};
+use super::{Level, LogRecord, access_options, env_file_lints, value_diagnostics};
+use document::{Content, Entry, Node, ScalarType};
 use events::Invalid;
 use keys::Key;
 
@@ -282,23 +282,24 @@ impl Reader<'_> {
             .iter()
             .copied()
             .take(if peers_use_tls { 2 } else { 1 });
-        let door = doors.find(|row| access_options::stays_open(&self.given, row, &value(row)));
-        let is_off = entry.value.meaning() == Some(Meaning::Bool(false));
-        let door = door.or_else(|| {
+        let access_option =
+            doors.find(|row| access_options::stays_open(&self.given, row, &value(row)));
+        let is_off = entry.value.meaning() == Some(ScalarType::Bool(false));
+        let access_option = access_option.or_else(|| {
             let is_judged = meant
                 .iter()
-                .any(|row| access_options::DOORS.contains(&row.name));
+                .any(|row| access_options::ACCESS_OPTIONS.contains(&row.name));
             let row = keys::demanded_by(name).filter(|_| !is_judged && !is_off)?;
             let is_unknown = *why != Why::NoOption;
             (is_unknown && access_options::stays_open(&self.given, row, &value(row))).then_some(row)
         });
-        let door = door.filter(|_| !keys::is_of_another_program(name));
+        let access_option = access_option.filter(|_| !keys::is_of_another_program(name));
         let origin = entry.place.in_file(self.path);
         let cause = match why {
             Why::Unknown => match value_diagnostics::strange_character(&entry.key) {
                 Some((_, cause)) => Some(cause),
                 None => {
-                    let row = door.or(meant.first().copied());
+                    let row = access_option.or(meant.first().copied());
                     let row = row.filter(|row| !row.yaml.is_empty());
                     row.map(|row| format!("did you mean {}?", row.yaml))
                 }
@@ -309,7 +310,7 @@ impl Reader<'_> {
                 Some("only the first document is read; remove the `---` above".into())
             }
         };
-        if door.is_some() {
+        if access_option.is_some() {
             let what = access_options::left_open(&format!("the key {}", quote(name)));
             let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
             return self
@@ -320,7 +321,7 @@ impl Reader<'_> {
             Why::Unknown => "unknown key in the configuration file is ignored",
             _ => "key in the configuration file is ignored",
         };
-        let mut note = Note::new(Level::Warn, text)
+        let mut note = LogRecord::new(Level::Warn, text)
             .with("key", name)
             .with("set-by", origin);
         if let Some(cause) = cause {
@@ -328,7 +329,7 @@ impl Reader<'_> {
         }
         match why {
             Why::NoOption => report.notes.push(note),
-            _ => report.slip(note),
+            _ => report.lint(note),
         }
     }
 }

@@ -8,20 +8,20 @@ use archive::{Access, Archive, Location, Recipient};
 use backup::Retention;
 use config::Config;
 use member::backups::Settings;
-use services::Mistake;
+use services::OptionError;
 
 const UPLOAD_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3_600);
 
 /// `None`: no backups are asked for.
-pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
+pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let given = &config.backups;
     if given.url.is_empty() {
         return Ok(None);
     }
-    let of_url = |why| Mistake("backup-url", why);
+    let of_url = |why| OptionError("backup-url", why);
     let location = Location::parse(&given.url).map_err(of_url)?;
-    if let Location::Folder(folder) = &location {
+    if let Location::Directory(folder) = &location {
         // The working directory of a service is its data directory, or the root.
         if folder.is_relative() {
             let why = "expected an absolute path, or a URL such as s3://BUCKET/PATH";
@@ -33,25 +33,29 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
         }
     }
     let recipients = Recipient::read_all(&given.recipients);
-    let recipients = recipients.map_err(|why| Mistake("backup-recipients", why))?;
+    let recipients = recipients.map_err(|why| OptionError("backup-recipients", why))?;
     let interval = given
         .interval
         .filter(|time| *time >= Duration::from_secs(1));
-    let interval = interval.ok_or(Mistake("backup-interval", "it must be at least 1s".into()))?;
+    let interval = interval.ok_or(OptionError(
+        "backup-interval",
+        "it must be at least 1s".into(),
+    ))?;
     let upload_interval = given
         .upload_interval
         .filter(|time| UPLOAD_INTERVALS.contains(time));
-    let upload_interval = upload_interval.ok_or(Mistake(
+    let upload_interval = upload_interval.ok_or(OptionError(
         "backup-upload-interval",
         "it must be between 100ms and 1h".into(),
     ))?;
-    let keep_log = (given.keep_log).ok_or(Mistake("backup-keep-log", "it is negative".into()))?;
+    let keep_log =
+        (given.keep_log).ok_or(OptionError("backup-keep-log", "it is negative".into()))?;
     Ok(Some(Settings {
         archive: Archive::writer(location, &access(config), recipients).map_err(of_url)?,
         interval,
         upload_interval,
         member_dir: crate::member_dir(config),
-        proves: given.verifies,
+        tests_restores: given.verifies,
         retention: Retention {
             log_ms: keep_log.as_millis() as u64,
             days: given.keep_daily,

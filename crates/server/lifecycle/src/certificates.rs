@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use config::{Config, Finding};
-use logging::{Level, Note};
+use logging::{Level, LogRecord};
 use transport::tls::{Options, Role, Setup, TlsIdentities};
 use transport::url::Url;
 
@@ -13,7 +13,7 @@ pub fn load(
     config: &Config,
     clients: &Setup,
     members: &Setup,
-) -> Result<(Arc<TlsIdentities>, Vec<Note>), String> {
+) -> Result<(Arc<TlsIdentities>, Vec<LogRecord>), String> {
     TlsIdentities::load(clients, members).map_err(|why| {
         let found = at_fault(Role::Clients, clients).or_else(|| at_fault(Role::Members, members));
         found.map_or(why, |finding| config.explain(&finding))
@@ -21,7 +21,7 @@ pub fn load(
 }
 
 /// A warning if clients need a certificate, and could get around their permissions at the peer port.
-pub(super) fn open_peer_port(config: &Config, tls: &TlsIdentities) -> Option<Note> {
+pub(super) fn open_peer_port(config: &Config, tls: &TlsIdentities) -> Option<LogRecord> {
     if !(tls.clients.is_used() && tls.clients.demands_certificate()) {
         return None;
     }
@@ -49,7 +49,7 @@ pub(super) fn open_peer_port(config: &Config, tls: &TlsIdentities) -> Option<Not
     } else {
         return None;
     };
-    Some(Note::new(Level::Warn, text))
+    Some(LogRecord::new(Level::Warn, text))
 }
 
 /// Loads each file or pair by itself, to find the one that fails.

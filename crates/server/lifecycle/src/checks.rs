@@ -7,7 +7,7 @@ use member::auth::TokenKind;
 use member::cluster::root_password;
 use member::roster::Roster;
 use member::traces::Traces;
-use services::Mistake;
+use services::OptionError;
 
 use super::{StartError, backups, service_discovery, settings};
 
@@ -28,7 +28,7 @@ pub(super) struct Failure {
     /// The error of a start.
     pub error: StartError,
     /// The option at fault, so that `check-config` can show its line in the file.
-    pub option: Option<Mistake>,
+    pub option: Option<OptionError>,
 }
 
 type Check = fn(&Config, &mut Checked) -> Result<(), Failure>;
@@ -65,7 +65,7 @@ pub(super) const CHECKS: &[Check] = &[
     },
     |config, checked| {
         let roster = Roster::new(config, checked.root_password.is_some());
-        checked.roster = roster.map_err(|(option, why)| Mistake(option, why))?;
+        checked.roster = roster.map_err(|(option, why)| OptionError(option, why))?;
         super::startup::secret_keys(config)?;
         Ok(())
     },
@@ -79,7 +79,7 @@ pub(super) const CHECKS: &[Check] = &[
 fn blame(option: &'static str, kind: fn(String) -> StartError) -> impl Fn(String) -> Failure {
     move |why| Failure {
         error: kind(why.clone()),
-        option: Some(Mistake(option, why)),
+        option: Some(OptionError(option, why)),
     }
 }
 
@@ -90,8 +90,8 @@ impl From<StartError> for Failure {
     }
 }
 
-impl From<Mistake> for Failure {
-    fn from(invalid: Mistake) -> Self {
+impl From<OptionError> for Failure {
+    fn from(invalid: OptionError) -> Self {
         Failure {
             error: StartError::Config(invalid.to_string()),
             option: Some(invalid),

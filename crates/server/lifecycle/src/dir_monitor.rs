@@ -20,7 +20,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 const PERIOD_IDLE: Duration = Duration::from_millis(750);
 
 /// The directories of the log and of the store.
-pub(super) struct Presence(Vec<Dir>);
+pub(super) struct DirMonitor(Vec<Dir>);
 
 /// Whether a directory has its data. `None`: it can't be listed.
 type HasData = fn(&Path) -> Option<bool>;
@@ -34,8 +34,8 @@ struct Dir {
     filled: Option<SystemTime>,
 }
 
-impl Presence {
-    pub(super) fn new(config: &Config) -> Presence {
+impl DirMonitor {
+    pub(super) fn new(config: &Config) -> DirMonitor {
         let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
         // Spares don't count: the member makes them also in an emptied directory.
         let has_log: HasData = |dir| Wal::exists(&OsDisk, dir).ok();
@@ -47,10 +47,10 @@ impl Presence {
             has_data,
             filled: None,
         });
-        Presence(dirs.into())
+        DirMonitor(dirs.into())
     }
 
-    /// Waits for [`Presence::loss`].
+    /// Waits for [`DirMonitor::loss`].
     pub(super) async fn until_lost(&mut self, member: &member::Member) -> String {
         let mut seen = 0;
         loop {

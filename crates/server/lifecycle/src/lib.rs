@@ -38,7 +38,7 @@ pub use control::Control;
 pub use dry_run_disk::DryRunDisk;
 pub use managed::tool_tls;
 pub use preflight::preflight;
-pub use running::{End, Remains, Running};
+pub use running::{End, Running, StoppedMember};
 pub use settings::witness_access;
 pub use start::{StartError, start};
 

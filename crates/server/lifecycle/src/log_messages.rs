@@ -2,7 +2,7 @@
 
 use config::{Config, InitialCheck};
 use go::show_duration;
-use logging::{Level, Note};
+use logging::{Level, LogRecord};
 use state::membership::id_to_hex;
 use storage::wal::Identity;
 use transport::Protocols;
@@ -16,7 +16,7 @@ use super::listeners::Listening;
 pub(super) fn log_start(config: &Config) {
     let milliseconds = |ms: u64| show_duration(ms as i64 * 1_000_000);
     let member_dir = config.data_dir.join("member");
-    let note = Note::new(Level::Info, "starting an etcd server")
+    let note = LogRecord::new(Level::Info, "starting an etcd server")
         .with("etcd-version", config::VERSION_ETCD)
         .with("quorate-version", env!("CARGO_PKG_VERSION"))
         .with("member-initialized", member_dir.exists())
@@ -110,7 +110,7 @@ pub(super) fn log_removed(config: &Config) {
 
 /// Logs one of the two lines around a stop.
 pub(super) fn log_closing(config: &Config, message: &str) {
-    let note = Note::new(Level::Info, message)
+    let note = LogRecord::new(Level::Info, message)
         .with("name", config.name.as_str())
         .with("data-dir", config.data_dir.display().to_string())
         .with("advertise-client-urls", urls(&config.urls.advertise_client));

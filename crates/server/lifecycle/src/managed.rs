@@ -5,18 +5,18 @@ use std::sync::Arc;
 use ca::{Binding, Dir};
 use config::Config;
 use member::managed::Managed;
-use services::Mistake;
+use services::OptionError;
 use storage::datadir::Layout;
 use storage::disk::OsDisk;
 use storage::wal::{Identity, Wal};
 
 /// Checks the options, and loads the CAs. `None`: certificates are not managed.
-pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, Mistake> {
+pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, OptionError> {
     let Some(dir) = config.managed_dir.clone().map(Dir) else {
         return Ok(None);
     };
     if !config::MANAGED_CERT_LIFETIMES.contains(&config.managed_cert_lifetime.as_secs()) {
-        return Err(Mistake(
+        return Err(OptionError(
             "managed-cert-lifetime",
             "must be between 10s and 87600h".into(),
         ));
@@ -38,9 +38,9 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, Mistake> {
             own.display(),
             trusted.display()
         );
-        return Err(Mistake("managed-dir", why));
+        return Err(OptionError("managed-dir", why));
     }
-    Managed::open(config).map_err(|why| Mistake("managed-dir", why.to_string()))
+    Managed::open(config).map_err(|why| OptionError("managed-dir", why.to_string()))
 }
 
 /// Renews the certificates for this member. On a full disk, the member starts with the old ones.

@@ -9,7 +9,7 @@ use member::peer::client::PeerClient;
 use migrate::Source;
 use state::membership::id_to_hex;
 use storage::datadir::Layout;
-use storage::datadir::conversion::{self, Owner, Switch};
+use storage::datadir::conversion::{self, Conversion, Owner};
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::{human, wal};
@@ -60,14 +60,14 @@ pub(super) fn run(
     if !is_due(&*disk, &layout) {
         return Ok(());
     }
-    let mut switch = Switch::lock(disk.clone(), layout.clone())?;
-    if switch.owner()? != Some(Owner::Etcd) {
+    let mut conversion = Conversion::lock(disk.clone(), layout.clone())?;
+    if conversion.owner()? != Some(Owner::Etcd) {
         return Ok(());
     }
     let dir = config.data_dir.display();
     tracing::info!("data-dir" = %dir, "found etcd data");
     let Some(source) = source(config, &*disk, &layout)? else {
-        return Ok(switch.discard_blank()?);
+        return Ok(conversion.discard_blank()?);
     };
     if !config.force_new_cluster {
         control.unless_stopped(runtime, until_old_etcd_is_gone(&source, peer_client))?;
@@ -90,7 +90,14 @@ pub(super) fn run(
         (control.check()).map_err(|why| Fault::new(FaultKind::WriteFailed, why.to_string()))
     };
     let options = wal::Options::default();
-    let done = migrate::take_over(&disk, &layout, &mut switch, &source, options, &mut progress);
+    let done = migrate::migrate_in_place(
+        &disk,
+        &layout,
+        &mut conversion,
+        &source,
+        options,
+        &mut progress,
+    );
     control.check()?;
     done?;
     let [data, log] = Owner::Etcd.kept_dirs(&layout);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use archive::Location;
 use config::{Config, Finding, Report};
 use logging::{Level, Output};
-use services::Mistake;
+use services::OptionError;
 use storage::datadir::{DataDir, Layout, Permissions, State, conversion};
 use storage::disk::Disk as _;
 use storage::etcd;
@@ -73,7 +73,7 @@ impl Preflight<'_> {
             .filter_map(|check| check(config, &mut checked).err())
         {
             match failure.option {
-                Some(Mistake(option, why)) => self.stop(Finding::new(option, why)),
+                Some(OptionError(option, why)) => self.stop(Finding::new(option, why)),
                 None => self.report.stop(failure.error.to_string()),
             }
         }
@@ -102,7 +102,7 @@ impl Preflight<'_> {
     }
 
     fn backup_directory(&mut self, location: &Location) {
-        let Location::Folder(folder) = location else {
+        let Location::Directory(folder) = location else {
             return;
         };
         let shown = folder.display();

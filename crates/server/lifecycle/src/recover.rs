@@ -1,6 +1,6 @@
 //! The decision and the disk operations of `quorate recover`, which share their rules with a start.
 //!
-//! [`Local`] and [`Survey`] collect the facts, [`plan::choose`] selects the data to continue with,
+//! [`Local`] and [`PeerPositions`] collect the facts, [`plan::choose`] selects the data to continue with,
 //! and [`Swap`] replaces the member by one that is built from this data.
 
 mod local;
@@ -11,7 +11,7 @@ mod witness_check;
 
 pub use local::{Local, Stored, migrate_from_etcd};
 pub use member::peer::client::position::{LogReport, Position};
-pub use peer_positions::{Reply, Survey};
+pub use peer_positions::{PeerPositions, Reply};
 pub(crate) use swap::refuse_unfinished;
 pub use swap::{Swap, is_prepared};
 pub use witness_check::{PartnerActive, WitnessCheck};

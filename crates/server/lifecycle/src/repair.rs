@@ -37,29 +37,29 @@ impl Opener<'_> {
         if booted.is_ok() && outdated::take(&*self.disk, &layout.store_dir()) {
             drop(booted);
             let text = "the store is missing a record that the other members have compacted";
-            let damage = Fault::new(FaultKind::Gap, text);
-            if self.has_peers() && self.copy_store(&damage)? {
-                repaired.push(damage);
+            let corruption = Fault::new(FaultKind::Gap, text);
+            if self.has_peers() && self.copy_store(&corruption)? {
+                repaired.push(corruption);
             }
             booted = self.boot_when_there_is_room(had_member)?;
         }
-        let damage_of = |booted: &Result<Booted, Fault>| {
+        let corruption_of = |booted: &Result<Booted, Fault>| {
             booted
                 .as_ref()
                 .err()
-                .filter(|fault| had_member && fault.is_damage())
+                .filter(|fault| had_member && fault.is_corruption())
                 .cloned()
         };
-        if let Some(damage) = damage_of(&booted)
-            && repair::mend_log(&self.disk, &self.params).unwrap_or(false)
+        if let Some(corruption) = corruption_of(&booted)
+            && repair::repair_log(&self.disk, &self.params).unwrap_or(false)
         {
-            repaired.push(damage);
+            repaired.push(corruption);
             booted = self.boot_when_there_is_room(had_member)?;
         }
-        if damage_of(&booted).is_some() {
-            let mended = repair::mend_segments(&self.disk, &self.params).unwrap_or_default();
-            if !mended.is_empty() {
-                repaired.extend(mended);
+        if corruption_of(&booted).is_some() {
+            let rebuilt = repair::repair_segments(&self.disk, &self.params).unwrap_or_default();
+            if !rebuilt.is_empty() {
+                repaired.extend(rebuilt);
                 booted = self.boot_when_there_is_room(had_member)?;
             }
         }
@@ -68,7 +68,7 @@ impl Opener<'_> {
 
     /// Whether the copy of another member would end this fault.
     pub(super) fn can_repair(&self, fault: &Fault) -> bool {
-        fault.is_damage() && self.params.layout.has_member(&*self.disk).unwrap_or(false)
+        fault.is_corruption() && self.params.layout.has_member(&*self.disk).unwrap_or(false)
     }
 
     pub(super) fn has_peers(&self) -> bool {
@@ -94,10 +94,10 @@ impl Opener<'_> {
     }
 
     /// Returns whether another member has given a copy of its store.
-    pub(super) fn copy_store(&self, damage: &Fault) -> Result<bool, StartError> {
+    pub(super) fn copy_store(&self, corruption: &Fault) -> Result<bool, StartError> {
         let (urls, me) = (self.other_urls(), self.params.identity);
         tracing::error!(
-            damage = damage.finding(),
+            damage = corruption.finding(),
             "found a corrupt file; requesting a copy of the store from the other members"
         );
         let begin = || Repair::begin(self.disk.clone(), self.params.clone());

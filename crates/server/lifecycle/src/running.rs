@@ -18,11 +18,11 @@ use tokio::sync::{Notify, mpsc};
 use transport::{Protocols, Transport};
 
 use super::Control;
-use super::dir_monitor::Presence;
+use super::dir_monitor::DirMonitor;
 use super::leadership::{hand_over, until_published};
 use super::listeners::{Listening, accept_all, accept_local};
 use super::log_messages::{log_closing, log_ready, log_removed, urls};
-use super::service_discovery::ByName;
+use super::service_discovery::ServiceDiscovery;
 use super::startup::{Fence, Guard};
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.
@@ -50,7 +50,7 @@ pub enum End {
 
 /// A member that has started. The fields are dropped in their order, the data last.
 pub struct Running {
-    pub(super) by_name: Option<ByName>,
+    pub(super) service_discovery: Option<ServiceDiscovery>,
     /// Taken by [`Running::serve`].
     pub(super) guard: RefCell<Option<Guard>>,
     pub(super) admission: Admission,
@@ -179,7 +179,7 @@ impl Running {
         };
         // After a restart without a quorum, DNS answers from the member's own data.
         let serve_names = async {
-            let by_name = self.by_name.as_ref()?;
+            let service_discovery = self.service_discovery.as_ref()?;
             let may_serve_early = async {
                 until_leaderless(member).await;
                 self.admission.root_password.is_none() || member.view.load().auth().is_enabled()
@@ -188,11 +188,11 @@ impl Running {
                 () = admitted.notified() => {}
                 true = may_serve_early => {}
             }
-            by_name.serve(transport).await;
+            service_discovery.serve(transport).await;
             Some(())
         };
         let guard = self.guard.take().expect("a member serves once");
-        let mut presence = Presence::new(config);
+        let mut dir_monitor = DirMonitor::new(config);
         let stop_requested = async {
             self.control.stop_requested().await;
             member.placement.set_stopping();
@@ -211,7 +211,7 @@ impl Running {
                     _ => End::Fault(fault.to_string()),
                 },
                 refusal = guard.run(member, config) => End::Fault(refusal),
-                loss = presence.until_lost(member) => End::DataGone(loss),
+                loss = dir_monitor.until_lost(member) => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners stopped unexpectedly".to_owned())
                 }
@@ -223,7 +223,7 @@ impl Running {
         });
         match end {
             // A write may have met the loss first.
-            End::Fault(_) => presence.loss().map_or(end, End::DataGone),
+            End::Fault(_) => dir_monitor.loss().map_or(end, End::DataGone),
             End::Removed
                 if crate::rejoins_after_removal(config) && self.control.check().is_err() =>
             {
@@ -234,10 +234,10 @@ impl Running {
     }
 
     /// Stops the member. Each step has a time limit, so threads may be left.
-    pub fn stop(self, end: &End) -> Remains {
+    pub fn stop(self, end: &End) -> StoppedMember {
         let (config, threads, data) = (self.config, self.threads, self.data);
         let member = data.member();
-        drop(self.by_name);
+        drop(self.service_discovery);
         match end {
             End::Requested => {}
             End::Removed => log_removed(&config),
@@ -245,7 +245,7 @@ impl Running {
             End::Fault(_) | End::Restart(_) | End::DataGone(_) => {
                 threads.abort();
                 member.close_records();
-                return Remains {
+                return StoppedMember {
                     threads,
                     data,
                     is_aborted: true,
@@ -282,7 +282,7 @@ impl Running {
         }
         member.close_records();
         log_closing(&config, "closed etcd server");
-        Remains {
+        StoppedMember {
             threads,
             data,
             is_aborted: false,
@@ -292,14 +292,14 @@ impl Running {
 
 /// The rest of a stopped member. Dropping it waits for all threads, frees the memory, and unlocks the
 /// data directory.
-pub struct Remains {
+pub struct StoppedMember {
     threads: Threads,
     data: Data,
     /// Whether the threads have not been waited for yet.
     is_aborted: bool,
 }
 
-impl Remains {
+impl StoppedMember {
     /// Removes the lock file if it can, and frees nothing, because the process ends.
     pub fn leave(mut self) {
         if self.is_aborted {

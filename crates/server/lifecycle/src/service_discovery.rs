@@ -6,14 +6,14 @@ use std::sync::Arc;
 use client::Credentials;
 use config::Config;
 use member::Member;
-use services::{Given, Host, Limits, Mistake, Ports, Server, Settings, Source};
+use services::{Given, Host, Limits, OptionError, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
 
 use super::listeners::accept_local;
 
 /// The checked options. `None`: both are disabled.
-pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
+pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let given = config.services.clone();
     let settings = Settings::new(&Given {
         listen_dns: given.listen_dns,
@@ -30,18 +30,18 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, Mistake> {
     Ok(settings.listens().then_some(settings))
 }
 
-fn credentials(config: &Config) -> Result<Credentials, Mistake> {
+fn credentials(config: &Config) -> Result<Credentials, OptionError> {
     let (user, password) = (&*config.services.user, &*config.services.password);
     let (name, password) = match (user, password) {
         ("", "") => return Ok(Credentials::None),
         ("", _) => {
-            return Err(Mistake(
+            return Err(OptionError(
                 "services-password",
                 "requires --services-user".to_owned(),
             ));
         }
         (_, "") => user.split_once(':').ok_or_else(|| {
-            Mistake(
+            OptionError(
                 "services-user",
                 "use NAME:PASSWORD, or set --services-password".to_owned(),
             )
@@ -55,12 +55,12 @@ fn credentials(config: &Config) -> Result<Credentials, Mistake> {
 }
 
 /// The running server. Dropping it ends its thread.
-pub(super) struct ByName {
+pub(super) struct ServiceDiscovery {
     server: Server,
     connections: Mutex<mpsc::Receiver<UnixStream>>,
 }
 
-impl ByName {
+impl ServiceDiscovery {
     pub(super) fn start(
         config: &Config,
         settings: Settings,
@@ -83,7 +83,7 @@ impl ByName {
             boundary: member.metrics.services.clone(),
             is_wrong: Box::new(is_wrong),
         };
-        Ok(ByName {
+        Ok(ServiceDiscovery {
             server: Server::start(settings, ports, source, host)?,
             connections: connections.into(),
         })

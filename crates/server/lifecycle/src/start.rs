@@ -20,7 +20,7 @@ use member::memory::Memory;
 use member::peer::client::PeerClient;
 use member::peer::dial;
 use member::peer::{self, Peers};
-use member::threads::backups::clear_proof;
+use member::threads::backups::clear_restore_test;
 use member::threads::metered::MeteredDisk;
 use member::threads::{Inboxes, ThreadContext, Threads, Workers, log_repair};
 use member::{Limits, Member, defragment};
@@ -35,7 +35,7 @@ use super::leadership::elect_early;
 use super::listeners::Sockets;
 use super::log_messages::{log_identity, log_start};
 use super::running::{Admission, Data, End, Running};
-use super::service_discovery::ByName;
+use super::service_discovery::ServiceDiscovery;
 use super::settings::{settings, transport_options, watch_limits};
 use super::startup::{Auto, Opened, Starter};
 use super::{Control, managed, migration};
@@ -133,7 +133,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         .map_or(1, usize::from)
         .min(64);
     let inboxes = Inboxes::new(cores.div_ceil(4));
-    clear_proof(&Layout::new(&config.data_dir, None).member_dir());
+    clear_restore_test(&Layout::new(&config.data_dir, None).member_dir());
     let backups = checked.backups.map(|settings| {
         let view = booted.apply.published().view;
         Backups::new(settings, beginning.identity.cluster_id, view, &memory)
@@ -156,9 +156,9 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         backups,
         traces: checked.traces,
     });
-    for damage in &repaired {
+    for corruption in &repaired {
         member.metrics.corrupt_files.inc();
-        log_repair(&member, damage);
+        log_repair(&member, corruption);
     }
     let peer_options = peer::Options::new(&config, dialer, beginning.remotes.clone());
     let (is_new, queues) = (booted.is_new, Queues::new(cores, &inboxes));
@@ -184,7 +184,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         is_compared: !is_new && config.checks.initial_corrupt != InitialCheck::Off,
     };
     let mut running = Running {
-        by_name: None,
+        service_discovery: None,
         guard: Some(guard).into(),
         admission,
         config,
@@ -265,8 +265,8 @@ fn start_features(
     }
     member::threads::backups::start(member).map_err(no_thread)?;
     if let Some((names, ports)) = names {
-        let by_name = ByName::start(config, names, ports, member);
-        running.by_name = Some(by_name.map_err(StartError::System)?);
+        let service_discovery = ServiceDiscovery::start(config, names, ports, member);
+        running.service_discovery = Some(service_discovery.map_err(StartError::System)?);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use logging::{Level, Note};
+use logging::{Level, LogRecord};
 use prost::Message;
 use proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use proto::raftpb::Entry;
@@ -66,7 +66,7 @@ fn role_lines(me: u64, before: &Status, now: &Status) -> Vec<String> {
 pub(crate) fn log_applied(member: &Member, before: &ReadView, facts: &[Fact]) {
     let mut version = before.cluster_version().version;
     let note = |text: &str| {
-        Note::new(Level::Info, text)
+        LogRecord::new(Level::Info, text)
             .with("cluster-id", id_to_hex(member.cluster_id))
             .with("local-member-id", id_to_hex(member.member_id))
     };
@@ -147,7 +147,7 @@ fn alarm_name(kind: i32) -> &'static str {
     AlarmType::try_from(kind).map_or("UNKNOWN", |kind| kind.as_str_name())
 }
 
-fn alarm_raised(member: &Member, id: u64, kind: i32) -> Note {
+fn alarm_raised(member: &Member, id: u64, kind: i32) -> LogRecord {
     let to_do = match AlarmType::try_from(kind) {
         Ok(AlarmType::Nospace) if member.settings().nospace_heals => {
             "its data has reached --quota-backend-bytes, and all members reject new data; delete \
@@ -162,21 +162,21 @@ fn alarm_raised(member: &Member, id: u64, kind: i32) -> Note {
         }
         _ => "unknown alarm type",
     };
-    Note::new(Level::Warn, "alarm raised")
+    LogRecord::new(Level::Warn, "alarm raised")
         .with("alarm", alarm_name(kind))
         .with("from", id_to_hex(id))
         .with("hint", to_do)
 }
 
-fn quarantined(member: &Member, id: u64, is_on: bool) -> Note {
+fn quarantined(member: &Member, id: u64, is_on: bool) -> LogRecord {
     let note = if !is_on {
-        Note::new(Level::Info, "the member is serving clients again")
+        LogRecord::new(Level::Info, "the member is serving clients again")
     } else if id == member.member_id {
         let text = "this member's data differs from the majority; it no longer serves clients";
-        Note::new(Level::Error, text)
+        LogRecord::new(Level::Error, text)
     } else {
         let text = "a member's data differs from the majority; it no longer serves clients";
-        Note::new(Level::Error, text)
+        LogRecord::new(Level::Error, text)
     };
     let note = note.with("member-id", id_to_hex(id));
     if is_on {

@@ -34,9 +34,9 @@ use crate::memory::Memory;
 use crate::metrics::{Metrics, RequestType};
 use crate::peer::client::PeerClient;
 use crate::peer::queues::PeerQueues;
-use crate::peer_versions::Programs;
+use crate::peer_versions::PeerVersions;
 use crate::placement::{Placement, Preferences};
-use crate::recent_digests::Marks;
+use crate::recent_digests::RecentDigests;
 use crate::stages::Stages;
 use crate::traces::Traces;
 use crate::witness_state::WitnessState;
@@ -235,10 +235,10 @@ pub struct Member {
     pub credentials: Credentials,
     /// Queues for messages to the other members.
     pub links: Arc<PeerQueues>,
-    pub programs: Programs,
+    pub peer_versions: PeerVersions,
     pub witness: WitnessState,
     pub placement: Placement,
-    pub marks: Marks,
+    pub marks: RecentDigests,
     pub(crate) verdicts: Verdicts,
     pub gate: RaftGate,
     /// Sends requests to other members.
@@ -286,10 +286,10 @@ impl Member {
                 parts.member_id,
                 parts.settings.memory.limit(),
             )),
-            programs: Programs::load(parts.settings.member_dir.clone()),
+            peer_versions: PeerVersions::load(parts.settings.member_dir.clone()),
             placement: Placement::default(),
             witness: WitnessState::new(parts.settings.witness_access.clone()),
-            marks: Marks::default(),
+            marks: RecentDigests::default(),
             verdicts: Verdicts::load(parts.settings.member_dir.clone()),
             gate: RaftGate::default(),
             peer_client: parts.peer_client,
@@ -319,7 +319,7 @@ impl Member {
     /// `None`: it has never connected.
     pub fn runs_quorate(&self, id: u64) -> Option<bool> {
         let is_connected_quorate = self.links.is_quorate(id).then_some(true);
-        is_connected_quorate.or_else(|| self.programs.is_quorate(id))
+        is_connected_quorate.or_else(|| self.peer_versions.is_quorate(id))
     }
 
     /// The voting members other than this one. A witness is not a member.
@@ -391,7 +391,7 @@ impl Member {
         let view = self.view.load();
         let cluster = view.cluster_version().version.map(Version::minor_only);
         let mut peers = self.peers().into_iter();
-        let Some(cause) = peers.find_map(|id| self.programs.objection(id, cluster)) else {
+        let Some(cause) = peers.find_map(|id| self.peer_versions.objection(id, cluster)) else {
             return Ok(());
         };
         let index = view.v2().index();
@@ -404,7 +404,7 @@ impl Member {
     /// It updates a directory, and a member runs etcd 3.5.
     pub fn check_v2_update(&self, request: &V2Request) -> Result<(), v2::Error> {
         let view = self.view.load();
-        let is_etcd = |id| self.programs.is_etcd_with_v2(id);
+        let is_etcd = |id| self.peer_versions.is_etcd_with_v2(id);
         if view.v2().updates_dir(request)
             && view.cluster_version().is_at_least(3, 5)
             && self.peers().into_iter().any(is_etcd)
@@ -422,7 +422,7 @@ impl Member {
     /// Whether no member is known to skip an entry that renumbers the v2 store.
     pub fn may_renumber_v2(&self) -> bool {
         let mut peers = self.peers().into_iter();
-        peers.all(|id| self.programs.renumbers(id))
+        peers.all(|id| self.peer_versions.renumbers(id))
     }
 
     /// The request that settles the v2 index, if that is due and possible.

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use arc_swap::ArcSwap;
 use state::membership::id_to_hex;
 use state::version::Version;
-use storage::datadir::marker_files::Note;
+use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 
 /// Advice for a peer that runs a release before 3.4.
@@ -18,7 +18,7 @@ pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries different
     cannot run in a cluster with them; stop that member, and start Quorate on its data directory";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program {
+pub enum PeerVersion {
     Quorate,
     /// A release that skips entries which renumber the v2 store.
     EarlyQuorate,
@@ -27,8 +27,8 @@ pub enum Program {
     EtcdWithoutV2,
 }
 
-impl Program {
-    const ALL: [Program; 4] = [
+impl PeerVersion {
+    const ALL: [PeerVersion; 4] = [
         Self::Quorate,
         Self::EtcdWithV2,
         Self::EtcdWithoutV2,
@@ -38,26 +38,26 @@ impl Program {
     /// Its word on disk.
     fn name(self) -> &'static str {
         match self {
-            Program::Quorate => "quorate-2",
-            Program::EarlyQuorate => "quorate",
-            Program::EtcdWithV2 => "etcd-with-v2",
-            Program::EtcdWithoutV2 => "etcd-without-v2",
+            PeerVersion::Quorate => "quorate-2",
+            PeerVersion::EarlyQuorate => "quorate",
+            PeerVersion::EtcdWithV2 => "etcd-with-v2",
+            PeerVersion::EtcdWithoutV2 => "etcd-without-v2",
         }
     }
 }
 
 /// The programs by member id.
-pub struct Programs {
+pub struct PeerVersions {
     member_dir: PathBuf,
-    known: ArcSwap<BTreeMap<u64, Program>>,
+    known: ArcSwap<BTreeMap<u64, PeerVersion>>,
     /// The text on disk. Locked while it is replaced.
     saved: Mutex<String>,
 }
 
-impl Programs {
+impl PeerVersions {
     /// Reads what the last process has noted: a line with id and program for each member.
-    pub fn load(member_dir: PathBuf) -> Programs {
-        let saved = Note::Peers
+    pub fn load(member_dir: PathBuf) -> PeerVersions {
+        let saved = MarkerFile::Peers
             .read(&OsDisk, &member_dir)
             .map(Option::unwrap_or_default)
             .unwrap_or_else(|why| {
@@ -66,10 +66,12 @@ impl Programs {
             });
         let known = saved.lines().filter_map(|line| {
             let (id, name) = line.split_once(' ')?;
-            let program = Program::ALL.into_iter().find(|one| one.name() == name)?;
+            let program = PeerVersion::ALL
+                .into_iter()
+                .find(|one| one.name() == name)?;
             Some((u64::from_str_radix(id, 16).ok()?, program))
         });
-        Programs {
+        PeerVersions {
             member_dir,
             known: ArcSwap::from_pointee(known.collect()),
             saved: Mutex::new(saved),
@@ -77,8 +79,8 @@ impl Programs {
     }
 
     /// Notes the program of a peer, and forgets those that are peers no more. Returns whether
-    /// [`Programs::save`] is due.
-    pub fn note(&self, id: u64, program: Program, is_peer: impl Fn(u64) -> bool) -> bool {
+    /// [`PeerVersions::save`] is due.
+    pub fn note(&self, id: u64, program: PeerVersion, is_peer: impl Fn(u64) -> bool) -> bool {
         let before = self.known.rcu(|known| {
             let mut known = BTreeMap::clone(known);
             known.retain(|id, _| is_peer(*id));
@@ -91,12 +93,12 @@ impl Programs {
     /// Writes the notes to disk. It blocks.
     pub fn save(&self) {
         let mut saved = self.saved.lock().expect("no thread panics while it saves");
-        let line = |(id, program): (&u64, &Program)| format!("{id:x} {}\n", program.name());
+        let line = |(id, program): (&u64, &PeerVersion)| format!("{id:x} {}\n", program.name());
         let text: String = self.known.load().iter().map(line).collect();
         if text == *saved {
             return;
         }
-        match Note::Peers.write(&OsDisk, &self.member_dir, &text) {
+        match MarkerFile::Peers.write(&OsDisk, &self.member_dir, &text) {
             Ok(()) => *saved = text,
             Err(why) => {
                 tracing::warn!(error = %why, "cannot record the peer implementations");
@@ -107,25 +109,31 @@ impl Programs {
     /// Whether this peer runs Quorate. `None`: it has never connected.
     pub fn is_quorate(&self, id: u64) -> Option<bool> {
         let program = *self.known.load().get(&id)?;
-        Some(matches!(program, Program::Quorate | Program::EarlyQuorate))
+        Some(matches!(
+            program,
+            PeerVersion::Quorate | PeerVersion::EarlyQuorate
+        ))
     }
 
     /// Whether this peer is known to run etcd up to 3.5.
     pub fn is_etcd_with_v2(&self, id: u64) -> bool {
-        self.known.load().get(&id) == Some(&Program::EtcdWithV2)
+        self.known.load().get(&id) == Some(&PeerVersion::EtcdWithV2)
     }
 
     /// Whether this peer applies entries that renumber the v2 store. One that has never connected is
     /// assumed to.
     pub fn renumbers(&self, id: u64) -> bool {
-        matches!(self.known.load().get(&id), None | Some(Program::Quorate))
+        matches!(
+            self.known.load().get(&id),
+            None | Some(PeerVersion::Quorate)
+        )
     }
 
     /// The reason why this peer forbids writes of v2 keys, in a cluster of this minor version.
     pub fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
         let runs = match self.known.load().get(&id) {
-            Some(Program::Quorate | Program::EarlyQuorate) => return None,
-            Some(Program::EtcdWithoutV2) => "runs etcd 3.6 or newer",
+            Some(PeerVersion::Quorate | PeerVersion::EarlyQuorate) => return None,
+            Some(PeerVersion::EtcdWithoutV2) => "runs etcd 3.6 or newer",
             _ if cluster == Some(Version::new(3, 6, 0)) => {
                 "has not connected yet and may run etcd 3.6"
             }
@@ -143,13 +151,13 @@ mod tests {
     #[test]
     fn programs_are_known_after_a_restart_until_their_members_leave_or_change() {
         let folder = tempfile::tempdir().expect("a folder");
-        let first = Programs::load(folder.path().into());
-        for (id, program) in (1..).zip(Program::ALL) {
+        let first = PeerVersions::load(folder.path().into());
+        for (id, program) in (1..).zip(PeerVersion::ALL) {
             assert!(first.note(id, program, |_| true));
             assert!(!first.note(id, program, |_| true));
         }
         first.save();
-        let next = Programs::load(folder.path().into());
+        let next = PeerVersions::load(folder.path().into());
         let objects = |minor| {
             [1, 2, 3, 5].map(|id| {
                 next.objection(id, Some(Version::new(3, minor, 0)))
@@ -161,7 +169,7 @@ mod tests {
         assert_eq!(next.objection(4, Some(Version::new(3, 6, 0))), None);
         assert_eq!(objects(5), [false, false, true, false]);
         assert_eq!(objects(6), [false, true, true, true]);
-        assert!(next.note(2, Program::EtcdWithoutV2, |id| id != 3));
+        assert!(next.note(2, PeerVersion::EtcdWithoutV2, |id| id != 3));
         assert_eq!(objects(5), [false, true, false, false]);
     }
 }

@@ -12,7 +12,7 @@ const MARKS_MAX: usize = 8;
 
 /// The last marks by raft index, oldest first.
 #[derive(Default)]
-pub struct Marks(watch::Sender<VecDeque<(u64, Hashing)>>);
+pub struct RecentDigests(watch::Sender<VecDeque<(u64, Hashing)>>);
 
 enum Hashing {
     /// Holds the data of its time in memory.
@@ -20,7 +20,7 @@ enum Hashing {
     Done(Digest),
 }
 
-impl Marks {
+impl RecentDigests {
     /// Takes the marks among the facts of a batch. Does not block.
     pub fn add(&self, facts: &[Fact]) {
         for fact in facts {

@@ -64,7 +64,7 @@ use crate::calls::watching;
 use crate::metrics::Heartbeats;
 use crate::stages::Stage;
 use crate::{Member, ReplicaPort};
-use metered::{MeteredDisk, Spent};
+use metered::{IoStats, MeteredDisk};
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
@@ -536,12 +536,12 @@ impl LogThread {
             }
             contain::failpoint("log");
             let began = Instant::now();
-            metered::take_spent();
+            metered::take_io_stats();
             let outcome = self.log.run(jobs)?;
             let is_disk_full = &self.alarm.ending.is_disk_full;
             is_disk_full.store(outcome.is_none(), Ordering::Release);
             (self.member.metrics.is_disk_full).set(outcome.is_none().into());
-            self.count(metered::take_spent());
+            self.count(metered::take_io_stats());
             match outcome {
                 None if !is_reported => {
                     tracing::error!("the disk is full: writes wait for free space; reads continue");
@@ -581,14 +581,14 @@ impl LogThread {
         }
     }
 
-    fn count(&self, spent: Spent) {
+    fn count(&self, io_stats: IoStats) {
         let metrics = &self.member.metrics;
-        if spent.writes > 0 {
-            metrics.wal_write.observe(spent.writing);
-            metrics.wal_write_bytes.add(spent.written_bytes);
+        if io_stats.writes > 0 {
+            metrics.wal_write.observe(io_stats.writing);
+            metrics.wal_write_bytes.add(io_stats.written_bytes);
         }
-        if spent.syncs > 0 {
-            metrics.wal_fsync.observe(spent.syncing);
+        if io_stats.syncs > 0 {
+            metrics.wal_fsync.observe(io_stats.syncing);
         }
     }
 }
@@ -626,7 +626,7 @@ fn run_store(
     waits: impl Fn(),
 ) {
     // Damage of the catalog, until the next commit has replaced it.
-    let mut catalog_damage = None;
+    let mut catalog_corruption = None;
     for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();
         let mut is_reported = false;
@@ -653,20 +653,20 @@ fn run_store(
             StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => {
                 member.metrics.backend_commit.observe(began.elapsed());
                 allocator_trim::count_checkpoint();
-                catalog_damage
+                catalog_corruption
                     .take()
-                    .inspect(|damage| log_repair(member, damage));
+                    .inspect(|corruption| log_repair(member, corruption));
             }
-            StoreDone::Scrubbed(damage) => {
-                damage
+            StoreDone::Scrubbed(corruption) => {
+                corruption
                     .as_ref()
-                    .inspect(|damage| scrub::log_damage(member, damage));
-                catalog_damage = damage.clone().or(catalog_damage);
+                    .inspect(|corruption| scrub::log_corruption(member, corruption));
+                catalog_corruption = corruption.clone().or(catalog_corruption);
             }
             StoreDone::Rewrite(done) => done
                 .repaired()
-                .for_each(|damage| log_repair(member, damage)),
-            StoreDone::RewriteAbandoned(fault) if fault.is_damage() => tracing::error!(
+                .for_each(|corruption| log_repair(member, corruption)),
+            StoreDone::RewriteAbandoned(fault) if fault.is_corruption() => tracing::error!(
                 damage = fault.finding(),
                 "no other member has provided an intact copy; retrying soon. Reading this record stops the member. If no member has a copy, restore from a snapshot or with `quorate backup restore`"
             ),

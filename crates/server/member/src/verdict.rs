@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb::AlarmType;
 use replica::corruption::ANY_MEMBER;
-use replica::digests::Standing;
+use replica::digests::Agreement;
 
 use crate::Member;
 
@@ -40,7 +40,7 @@ impl Verdict {
 
 /// The reason why a member gives no copy of its store to another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoCopy {
+pub(crate) enum CopyRefusal {
     #[error("this member's data differs from the other members'")]
     Differs,
     #[error(
@@ -67,9 +67,9 @@ impl Member {
             return Verdict::Agrees { index };
         }
         match self.verdicts.last() {
-            Some((Standing::Agrees, index)) => Verdict::Agrees { index },
-            Some((Standing::Differs, _)) => Verdict::Differs,
-            Some((Standing::Disputed, _)) => Verdict::Disputed,
+            Some((Agreement::Agrees, index)) => Verdict::Agrees { index },
+            Some((Agreement::Differs, _)) => Verdict::Differs,
+            Some((Agreement::Disputed, _)) => Verdict::Disputed,
             _ => Verdict::Unknown,
         }
     }
@@ -100,7 +100,7 @@ impl Member {
 
     /// Verifies the data before it replaces that of `receiver`, which takes no part. Returns whether
     /// it is confirmed, or there is no other voter that could confirm it.
-    pub(crate) async fn verify_copy(&self, receiver: u64) -> Result<bool, NoCopy> {
+    pub(crate) async fn verify_copy(&self, receiver: u64) -> Result<bool, CopyRefusal> {
         let view = self.view.load_full();
         let voters = view.members().members.values().filter(|m| !m.is_learner);
         let voters: Vec<u64> = voters.map(|voter| voter.id).collect();
@@ -117,8 +117,8 @@ impl Member {
         match verdict {
             // There is no other data. An alarm may be left from a member that was removed.
             _ if self.is_sole_voter() => Ok(true),
-            Verdict::Differs => Err(NoCopy::Differs),
-            Verdict::Disputed => Err(NoCopy::Disputed),
+            Verdict::Differs => Err(CopyRefusal::Differs),
+            Verdict::Disputed => Err(CopyRefusal::Disputed),
             Verdict::Agrees { .. } if is_possible => Ok(true),
             _ => Ok(others().count() == 0),
         }

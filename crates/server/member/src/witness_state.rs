@@ -6,7 +6,7 @@ use std::path::Path;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use contain::Boundary;
 use replica::witness::Position;
-use storage::datadir::marker_files::Note;
+use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 use transport::metrics::Counter;
 use witness::{Access, Error, Store, record};
@@ -72,11 +72,11 @@ impl WitnessState {
 
 /// Loads [`replica::witness::Config::last_release`].
 pub fn last_release(member_dir: &Path) -> Option<Position> {
-    let text = Note::Witness.read(&OsDisk, member_dir).transpose()?;
+    let text = MarkerFile::Witness.read(&OsDisk, member_dir).transpose()?;
     let position = text.ok().and_then(|text| record::decode_release(&text));
     if position.is_none() {
         tracing::warn!(
-            path = %Note::Witness.path(member_dir).display(),
+            path = %MarkerFile::Witness.path(member_dir).display(),
             "cannot read the witness note, so this member must reach the other one before it can \
              take over; delete the file if the witness record was not restored from a copy"
         );
@@ -85,8 +85,8 @@ pub fn last_release(member_dir: &Path) -> Option<Position> {
 }
 
 pub(crate) fn save_release(member_dir: &Path, position: Position) -> Result<(), Error> {
-    let saved = Note::Witness.write(&OsDisk, member_dir, &record::encode_release(position));
-    let path = Note::Witness.path(member_dir);
+    let saved = MarkerFile::Witness.write(&OsDisk, member_dir, &record::encode_release(position));
+    let path = MarkerFile::Witness.path(member_dir);
     saved.map_err(|why| Error::Unavailable(format!("cannot write {}: {why}", path.display())))
 }
 
@@ -95,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_survives_a_restart_and_a_damaged_note_fails_closed() {
+    fn a_release_survives_a_restart_and_a_corrupt_note_fails_closed() {
         let dir = tempfile::tempdir().unwrap();
         let position = replica::witness::Record::new(7).position();
         assert_eq!(last_release(dir.path()), None);
         save_release(dir.path(), position).unwrap();
         assert_eq!(last_release(dir.path()), Some(position));
-        std::fs::write(Note::Witness.path(dir.path()), "").unwrap();
+        std::fs::write(MarkerFile::Witness.path(dir.path()), "").unwrap();
         assert_eq!(last_release(dir.path()), Some(record::UNKNOWN_RELEASE));
     }
 }

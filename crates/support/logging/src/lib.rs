@@ -132,21 +132,21 @@ impl Default for Rotation {
 
 /// A log line from the time before the log is open, or one with a level above error.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Note {
+pub struct LogRecord {
     /// Level of the line.
     pub level: Level,
     /// Message of the line.
     pub message: String,
     /// Fields of the line.
     pub fields: Vec<(&'static str, Value)>,
-    /// See [`Note::routine`].
+    /// See [`LogRecord::routine`].
     is_routine: bool,
 }
 
-impl Note {
+impl LogRecord {
     /// Makes a line without fields.
-    pub fn new(level: Level, message: impl Into<String>) -> Note {
-        Note {
+    pub fn new(level: Level, message: impl Into<String>) -> LogRecord {
+        LogRecord {
             level,
             message: message.into(),
             fields: Vec::new(),
@@ -156,15 +156,15 @@ impl Note {
 
     /// Marks a line that etcd writes at each normal start. Programs that read the log may wait for
     /// it. It is not shown on a terminal.
-    pub fn routine(self) -> Note {
-        Note {
+    pub fn routine(self) -> LogRecord {
+        LogRecord {
             is_routine: true,
             ..self
         }
     }
 
     /// Adds a field.
-    pub fn with(mut self, name: &'static str, value: impl Into<Value>) -> Note {
+    pub fn with(mut self, name: &'static str, value: impl Into<Value>) -> LogRecord {
         self.fields.push((name, value.into()));
         self
     }
@@ -307,12 +307,12 @@ impl Logger {
 
     /// Writes a note if its level is enabled.
     #[track_caller]
-    pub fn note(&self, note: &Note) {
+    pub fn note(&self, note: &LogRecord) {
         let place = std::panic::Location::caller();
         self.note_at(note, &caller(place.file(), place.line()));
     }
 
-    fn note_at(&self, note: &Note, caller: &str) {
+    fn note_at(&self, note: &LogRecord, caller: &str) {
         if note.level < self.level() {
             return;
         }
@@ -347,7 +347,7 @@ impl Logger {
 /// Writes a note to the log of the process. If that is not a [`Logger`], its subscriber gets an event
 /// with the note's fields as one JSON object.
 #[track_caller]
-pub fn note(note: &Note) {
+pub fn note(note: &LogRecord) {
     if let Some(logger) = INSTALLED.get() {
         return logger.note(note);
     }
@@ -389,7 +389,7 @@ pub fn greet(title: &str, rows: &[(&str, String)]) {
 /// Writes notes to standard error in the default format, for a process that ends before its log is
 /// open.
 #[track_caller]
-pub fn print_notes(notes: &[Note]) {
+pub fn print_notes(notes: &[LogRecord]) {
     let logger = Logger::open(&LogConfig::default()).expect("standard error needs no opening");
     // Use a loop and not a closure, so that `caller` shows our caller.
     for note in notes {

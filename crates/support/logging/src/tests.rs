@@ -39,7 +39,7 @@ fn callers_are_the_last_folder_and_the_file() {
 
 #[test]
 fn a_json_line_has_the_shape_of_zap_and_is_json() {
-    let note = Note::new(Level::Warn, "a \"b\"\n\u{1}\u{fc}")
+    let note = LogRecord::new(Level::Warn, "a \"b\"\n\u{1}\u{fc}")
         .with("n", 5)
         .with("list", vec!["x", "y\\"]);
     let mut fields = String::new();
@@ -99,7 +99,7 @@ fn events_become_lines_from_the_level_on() {
         let error = io::Error::other("broken");
         tracing::info!(revision = 7_u64, ok = true, share = 0.5, text = "a\"b", "member-id" = %"8e9", "said {}", "this");
         tracing::error!(error = &error as &dyn std::error::Error, "failed");
-        logger.note(&Note::new(Level::Fatal, "over"));
+        logger.note(&LogRecord::new(Level::Fatal, "over"));
     });
     let text = fs::read_to_string(path).expect("the log");
     let lines: Vec<Value> = text

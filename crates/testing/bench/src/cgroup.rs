@@ -17,7 +17,7 @@ static GROUPS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// A control group. Dropping it removes it, so its processes must have ended before.
 #[derive(Debug)]
-pub struct MemoryGroup {
+pub struct MemoryCgroup {
     dir: PathBuf,
 }
 
@@ -28,9 +28,9 @@ struct Controller<'a> {
     is_v2: bool,
 }
 
-impl MemoryGroup {
+impl MemoryCgroup {
     /// Makes a group whose processes together may use `limit` bytes.
-    pub fn create(limit: u64) -> Result<MemoryGroup> {
+    pub fn create(limit: u64) -> Result<MemoryCgroup> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let mounts = fs::read_to_string("/proc/self/mounts")?;
         let Some(controller) = controller(&mounts) else {
@@ -42,7 +42,7 @@ impl MemoryGroup {
         fs::create_dir(&dir)
             .with_context(|| format!("cannot make a control group in {}", dir.display()))?;
         groups().push(dir.clone());
-        let group = MemoryGroup { dir };
+        let group = MemoryCgroup { dir };
         let (memory, swap, swap_limit) = if controller.is_v2 {
             ("memory.max", "memory.swap.max", 0)
         } else {
@@ -78,7 +78,7 @@ impl MemoryGroup {
     }
 }
 
-impl Drop for MemoryGroup {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // The kernel needs a moment after the end of the last process.
         for _ in 0..100 {
@@ -95,7 +95,7 @@ impl Drop for MemoryGroup {
 pub fn remove_all() {
     let left = std::mem::take(&mut *groups());
     for dir in left {
-        drop(MemoryGroup { dir });
+        drop(MemoryCgroup { dir });
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_process_above_the_limit_is_killed_and_one_below_it_is_not() {
-        let group = match MemoryGroup::create(16 << 20) {
+        let group = match MemoryCgroup::create(16 << 20) {
             Ok(group) => group,
             Err(why) => return eprintln!("skipped: {why:#}"),
         };

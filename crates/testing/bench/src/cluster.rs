@@ -4,7 +4,7 @@
 use crate::engine::{Client, Target};
 use crate::load::messages;
 use crate::relay::Relay;
-use crate::servers::{Place, Server, Spec, free_ports};
+use crate::servers::{MemberConfig, Server, Spec, free_ports};
 use crate::transport::http2::Method;
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
@@ -30,7 +30,7 @@ impl Cluster {
     /// on a leader.
     pub fn start(spec: &Spec, parent: &Path, size: usize, has_tls: bool) -> Result<Cluster> {
         let mut servers = Vec::new();
-        for place in Place::founders(size)? {
+        for place in MemberConfig::founders(size)? {
             let place = if has_tls { place.with_tls() } else { place };
             servers.push(Server::launch(spec, parent, place)?);
         }
@@ -40,7 +40,7 @@ impl Cluster {
     /// Like [`Cluster::start`], with links that can be cut.
     pub fn start_relayed(spec: &Spec, parent: &Path, size: usize) -> Result<Cluster> {
         let (mut servers, mut relays) = (Vec::new(), Vec::new());
-        for place in Place::founders(size)? {
+        for place in MemberConfig::founders(size)? {
             let hidden = format!("127.0.0.1:{}", free_ports(1)?[0].0);
             let spec = spec.with(&format!("--listen-peer-urls=http://{hidden}"));
             relays.push(Relay::start(place.peer, hidden, Duration::ZERO)?);

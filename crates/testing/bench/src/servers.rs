@@ -40,7 +40,7 @@ pub struct Spec {
 
 /// Name, ports and cluster of one member.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct MemberConfig {
     /// Its name.
     pub name: String,
     /// Its port for clients.
@@ -55,9 +55,9 @@ pub struct Place {
     pub has_tls: bool,
 }
 
-impl Place {
+impl MemberConfig {
     /// Places for the `count` members of a new cluster, on ports that were free a moment ago.
-    pub fn founders(count: usize) -> Result<Vec<Place>> {
+    pub fn founders(count: usize) -> Result<Vec<MemberConfig>> {
         let ports = free_ports(count)?;
         let name = |i: usize| {
             if count == 1 {
@@ -72,20 +72,23 @@ impl Place {
             .map(|(i, (_, peer))| format!("{}=http://127.0.0.1:{peer}", name(i)))
             .collect();
         let cluster = urls.join(",");
-        let places = ports.iter().enumerate().map(|(i, (client, peer))| Place {
-            name: name(i),
-            client: *client,
-            peer: *peer,
-            cluster: cluster.clone(),
-            joins: false,
-            has_tls: false,
-        });
+        let places = ports
+            .iter()
+            .enumerate()
+            .map(|(i, (client, peer))| MemberConfig {
+                name: name(i),
+                client: *client,
+                peer: *peer,
+                cluster: cluster.clone(),
+                joins: false,
+                has_tls: false,
+            });
         Ok(places.collect())
     }
 
     /// The same place in a cluster with TLS.
-    pub fn with_tls(self) -> Place {
-        Place {
+    pub fn with_tls(self) -> MemberConfig {
+        MemberConfig {
             cluster: self.cluster.replace("=http://", "=https://"),
             has_tls: true,
             ..self
@@ -120,7 +123,7 @@ impl Spec {
     }
 
     /// Program and arguments for a server at this place and in this directory.
-    pub fn arguments(&self, place: &Place, dir: &Path) -> Result<Vec<String>> {
+    pub fn arguments(&self, place: &MemberConfig, dir: &Path) -> Result<Vec<String>> {
         const PLACEHOLDERS: [&str; 6] = [
             "{client}",
             "{peer}",
@@ -186,7 +189,7 @@ impl Spec {
 pub struct Server {
     spec: Spec,
     child: Child,
-    place: Place,
+    place: MemberConfig,
     dir: TempDir,
 }
 
@@ -194,7 +197,7 @@ impl Server {
     /// Starts a single server in a new directory under `parent`, and waits until it answers a
     /// linearizable read.
     pub fn start(spec: &Spec, parent: &Path) -> Result<Server> {
-        let place = Place::founders(1)?.remove(0);
+        let place = MemberConfig::founders(1)?.remove(0);
         let mut server = Server::launch(spec, parent, place)?;
         server.wait_ready()?;
         Ok(server)
@@ -207,10 +210,10 @@ impl Server {
             name: format!("the proxy of {}", self.spec.name),
             command: format!("{} --proxy=on", self.spec.command),
         };
-        let place = Place {
+        let place = MemberConfig {
             name: "proxy".into(),
             cluster: self.place.cluster.clone(),
-            ..Place::founders(1)?.remove(0)
+            ..MemberConfig::founders(1)?.remove(0)
         };
         let mut proxy = Server::launch(&spec, parent, place)?;
         proxy.wait_until(|proxy| polls::watchers(&proxy.endpoint()).map(drop))?;
@@ -219,7 +222,7 @@ impl Server {
 
     /// Starts a member in a new directory under `parent`. Does not wait, because the members of a
     /// new cluster wait for each other.
-    pub fn launch(spec: &Spec, parent: &Path, place: Place) -> Result<Server> {
+    pub fn launch(spec: &Spec, parent: &Path, place: MemberConfig) -> Result<Server> {
         // Removing the data of an earlier server keeps the disk busy for a moment. Otherwise this
         // one would have to wait for that.
         rustix::fs::sync();
@@ -384,7 +387,7 @@ impl Drop for Server {
     }
 }
 
-fn spawn(spec: &Spec, place: &Place, dir: &Path) -> Result<Child> {
+fn spawn(spec: &Spec, place: &MemberConfig, dir: &Path) -> Result<Child> {
     let words = spec.arguments(place, &data_path(dir))?;
     let log = File::options()
         .create(true)
@@ -505,7 +508,7 @@ mod tests {
             name: "x".into(),
             command: command.into(),
         };
-        let place = Place {
+        let place = MemberConfig {
             name: "bench".into(),
             client: 1234,
             peer: 1235,

@@ -5,18 +5,18 @@ const MARKS: &[u8] = b"\0\x01\x7f\x80\xff\"\\{}[],:%&= \n0";
 
 /// A changed copy of one of the samples. The same seed gives the same bytes.
 pub fn changed(samples: &[&[u8]], seed: u64) -> Vec<u8> {
-    let mut dice = Dice(seed);
-    let mut bytes = dice.of(samples).to_vec();
-    for _ in 0..=dice.below(4) {
-        dice.change(&mut bytes, samples);
+    let mut rng = SeededRng(seed);
+    let mut bytes = rng.of(samples).to_vec();
+    for _ in 0..=rng.below(4) {
+        rng.change(&mut bytes, samples);
     }
     bytes
 }
 
 /// SplitMix64.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -2,7 +2,7 @@
 
 use crate::model::{Event, Scenario, State, Step, require, spend};
 use crate::node::{Disk, Id, Node, Payload, count};
-use crate::store::{Damage, Io, version};
+use crate::store::{Io, RecordFault, version};
 use crate::witness::{Request, Response, Role};
 
 /// The undetected cases of decision 0023. Searches omit these and nothing else.
@@ -31,7 +31,7 @@ pub enum Fault {
     CopyDisk(Id),
     RestoreDisk,
     LoseDisk(Id),
-    Damage(Damage),
+    RecordFault(RecordFault),
     RestoreRecord(usize),
 }
 
@@ -46,14 +46,14 @@ impl Scenario {
             }
         }
         all.extend(state.disk_copy.is_some().then_some(Fault::RestoreDisk));
-        if budget.damaged_records > 0 {
+        if budget.corrupt_records > 0 {
             let kinds = [
-                Damage::Deleted,
-                Damage::Corrupt,
-                Damage::Foreign,
-                Damage::Retired,
+                RecordFault::Deleted,
+                RecordFault::Corrupt,
+                RecordFault::Foreign,
+                RecordFault::Retired,
             ];
-            all.extend(kinds.map(Fault::Damage));
+            all.extend(kinds.map(Fault::RecordFault));
         }
         all.extend((0..state.store.copies.len()).map(Fault::RestoreRecord));
         all
@@ -83,9 +83,9 @@ impl Step<'_> {
                 require(self.state.disk_copy.is_none())?;
                 self.restore_disk(id, Disk::default())?;
             }
-            Fault::Damage(damage) => {
-                spend(&mut self.state.budget.damaged_records)?;
-                self.store_mut().damage = Some(damage);
+            Fault::RecordFault(corruption) => {
+                spend(&mut self.state.budget.corrupt_records)?;
+                self.store_mut().corruption = Some(corruption);
             }
             Fault::RestoreRecord(index) => self.restore_record(index)?,
         }
@@ -152,7 +152,7 @@ impl Step<'_> {
         self.begin_restore()?;
         let store = self.store_mut();
         store.record = std::mem::take(&mut store.copies).swap_remove(index);
-        (store.is_restored, store.damage) = (true, None);
+        (store.is_restored, store.corruption) = (true, None);
         let version = version(&store.record);
         let expects_it = |request: &Request| match request {
             Request::Write { expected, .. } => *expected == version,
@@ -176,7 +176,7 @@ impl Step<'_> {
         response: &Response,
     ) -> Option<bool> {
         let (store, node) = (&self.state.store, self.node(id));
-        let is_read = matches!(response, Response::Read(_)) && store.damage.is_none();
+        let is_read = matches!(response, Response::Read(_)) && store.corruption.is_none();
         let is_first = node.protocol.as_ref()?.is_fenced();
         self.exclude(
             Exclusion::UnreadRecord,

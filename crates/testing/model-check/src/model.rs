@@ -22,7 +22,7 @@ pub struct Budget {
     pub store_writes: u8,
     /// Rounds that are interleaved with other actions or time out. Other rounds are atomic.
     pub store_faults: u8,
-    pub damaged_records: u8,
+    pub corrupt_records: u8,
     pub restored_records: u8,
     pub restored_disks: u8,
 }

@@ -149,10 +149,10 @@ safe! {
         reaches [DiskRollbackDetected, ColdStartRefused, Takeover]
         small [terms 2, store_writes 2, proposals 1, restored_disks 1]
         large [terms 3, store_writes 2, proposals 1, restored_disks 1]
-    damaged_record { polls: true }
+    corrupt_record { polls: true }
         reaches [MissingRecord, ForeignRecord]
-        small [terms 2, store_writes 2, proposals 1, damaged_records 1]
-        large [terms 2, store_writes 2, proposals 1, damaged_records 1, store_faults 1]
+        small [terms 2, store_writes 2, proposals 1, corrupt_records 1]
+        large [terms 2, store_writes 2, proposals 1, corrupt_records 1, store_faults 1]
     restored_record { polls: true }
         reaches [RecordRollbackDetected, RecordRepaired, ColdStartRefused]
         small [terms 2, store_writes 2, restored_records 1, crashes 1]

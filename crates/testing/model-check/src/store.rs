@@ -29,7 +29,7 @@ pub enum Latency {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
-pub enum Damage {
+pub enum RecordFault {
     Deleted,
     Corrupt,
     Foreign,
@@ -39,7 +39,7 @@ pub enum Damage {
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct Store {
     pub record: Record,
-    pub damage: Option<Damage>,
+    pub corruption: Option<RecordFault>,
     pub late_writes: Vec<Request>,
     /// Earlier records that can be restored.
     pub copies: Vec<Record>,
@@ -52,7 +52,7 @@ impl Default for Store {
     fn default() -> Store {
         Store {
             record: Record::new(Id::W.raw()),
-            damage: None,
+            corruption: None,
             late_writes: Vec::new(),
             copies: Vec::new(),
             is_restored: false,
@@ -245,7 +245,7 @@ impl Step<'_> {
             return self.read_record();
         };
         let store = &self.state.store;
-        let is_expected = store.damage.is_none() && *expected == version(&store.record);
+        let is_expected = store.corruption.is_none() && *expected == version(&store.record);
         if !is_expected && !self.scenario.ignores_conditions {
             return Response::Conflict;
         }
@@ -267,13 +267,13 @@ impl Step<'_> {
     fn read_record(&self) -> Response {
         let store = &self.state.store;
         let mut record = store.record.clone();
-        match store.damage {
+        match store.corruption {
             None => {}
-            Some(Damage::Deleted) => return Response::Missing,
-            Some(Damage::Corrupt) => return Response::Corrupt,
-            Some(Damage::Retired) => record.is_retired = true,
+            Some(RecordFault::Deleted) => return Response::Missing,
+            Some(RecordFault::Corrupt) => return Response::Corrupt,
+            Some(RecordFault::Retired) => record.is_retired = true,
             // Another cluster with the same member IDs, whose record would allow any vote.
-            Some(Damage::Foreign) => {
+            Some(RecordFault::Foreign) => {
                 record = Record {
                     in_sync: vec![Id::A.raw(), Id::B.raw()],
                     ..Record::new(9)

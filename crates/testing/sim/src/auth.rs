@@ -24,18 +24,18 @@ use storage::catalog::Catalog;
 use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Runs one seed.
 ///
 /// # Errors
 /// The expected and the actual result, with the number of the entry.
 pub fn run(seed: u64) -> Result<(), String> {
-    let mut dice = Dice::new(seed, CONCERN);
+    let mut rng = SeededRng::new(seed, CONCERN);
     let mut model = model::Model::default();
     let (mut steady, mut restarted) = (Member::new(), Member::new());
     for index in 1..=ENTRIES {
-        let request = entries::draw(&mut dice, &model);
+        let request = entries::draw(&mut rng, &model);
         let wanted = model.apply(&request);
         let entry = entry(index, &request);
         let (answer, again) = (steady.apply(&entry), restarted.apply(&entry));
@@ -51,7 +51,7 @@ pub fn run(seed: u64) -> Result<(), String> {
         if steady.keys() != model.keys() || restarted.rows() != steady.rows() {
             return Err(told("other keys or rows than they should be".to_owned()));
         }
-        match dice.below(16) {
+        match rng.below(16) {
             0 => restarted.restart(),
             1 => restarted.replace(),
             _ => {}
@@ -62,7 +62,7 @@ pub fn run(seed: u64) -> Result<(), String> {
 
 /// Entries per seed.
 const ENTRIES: u64 = 250;
-/// Number of this concern for [`Dice::new`].
+/// Number of this concern for [`SeededRng::new`].
 const CONCERN: u64 = 0xa0;
 
 fn entry(index: u64, request: &InternalRaftRequest) -> Entry {

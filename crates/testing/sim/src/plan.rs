@@ -3,9 +3,9 @@
 //! Each seed draws its own set of faults ("swarm testing"), because a fault that is always on hides
 //! bugs that appear only without it.
 
-use storage::disk::memory::NoRoom;
+use storage::disk::memory::DiskFull;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Options set by the caller. The seed draws the rest.
 #[derive(Clone, Copy, Debug)]
@@ -220,13 +220,13 @@ impl Plan {
     /// In an eighth of the worlds, a full disk has no room for overwrites either. In half of those,
     /// only a sync shows it. `operations` still succeed.
     #[must_use]
-    pub fn no_room(&self, operations: u64) -> Option<NoRoom> {
+    pub fn no_room(&self, operations: u64) -> Option<DiskFull> {
         let only_syncs = match self.seed % 16 {
             0 => false,
             5 => true,
             _ => return None,
         };
-        Some(NoRoom {
+        Some(DiskFull {
             after: operations,
             only_syncs,
             error: std::io::ErrorKind::StorageFull,
@@ -236,21 +236,21 @@ impl Plan {
     /// Draws the plan of a seed.
     #[must_use]
     pub fn draw(options: &Options) -> Plan {
-        let dice = &mut Dice::new(options.seed, 0);
+        let rng = &mut SeededRng::new(options.seed, 0);
         let members = options
             .members
-            .unwrap_or_else(|| *dice.pick(&[1, 3, 3, 3, 3, 5]));
-        let on = |dice: &mut Dice, chance| dice.chance(chance) && options.faults;
+            .unwrap_or_else(|| *rng.pick(&[1, 3, 3, 3, 3, 5]));
+        let on = |rng: &mut SeededRng, chance| rng.chance(chance) && options.faults;
         let faults = Faults {
-            crash: on(dice, 750),
-            blackout: on(dice, 400),
-            kill: on(dice, 400),
-            partition: on(dice, 600),
-            pause: on(dice, 500),
-            failed_sync: on(dice, 300),
-            full_disk: on(dice, 250),
-            slow_disk: on(dice, 300),
-            drift: on(dice, 400),
+            crash: on(rng, 750),
+            blackout: on(rng, 400),
+            kill: on(rng, 400),
+            partition: on(rng, 600),
+            pause: on(rng, 500),
+            failed_sync: on(rng, 300),
+            full_disk: on(rng, 250),
+            slow_disk: on(rng, 300),
+            drift: on(rng, 400),
             bit_rot: false,
             wipe: false,
             clock_jump: false,
@@ -262,47 +262,39 @@ impl Plan {
             members,
             safety_us: options.seconds * 1_000_000,
             network: Network {
-                least_us: dice.between(20, 500),
-                typical_us: *dice.pick(&[100, 500, 2_000, 10_000]),
-                loss: if on(dice, 500) {
-                    dice.between(1, 100)
-                } else {
-                    0
-                },
-                duplicate: if on(dice, 500) {
-                    dice.between(1, 50)
-                } else {
-                    0
-                },
+                least_us: rng.between(20, 500),
+                typical_us: *rng.pick(&[100, 500, 2_000, 10_000]),
+                loss: if on(rng, 500) { rng.between(1, 100) } else { 0 },
+                duplicate: if on(rng, 500) { rng.between(1, 50) } else { 0 },
                 misled: 0,
             },
             faults,
-            fault_gap_us: dice.between(500_000, 6_000_000),
-            clients: dice.between(2, 6) as usize,
-            think_us: dice.between(100_000, 600_000),
-            keys: *dice.pick(&[3, 8, 20, 60]),
-            value_bytes: *dice.pick(&[30, 30, 200, 3_000]),
-            compactions: *dice.pick(&[5, 20, 60]),
-            leases: *dice.pick(&[0, 100, 200]),
-            watchers: dice.between(1, 4) as usize,
-            lazy_watchers: *dice.pick(&[0, 50, 200]),
-            sync_us: *dice.pick(&[100, 500, 3_000]),
-            checkpoint_us: *dice.pick(&[1_000, 20_000, 300_000]),
-            checkpoint_every_us: *dice.pick(&[300_000, 1_000_000, 5_000_000]),
-            sweep: *dice.pick(&[1, 10, 1_000]),
-            wal_segment_bytes: *dice.pick(&[8 << 10, 32 << 10, 128 << 10]),
-            segment_bytes: *dice.pick(&[1 << 10, 8 << 10, 64 << 10]),
-            stream_messages: *dice.pick(&[2, 8, 128]),
-            slice_events: *dice.pick(&[1, 5, 100]),
-            progress_us: *dice.pick(&[700_000, 5_000_000]),
-            pre_vote: dice.chance(800),
-            message_bytes: *dice.pick(&[300, 4_000, 2 << 20]),
-            bursts: dice.chance(500),
-            moves: *dice.pick(&[100, 500]),
-            log_keep_entries: *dice.pick(&[0, 5, 100, 1 << 20]),
-            log_keep_bytes: *dice.pick(&[500, 2_000, 10_000, 1 << 30]),
-            snapshot_bytes: *dice.pick(&[100, 1_000, 10_000, 1 << 20]),
-            transfer_us: *dice.pick(&[0, 0, 3_000_000, 20_000_000]),
+            fault_gap_us: rng.between(500_000, 6_000_000),
+            clients: rng.between(2, 6) as usize,
+            think_us: rng.between(100_000, 600_000),
+            keys: *rng.pick(&[3, 8, 20, 60]),
+            value_bytes: *rng.pick(&[30, 30, 200, 3_000]),
+            compactions: *rng.pick(&[5, 20, 60]),
+            leases: *rng.pick(&[0, 100, 200]),
+            watchers: rng.between(1, 4) as usize,
+            lazy_watchers: *rng.pick(&[0, 50, 200]),
+            sync_us: *rng.pick(&[100, 500, 3_000]),
+            checkpoint_us: *rng.pick(&[1_000, 20_000, 300_000]),
+            checkpoint_every_us: *rng.pick(&[300_000, 1_000_000, 5_000_000]),
+            sweep: *rng.pick(&[1, 10, 1_000]),
+            wal_segment_bytes: *rng.pick(&[8 << 10, 32 << 10, 128 << 10]),
+            segment_bytes: *rng.pick(&[1 << 10, 8 << 10, 64 << 10]),
+            stream_messages: *rng.pick(&[2, 8, 128]),
+            slice_events: *rng.pick(&[1, 5, 100]),
+            progress_us: *rng.pick(&[700_000, 5_000_000]),
+            pre_vote: rng.chance(800),
+            message_bytes: *rng.pick(&[300, 4_000, 2 << 20]),
+            bursts: rng.chance(500),
+            moves: *rng.pick(&[100, 500]),
+            log_keep_entries: *rng.pick(&[0, 5, 100, 1 << 20]),
+            log_keep_bytes: *rng.pick(&[500, 2_000, 10_000, 1 << 30]),
+            snapshot_bytes: *rng.pick(&[100, 1_000, 10_000, 1 << 20]),
+            transfer_us: *rng.pick(&[0, 0, 3_000_000, 20_000_000]),
             change_us: 0,
             refusals: false,
             listeners: 0,
@@ -315,51 +307,47 @@ impl Plan {
             etcd_us: 0,
             witness: None,
         };
-        plan.faults.bit_rot = on(dice, 200);
+        plan.faults.bit_rot = on(rng, 200);
         // Drawn last, so that the draws above stay the same for known seeds.
-        if members == 5 && options.members.is_none() && dice.chance(300) {
+        if members == 5 && options.members.is_none() && rng.chance(300) {
             plan.members = 7;
         }
-        plan.change_us = *dice.pick(&[0, 0, 5_000_000, 15_000_000]);
-        plan.faults.wipe = on(dice, 250);
-        plan.faults.clock_jump = on(dice, 150);
-        plan.network.misled = if on(dice, 250) {
-            dice.between(1, 20)
-        } else {
-            0
-        };
-        plan.refusals = on(dice, 600);
-        plan.faults.false_report = on(dice, 150);
-        plan.listeners = *dice.pick(&[0, 0, 2, 4]);
-        plan.is_unaware = dice.chance(400);
+        plan.change_us = *rng.pick(&[0, 0, 5_000_000, 15_000_000]);
+        plan.faults.wipe = on(rng, 250);
+        plan.faults.clock_jump = on(rng, 150);
+        plan.network.misled = if on(rng, 250) { rng.between(1, 20) } else { 0 };
+        plan.refusals = on(rng, 600);
+        plan.faults.false_report = on(rng, 150);
+        plan.listeners = *rng.pick(&[0, 0, 2, 4]);
+        plan.is_unaware = rng.chance(400);
         // A queue fills only if the hub is slow.
-        (plan.hub_queue, plan.hub_us) = *dice.pick(&[(1, 20_000), (2, 50_000), (1_024, 200)]);
-        plan.defragment_us = *dice.pick(&[0, 2_000_000, 15_000_000]);
-        plan.v2 = *dice.pick(&[0, 0, 100, 400]);
+        (plan.hub_queue, plan.hub_us) = *rng.pick(&[(1, 20_000), (2, 50_000), (1_024, 200)]);
+        plan.defragment_us = *rng.pick(&[0, 2_000_000, 15_000_000]);
+        plan.v2 = *rng.pick(&[0, 0, 100, 400]);
         plan.lean_to(options.theme);
         let is_open = options.theme == Theme::Any && options.members.is_none();
         if options.theme == Theme::Witness || (is_open && options.seed % 10 == 9) {
-            plan.add_witness(dice, options.faults);
+            plan.add_witness(rng, options.faults);
         }
         plan
     }
 
-    fn add_witness(&mut self, dice: &mut Dice, has_faults: bool) {
+    fn add_witness(&mut self, rng: &mut SeededRng, has_faults: bool) {
         self.members = 2;
         self.change_us = 1_500_000;
-        self.faults.partition |= dice.chance(600) && has_faults;
-        self.faults.witness_store = dice.chance(800) && has_faults;
+        self.faults.partition |= rng.chance(600) && has_faults;
+        self.faults.witness_store = rng.chance(800) && has_faults;
         self.witness = Some(Witness {
-            round_trip_us: *dice.pick(&[1_000, 50_000, 50_000, 400_000]),
-            failures: *dice.pick(&[0, 50, 300]) * u64::from(has_faults),
-            changes: *dice.pick(&[0, 50, 300]),
-            allows_cold_start: dice.chance(500),
+            round_trip_us: *rng.pick(&[1_000, 50_000, 50_000, 400_000]),
+            failures: *rng.pick(&[0, 50, 300]) * u64::from(has_faults),
+            changes: *rng.pick(&[0, 50, 300]),
+            allows_cold_start: rng.chance(500),
         });
         // Most of these worlds spend their CPU time on failovers rather than on data.
-        if dice.chance(920) {
+        if rng.chance(920) {
             self.clients = 2;
             self.think_us = self.think_us.max(300_000);
-            self.bursts &= dice.chance(300);
+            self.bursts &= rng.chance(300);
             self.checkpoint_every_us = self.checkpoint_every_us.max(1_000_000);
             (self.hub_queue, self.hub_us, self.sweep) = (1_024, 200, 1_000);
             self.listeners = self.listeners.min(1);

@@ -8,16 +8,16 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 ///
 /// Integers only: the draws must be the same on every machine.
 #[derive(Debug)]
-pub struct Dice(ChaCha8Rng);
+pub struct SeededRng(ChaCha8Rng);
 
-impl Dice {
+impl SeededRng {
     /// The generator of `concern` in the world of `seed`.
     #[must_use]
-    pub fn new(seed: u64, concern: u64) -> Dice {
+    pub fn new(seed: u64, concern: u64) -> SeededRng {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         bytes[8..16].copy_from_slice(&concern.to_le_bytes());
-        Dice(ChaCha8Rng::from_seed(bytes))
+        SeededRng(ChaCha8Rng::from_seed(bytes))
     }
 
     /// Any number.
@@ -61,8 +61,8 @@ mod tests {
     #[test]
     fn the_same_seed_draws_the_same_and_concerns_do_not_share() {
         let draw = |seed, concern| {
-            let mut dice = Dice::new(seed, concern);
-            (0..100).map(|_| dice.below(1000)).collect::<Vec<_>>()
+            let mut rng = SeededRng::new(seed, concern);
+            (0..100).map(|_| rng.below(1000)).collect::<Vec<_>>()
         };
         assert_eq!(draw(7, 1), draw(7, 1));
         assert_ne!(draw(7, 1), draw(7, 2));

@@ -2,7 +2,7 @@
 //!
 //! A voter's rank is the number of voters that it reaches, and then its priority. Each transfer
 //! goes to a strictly higher rank, so on a stable network the transfers end. This requires that a
-//! member never counts more links as a candidate than it would as the leader; see [`Survey`].
+//! member never counts more links as a candidate than it would as the leader; see [`Observation`].
 //! On an unstable network, repeated surveys and a backoff limit the transfers.
 //!
 //! Elections ignore the rank, because a voter of low rank may have the only complete log.
@@ -35,7 +35,7 @@ pub struct Rank {
 
 /// One observation of the cluster by its leader.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct Observation {
     /// Counts the voters that respond to Raft messages or to a probe. A voter that responds only to
     /// probes, as while it installs a snapshot, would be silent under any leader.
     pub leader: Rank,
@@ -85,18 +85,18 @@ pub struct Policy {
 
 impl Policy {
     /// Adds a survey, and returns the transfer that is due.
-    pub fn observe(&mut self, now: u64, survey: &Survey) -> Option<Transfer> {
-        assert!(survey.leader.reach > 0, "the leader reaches itself");
+    pub fn observe(&mut self, now: u64, observation: &Observation) -> Option<Transfer> {
+        assert!(observation.leader.reach > 0, "the leader reaches itself");
         let earlier = std::mem::take(&mut self.streaks);
         if now < self.after_failure.until {
             return None;
         }
-        let uses_priority = !survey.is_pinned && now >= self.after_priority.until;
+        let uses_priority = !observation.is_pinned && now >= self.after_priority.until;
         let mut due = Vec::new();
-        for (&target, &rank) in &survey.candidates {
-            let (reason, needed) = if rank.reach > survey.leader.reach {
+        for (&target, &rank) in &observation.candidates {
+            let (reason, needed) = if rank.reach > observation.leader.reach {
                 (Reason::Reachability, REACHABILITY_SURVEYS)
-            } else if rank > survey.leader && uses_priority {
+            } else if rank > observation.leader && uses_priority {
                 (Reason::Priority, PRIORITY_SURVEYS)
             } else {
                 continue;
@@ -116,7 +116,7 @@ impl Policy {
         let best = due
             .into_iter()
             .max_by_key(|it| (it.rank, Reverse(it.target)))?;
-        assert!(best.rank > survey.leader);
+        assert!(best.rank > observation.leader);
         if best.reason == Reason::Priority {
             self.after_priority.extend(now);
         }

@@ -55,7 +55,7 @@ impl Model {
 
     fn step(&mut self) -> Option<Transfer> {
         self.now += 1;
-        let survey = Survey {
+        let observation = Observation {
             leader: self.rank(self.leader),
             candidates: self
                 .candidates()
@@ -64,8 +64,8 @@ impl Model {
             is_pinned: self.is_pinned,
         };
         let policy = &mut self.policies[self.leader];
-        let transfer = policy.observe(self.now, &survey)?;
-        assert!(survey.candidates.contains_key(&transfer.target));
+        let transfer = policy.observe(self.now, &observation)?;
+        assert!(observation.candidates.contains_key(&transfer.target));
         match self.do_transfers_fail {
             true => policy.transfer_failed(self.now),
             false => self.leader = transfer.target as usize,

@@ -13,7 +13,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use storage::planted;
 
 use super::RaftCore;
-use crate::lost_log::FOUNDING_TERM;
+use crate::lost_log::BOOTSTRAP_TERM;
 
 #[derive(Default)]
 pub(super) struct Divergence {
@@ -71,8 +71,8 @@ impl RaftCore {
     fn conflict_with_entry(&self, entry: &raftpb::Entry) -> Option<u64> {
         let index = entry.index();
         let differs = |own: &Entry| own.term == entry.term() && own.data != entry.data();
-        let is_replaced =
-            entry.term() > FOUNDING_TERM && self.has_entry(index.saturating_sub(1), index, differs);
+        let is_replaced = entry.term() > BOOTSTRAP_TERM
+            && self.has_entry(index.saturating_sub(1), index, differs);
         self.conflict_at(index, entry.term())
             .or(is_replaced.then_some(index))
     }

@@ -35,7 +35,7 @@ impl Replica {
     /// Answers still in flight must not count, because they may show what this member has published
     /// since.
     pub(super) fn settle(&mut self) {
-        if self.suspect.is_some() && self.core.last_term() > lost_log::FOUNDING_TERM {
+        if self.suspect.is_some() && self.core.last_term() > lost_log::BOOTSTRAP_TERM {
             self.suspect = None;
         }
     }

@@ -4,7 +4,7 @@ use proto::error;
 use storage::planted;
 
 use super::Replica;
-use crate::reads::Wanted;
+use crate::reads::ReadPurpose;
 use crate::{Effect, Now, Reply, Ticket};
 
 /// Most pending reads.
@@ -14,7 +14,7 @@ impl Replica {
     pub(super) fn read(
         &mut self,
         ticket: Ticket,
-        wanted: Wanted,
+        wanted: ReadPurpose,
         deadline_us: u64,
         effects: &mut Vec<Effect>,
     ) {
@@ -29,7 +29,7 @@ impl Replica {
     pub(super) fn lease(
         &mut self,
         ticket: Ticket,
-        wanted: Wanted,
+        wanted: ReadPurpose,
         deadline_us: u64,
         effects: &mut Vec<Effect>,
     ) {
@@ -71,14 +71,14 @@ impl Replica {
         &mut self,
         now: Now,
         ticket: Ticket,
-        wanted: Wanted,
+        wanted: ReadPurpose,
         effects: &mut Vec<Effect>,
     ) {
         let answer = match wanted {
-            Wanted::Barrier => Ok(Reply::ReadReady),
+            ReadPurpose::Barrier => Ok(Reply::ReadReady),
             _ if !self.raft_state.is_leader => Err(&error::NOT_PRIMARY),
-            Wanted::LeaseRenew(id) => return self.renew(now, ticket, id, effects),
-            Wanted::LeaseTime(id) => Ok(Reply::LeaseTime {
+            ReadPurpose::LeaseRenew(id) => return self.renew(now, ticket, id, effects),
+            ReadPurpose::LeaseTime(id) => Ok(Reply::LeaseTime {
                 time: self.duties.lease_time(now, id),
             }),
         };

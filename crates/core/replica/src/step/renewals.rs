@@ -15,7 +15,7 @@ use state::Fact;
 
 use super::Replica;
 use crate::duties::{self, Renewal};
-use crate::reads::Wanted;
+use crate::reads::ReadPurpose;
 use crate::{Effect, Now, Reply, Ticket};
 
 /// Most renewals that may wait for the log.
@@ -107,7 +107,7 @@ impl Replica {
         let may = self.raft_state.is_leader && self.applied >= self.lead_from;
         let duties = &self.duties;
         let early = self.reads.take_early(
-            |wanted| matches!(wanted, Wanted::LeaseRenew(id) if may && duties.is_certain(id)),
+            |wanted| matches!(wanted, ReadPurpose::LeaseRenew(id) if may && duties.is_certain(id)),
         );
         for (ticket, wanted) in early {
             self.answer_read(now, ticket, wanted, effects);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::etcdserverpb::WatchCreateRequest;
 
-use super::deferred_events::Unread;
+use super::deferred_events::DeferredEvents;
 use super::history::Event;
 
 /// A client stream, numbered by the server. A number is not reused while messages of the earlier
@@ -54,7 +54,10 @@ pub enum Input<V> {
         bytes: usize,
     },
     /// Permissions have changed: cancel the stream's watchers whose ranges may not be read any more.
-    Review { stream: StreamId, refuses: Refuses },
+    Review {
+        stream: StreamId,
+        access_check: AccessCheck,
+    },
     /// The stream has ended, for any reason. Nothing is delivered to it afterwards.
     Close { stream: StreamId },
     /// Do the work that is due: progress notifications, and one bounded slice of catch-up. Send
@@ -65,12 +68,12 @@ pub enum Input<V> {
 
 /// Check of a range that a client watches: a key and a range end in etcd's convention. Returns the
 /// reason for the client if it may not read the range, as in [`Input::Create`].
-pub struct Refuses(pub Box<RangeCheck>);
+pub struct AccessCheck(pub Box<RangeCheck>);
 
-/// See [`Refuses`].
+/// See [`AccessCheck`].
 pub type RangeCheck = dyn Fn(&[u8], &[u8]) -> Option<Cow<'static, str>> + Send;
 
-impl std::fmt::Debug for Refuses {
+impl std::fmt::Debug for AccessCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Refuses")
     }
@@ -118,7 +121,7 @@ pub struct Message {
     pub events: Bytes,
     /// Set instead of `events` if the server has to read them from history. In a box, because it is
     /// rare.
-    pub unread: Option<Box<Unread>>,
+    pub unread: Option<Box<DeferredEvents>>,
     /// Number of events in `events` or `unread`.
     pub event_count: usize,
 }
@@ -126,7 +129,10 @@ pub struct Message {
 impl Message {
     /// Size of the message in the stream's budget of bytes. Return it with [`Input::Credit`].
     pub fn size(&self) -> usize {
-        let unread = self.unread.as_deref().map_or(0, Unread::memory_bytes);
+        let unread = self
+            .unread
+            .as_deref()
+            .map_or(0, DeferredEvents::memory_bytes);
         MESSAGE_OVERHEAD + self.events.len() + unread
     }
 }

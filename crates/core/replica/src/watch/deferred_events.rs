@@ -1,7 +1,7 @@
 //! Events that the hub has only measured. The server reads them piece by piece while the client
 //! reads, so that a revision of any size needs little memory.
 //!
-//! An [`Unread`] holds no view, so a client that does not read keeps no old files or memory. In
+//! An [`DeferredEvents`] holds no view, so a client that does not read keeps no old files or memory. In
 //! return, a compaction can overtake it. Then the response stays incomplete, and the server must end
 //! the stream. The client resumes after its last whole revision.
 
@@ -15,7 +15,7 @@ use super::history::{History, Revision, previous_at, previous_length};
 use super::registry::InterestKey;
 
 /// Bytes read at once. They take about as long as a few small calls.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The events of one message: their place in history, and their size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,25 +32,25 @@ pub(super) struct Extent {
 
 /// The events of a response that are still to be read from history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unread {
+pub struct DeferredEvents {
     interest: InterestKey,
     /// Its `first` is the place of the next read.
     rest: Extent,
     is_fragmented: bool,
     /// Limits of one piece: events looked at, and bytes.
-    piece_events: usize,
-    piece_bytes: usize,
+    chunk_events: usize,
+    chunk_bytes: usize,
 }
 
-/// Some events of an [`Unread`].
+/// Some events of an [`DeferredEvents`].
 #[derive(Debug)]
-pub struct Piece {
+pub struct EventChunk {
     /// Encoded as [`Message::events`](super::Message::events).
     pub events: Bytes,
     pub event_count: usize,
 }
 
-impl Unread {
+impl DeferredEvents {
     /// The server may collect a response of up to this many bytes before it sends it. A longer one
     /// counts as this much in its stream's credit: a piece, its JSON, and the next piece.
     pub const MEMORY_BYTES_MAX: usize = 1 << 20;
@@ -61,16 +61,16 @@ impl Unread {
         extent: Extent,
         may_fragment: bool,
         limits: &Limits,
-    ) -> Unread {
+    ) -> DeferredEvents {
         assert!(extent.count > 0, "a response without events is not read");
         assert!(extent.first <= extent.last, "{extent:?} runs backwards");
         let fragment_bytes = limits.message_bytes.saturating_sub(MESSAGE_OVERHEAD);
-        Unread {
+        DeferredEvents {
             interest,
             rest: extent,
             is_fragmented: may_fragment && extent.bytes >= fragment_bytes,
-            piece_events: limits.slice_events.max(1),
-            piece_bytes: fragment_bytes.clamp(1, PIECE_BYTES),
+            chunk_events: limits.slice_events.max(1),
+            chunk_bytes: fragment_bytes.clamp(1, CHUNK_BYTES),
         }
     }
 
@@ -96,7 +96,7 @@ impl Unread {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.len().min(Unread::MEMORY_BYTES_MAX)
+        self.len().min(DeferredEvents::MEMORY_BYTES_MAX)
     }
 
     /// Reads the next piece, with a bounded amount of work. The piece has no events if only those
@@ -105,7 +105,7 @@ impl Unread {
     /// # Errors
     /// Compacted, if the view no longer has the events as they were measured; or a fault. The rest
     /// cannot be read after either.
-    pub fn read_on(&mut self, view: &impl History) -> Result<Piece, ReadError> {
+    pub fn read_on(&mut self, view: &impl History) -> Result<EventChunk, ReadError> {
         let Extent { first, last, .. } = self.rest;
         assert!(!self.is_empty(), "all events have been read");
         assert!(
@@ -116,14 +116,14 @@ impl Unread {
         if self.is_overtaken(view.compact_revision()) {
             return Err(Rejected(&error::COMPACTED).into());
         }
-        let page = view.events(first, last.main, self.piece_events, self.piece_bytes)?;
-        let mut out = BytesMut::with_capacity(self.len().min(self.piece_bytes));
+        let page = view.events(first, last.main, self.chunk_events, self.chunk_bytes)?;
+        let mut out = BytesMut::with_capacity(self.len().min(self.chunk_bytes));
         let (mut next, mut event_count) = (page.next, 0);
         let events = page.events.iter().take_while(|e| e.revision <= last);
         for event in events.filter(|event| self.interest.matches(event)) {
             let at = previous_at(view, event).filter(|_| self.interest.prev_kv);
             let size = encoded_size(event, at.and_then(|_| previous_length(view, event)));
-            if event_count > 0 && out.len() + size > self.piece_bytes {
+            if event_count > 0 && out.len() + size > self.chunk_bytes {
                 next = event.revision;
                 break;
             }
@@ -137,7 +137,7 @@ impl Unread {
         }
         assert!(next > first, "a read from {first} ends at {next}");
         self.advance(next, event_count, out.len())?;
-        Ok(Piece {
+        Ok(EventChunk {
             events: out.freeze(),
             event_count,
         })

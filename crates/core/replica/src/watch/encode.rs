@@ -5,7 +5,7 @@
 //!
 //! The events of a batch are in memory already, but their previous versions may be far larger, and
 //! overlapping ranges each need a buffer. So both have a budget per batch. Events beyond it are
-//! only measured, and the server reads them later ([`super::Unread`]).
+//! only measured, and the server reads them later ([`super::DeferredEvents`]).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

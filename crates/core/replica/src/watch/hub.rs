@@ -11,7 +11,7 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 use storage::fault::Fault;
 use storage::planted;
 
-use super::api::{Effect, Input, Limits, Message, Refuses, Stats, StreamId};
+use super::api::{AccessCheck, Effect, Input, Limits, Message, Stats, StreamId};
 use super::encode::Batch;
 use super::history::{Event, History};
 use super::index::{End, Span};
@@ -85,9 +85,12 @@ impl<V: History> Hub<V> {
                     self.registry.answer_progress(stream, effects);
                 }
             }
-            Input::Review { stream, refuses } => {
+            Input::Review {
+                stream,
+                access_check,
+            } => {
                 if let Some(stream) = self.stream(stream) {
-                    self.review(stream, &refuses, effects);
+                    self.review(stream, &access_check, effects);
                 }
             }
             Input::Close { stream } => {
@@ -256,16 +259,16 @@ impl<V: History> Hub<V> {
         registry.answer(slot, message, effects);
     }
 
-    /// Cancels the watchers that `refuses` has a reason for. As after a compaction, the client still
+    /// Cancels the watchers that `access_check` has a reason for. As after a compaction, the client still
     /// owns their ids.
-    fn review(&mut self, slot: Slot, refuses: &Refuses, effects: &mut Vec<Effect>) {
+    fn review(&mut self, slot: Slot, access_check: &AccessCheck, effects: &mut Vec<Effect>) {
         let registry = &mut self.registry;
         let stream = registry.streams.get(slot);
         let (id, watchers) = (stream.id, stream.watchers.iter());
         let refused = watchers.filter_map(|(&watch_id, &watcher)| {
             let interest = registry.watchers.get(watcher).interest;
             let (key, range_end) = registry.interests.get(interest).key.span.as_range();
-            Some((watch_id, watcher, refuses.0(key, range_end)?))
+            Some((watch_id, watcher, access_check.0(key, range_end)?))
         });
         for (watch_id, watcher, cancel_reason) in refused.collect::<Vec<_>>() {
             registry.remove_watcher(watcher);

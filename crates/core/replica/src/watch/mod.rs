@@ -22,7 +22,7 @@
 //!
 //! **Large revisions.** The hub never holds more than a slice of history, or a batch with a bounded
 //! part of its previous versions. It only *measures* events beyond that, and delivers a message
-//! with an [`Unread`] part. The server reads that part piece by piece while the client reads.
+//! with an [`DeferredEvents`] part. The server reads that part piece by piece while the client reads.
 //!
 //! **Memory.** Messages in flight are limited per stream and in total ([`Limits`]). At a limit,
 //! watchers fall behind, and the hub drops no event. It ends the stream of a client that keeps
@@ -59,7 +59,7 @@ mod starvation;
 #[cfg(test)]
 mod tests;
 
-pub use api::{Effect, Input, Limits, Message, NO_WATCH_ID, Refuses, Stats, StreamId};
-pub use deferred_events::{Piece, Unread};
+pub use api::{AccessCheck, Effect, Input, Limits, Message, NO_WATCH_ID, Stats, StreamId};
+pub use deferred_events::{DeferredEvents, EventChunk};
 pub use history::{Event, EventKind, EventPage, History};
 pub use hub::Hub;

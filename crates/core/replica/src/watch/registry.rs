@@ -17,7 +17,7 @@ use std::ops::Range;
 use storage::planted;
 
 use super::api::{Effect, Limits, Message, Stats, StreamId};
-use super::deferred_events::Unread;
+use super::deferred_events::DeferredEvents;
 use super::encode::{Batch, Chunk, fragments};
 use super::history::{Event, EventKind, History};
 use super::index::{Index, Span};
@@ -470,7 +470,7 @@ impl Registry {
             };
             let Some(events) = &chunk.events else {
                 let key = self.interests.get(interest).key.clone();
-                let unread = Unread::new(key, chunk.extent, fragment, &self.limits);
+                let unread = DeferredEvents::new(key, chunk.extent, fragment, &self.limits);
                 message.unread = Some(Box::new(unread));
                 self.deliver(stream, message, effects);
                 continue;

@@ -101,7 +101,7 @@ pub enum Stored {
     /// A rewrite has ended, with or without a new file.
     Rewrite,
     /// The catalog was checked.
-    Scrub { is_damaged: bool },
+    Scrub { is_corrupt: bool },
     /// A received snapshot has replaced the state.
     Replaced(Box<Replaced>),
 }
@@ -297,8 +297,8 @@ impl ApplyWorker {
         );
         self.store_busy = false;
         Ok(match done {
-            StoreDone::Scrubbed(damage) => Stored::Scrub {
-                is_damaged: damage.is_some(),
+            StoreDone::Scrubbed(corruption) => Stored::Scrub {
+                is_corrupt: corruption.is_some(),
             },
             StoreDone::Checkpoint(done) => {
                 let marker = self
@@ -429,9 +429,9 @@ impl ApplyWorker {
         self.state.tend();
     }
 
-    /// See [`State::seal_damaged`].
-    pub fn seal_damaged(&mut self) -> bool {
-        self.state.seal_damaged()
+    /// See [`State::seal_corrupt`].
+    pub fn seal_corrupt(&mut self) -> bool {
+        self.state.seal_corrupt()
     }
 
     /// Read access to the whole state, for the parts that a view does not have.

@@ -291,7 +291,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
     use storage::disk::MemDisk;
-    use storage::disk::memory::NoRoom;
+    use storage::disk::memory::DiskFull;
     use storage::wal::{Identity, Options};
 
     const DIR: &str = "wal";
@@ -443,7 +443,7 @@ mod tests {
             for after in 0.. {
                 let disk = MemDisk::new();
                 let mut log = log(&disk);
-                let full = NoRoom {
+                let full = DiskFull {
                     after,
                     only_syncs,
                     error: std::io::ErrorKind::StorageFull,

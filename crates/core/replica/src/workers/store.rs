@@ -72,7 +72,7 @@ impl StoreWorker {
             StoreJob::Scrub => Ok(StoreDone::Scrubbed(self.catalog.scrub())),
             StoreJob::Rewrite(rewrite) => match rewrite.run() {
                 Ok(done) => Ok(StoreDone::Rewrite(done)),
-                Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_damage() => {
+                Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_corruption() => {
                     Ok(StoreDone::RewriteAbandoned(fault))
                 }
                 Err(fault) => Err(StoreError::Fault(fault)),

@@ -8,7 +8,7 @@ use storage::catalog::Table;
 use storage::fault::Fault;
 
 use super::{Role, Store, User};
-use crate::restore::{damaged, number};
+use crate::restore::{corrupt, number};
 use crate::tables::{self, Rows};
 
 /// Whether the rows have no auth revision. That is so only if no member has ever started with this
@@ -31,7 +31,7 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
             store.enabled = match value {
                 [1] => true,
                 [0] => false,
-                _ => return Err(damaged(Table::Auth, key, "the value is neither 0 nor 1")),
+                _ => return Err(corrupt(Table::Auth, key, "the value is neither 0 nor 1")),
             };
         } else if key == tables::auth::AUTH_REVISION {
             store.revision = number(Table::Auth, key, value)?;
@@ -42,17 +42,17 @@ pub(crate) fn restore(rows: &Rows, is_3_7: bool) -> Result<(Store, MissingRevisi
     }
     for (key, value) in of(rows, Table::AuthRoles) {
         let role =
-            authpb::Role::decode(value).map_err(|error| damaged(Table::AuthRoles, key, error))?;
+            authpb::Role::decode(value).map_err(|error| corrupt(Table::AuthRoles, key, error))?;
         if role.name != key {
-            return Err(damaged(Table::AuthRoles, key, "role name mismatch"));
+            return Err(corrupt(Table::AuthRoles, key, "role name mismatch"));
         }
         store.roles.insert(key.to_vec(), Arc::new(Role::new(role)));
     }
     for (key, value) in of(rows, Table::AuthUsers) {
         let record =
-            authpb::User::decode(value).map_err(|error| damaged(Table::AuthUsers, key, error))?;
+            authpb::User::decode(value).map_err(|error| corrupt(Table::AuthUsers, key, error))?;
         if record.name != key {
-            return Err(damaged(Table::AuthUsers, key, "user name mismatch"));
+            return Err(corrupt(Table::AuthUsers, key, "user name mismatch"));
         }
         store.users.insert(key.to_vec(), Arc::new(User { record }));
     }

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_without_members_tells_none_and_a_damaged_one_is_an_error() {
+    fn a_document_without_members_tells_none_and_a_corrupt_one_is_an_error() {
         let document = |members: &str| {
             let node = |children: &str| {
                 format!(r#"{{"Path":"/","CreatedIndex":0,"Value":"","Children":{children}}}"#)
@@ -280,7 +280,7 @@ mod tests {
             format!(r#"{{"Root":{root},"CurrentIndex":4}}"#)
         };
         assert_eq!(read(document("{}").as_bytes()), Ok(Reported::default()));
-        for damaged in [
+        for corrupt in [
             "",
             "{}",
             &document(r#"{"g":{"Value":"","Children":{}}}"#),
@@ -289,7 +289,7 @@ mod tests {
                 r#"{"a1":{"Value":"","Children":{"raftAttributes":{"Value":"x","Children":null}}}}"#,
             ),
         ] {
-            assert!(read(damaged.as_bytes()).is_err(), "{damaged}");
+            assert!(read(corrupt.as_bytes()).is_err(), "{corrupt}");
         }
     }
 }

@@ -16,7 +16,7 @@ use storage::planted;
 use storage::segments::{RecordSet, Revision};
 
 use super::Store;
-use super::compaction_hashes::Moment;
+use super::compaction_hashes::CompactionSnapshot;
 use super::history::History;
 use super::read::Reader;
 use super::tree::End;
@@ -39,7 +39,7 @@ impl Store {
         );
         self.hashes.want(
             revision,
-            Moment {
+            CompactionSnapshot {
                 index: self.index.clone(),
                 old_versions: self.old_versions.clone(),
                 segments: self.segments.view(),

@@ -42,12 +42,12 @@ struct Kept {
 
 #[derive(Clone)]
 enum Hash {
-    Wanted(Arc<Moment>),
+    Wanted(Arc<CompactionSnapshot>),
     Known(u32),
 }
 
 /// The key space as of the beginning of a compaction.
-pub(crate) struct Moment {
+pub(crate) struct CompactionSnapshot {
     pub index: Tree<History>,
     pub old_versions: Queue,
     pub segments: SegmentsView,
@@ -60,7 +60,7 @@ pub(crate) struct Moment {
 /// and on disk, so run it soon.
 pub struct HashJob {
     revision: i64,
-    moment: Arc<Moment>,
+    snapshot: Arc<CompactionSnapshot>,
 }
 
 /// The result of a [`HashJob`].
@@ -78,12 +78,12 @@ impl HashJob {
     pub fn run(self) -> Result<HashDone, Fault> {
         Ok(HashDone {
             revision: self.revision,
-            hash: self.moment.hash(self.revision)?,
+            hash: self.snapshot.hash(self.revision)?,
         })
     }
 }
 
-impl Moment {
+impl CompactionSnapshot {
     fn hash(&self, revision: i64) -> Result<u32, Fault> {
         let reader = Reader {
             index: &self.index,
@@ -99,15 +99,15 @@ impl Moment {
 impl KeptHashes {
     /// Adds a compaction that begins now, to be hashed. Forgets the oldest of ten, even if its hash
     /// was never computed.
-    pub(crate) fn want(&mut self, revision: i64, moment: Moment) {
+    pub(crate) fn want(&mut self, revision: i64, snapshot: CompactionSnapshot) {
         assert!(
-            moment.compacted < revision && revision <= moment.revision,
+            snapshot.compacted < revision && revision <= snapshot.revision,
             "revision {revision} cannot be compacted"
         );
         let kept = Arc::make_mut(&mut self.0);
         if let Some(last) = kept.back() {
             assert_eq!(
-                last.revision, moment.compacted,
+                last.revision, snapshot.compacted,
                 "a compaction at {revision} does not follow the one before"
             );
         }
@@ -116,17 +116,17 @@ impl KeptHashes {
         }
         kept.push_back(Kept {
             revision,
-            before: moment.compacted,
-            hash: Hash::Wanted(Arc::new(moment)),
+            before: snapshot.compacted,
+            hash: Hash::Wanted(Arc::new(snapshot)),
         });
     }
 
     /// A job for the oldest hash that is not computed yet.
     pub(crate) fn next_job(&self) -> Option<HashJob> {
         self.0.iter().find_map(|kept| match &kept.hash {
-            Hash::Wanted(moment) => Some(HashJob {
+            Hash::Wanted(snapshot) => Some(HashJob {
                 revision: kept.revision,
-                moment: moment.clone(),
+                snapshot: snapshot.clone(),
             }),
             Hash::Known(_) => None,
         })
@@ -160,7 +160,7 @@ impl KeptHashes {
     pub(crate) fn get(&self, revision: i64) -> Option<Result<(u32, i64), Fault>> {
         let kept = self.0.iter().find(|kept| kept.revision == revision)?;
         let hash = match &kept.hash {
-            Hash::Wanted(moment) => moment.hash(revision),
+            Hash::Wanted(snapshot) => snapshot.hash(revision),
             Hash::Known(hash) => Ok(*hash),
         };
         Some(hash.map(|hash| (hash, kept.before)))

@@ -14,7 +14,7 @@ use storage::segments::SegmentsView;
 use super::history::History;
 use super::old_versions::Queue;
 use super::operations::Tally;
-use super::range_cursor::Unread;
+use super::range_cursor::RangeCursor;
 use super::read::{Keys, RangeResult, Reader, reads_unsent_values};
 use super::tree::Tree;
 use super::txn::response_of;
@@ -26,7 +26,7 @@ const KEY_BYTES: usize = 8;
 
 /// The key space in the middle of an entry.
 #[derive(Clone)]
-pub(super) struct Moment {
+pub(super) struct KeySpaceSnapshot {
     index: Tree<History>,
     old_versions: Queue,
     segments: SegmentsView,
@@ -34,9 +34,9 @@ pub(super) struct Moment {
     compacted: i64,
 }
 
-impl Moment {
-    fn of(reader: &Reader<'_>) -> Moment {
-        Moment {
+impl KeySpaceSnapshot {
+    fn of(reader: &Reader<'_>) -> KeySpaceSnapshot {
+        KeySpaceSnapshot {
             index: reader.index.clone(),
             old_versions: reader.old_versions.clone(),
             segments: reader.segments.clone(),
@@ -56,7 +56,7 @@ impl Moment {
     }
 }
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for KeySpaceSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Moment({})", self.revision)
     }
@@ -67,7 +67,7 @@ impl fmt::Debug for Moment {
 pub struct DeferredRange {
     /// Number of ranges, puts and deletions before it in the response.
     place: usize,
-    moment: Moment,
+    snapshot: KeySpaceSnapshot,
     request: pb::RangeRequest,
 }
 
@@ -76,10 +76,13 @@ impl DeferredRange {
     ///
     /// # Errors
     /// A fault if a record cannot be read.
-    pub fn head(self, bytes_max: usize) -> Result<(RangeResult, Unread), ReadError> {
-        let (result, mut unread) = self.moment.reader().range_head(&self.request, bytes_max)?;
-        unread.moment = Some(Box::new(self.moment));
-        Ok((result, unread))
+    pub fn head(self, bytes_max: usize) -> Result<(RangeResult, RangeCursor), ReadError> {
+        let (result, mut cursor) = self
+            .snapshot
+            .reader()
+            .range_head(&self.request, bytes_max)?;
+        cursor.snapshot = Some(Box::new(self.snapshot));
+        Ok((result, cursor))
     }
 }
 
@@ -155,7 +158,7 @@ impl Deferred {
 
     fn read_next(&mut self, store: impl FnOnce(pb::RangeResponse)) -> Result<(), ReadError> {
         if let Some(range) = self.take_next() {
-            store(response_of(range.moment.reader().range(&range.request)?)?);
+            store(response_of(range.snapshot.reader().range(&range.request)?)?);
         }
         Ok(())
     }
@@ -195,17 +198,17 @@ impl Reads {
         };
         let cost = keys.saturating_mul(KEY_BYTES);
         if cost < self.room && !reads_unsent_values(request) {
-            let (result, unread) = reader.range_head(request, self.room)?;
+            let (result, cursor) = reader.range_head(request, self.room)?;
             let bytes: usize = result.kvs.iter().map(Bytes::len).sum();
             self.room = self.room.saturating_sub(cost.max(bytes));
-            if unread.is_empty() && self.room > 0 {
+            if cursor.is_empty() && self.room > 0 {
                 self.read_bytes += bytes;
                 return Ok(response_of(result)?);
             }
         }
         self.deferred.push(DeferredRange {
             place,
-            moment: Moment::of(reader),
+            snapshot: KeySpaceSnapshot::of(reader),
             request: request.clone(),
         });
         Ok(pb::RangeResponse {

@@ -13,7 +13,7 @@ use proto::etcdserverpb::range_request::SortTarget;
 use storage::fault::Fault;
 use storage::segments::Revision;
 
-use super::deferred::Moment;
+use super::deferred::KeySpaceSnapshot;
 use super::history::Stamp;
 use super::read::{Keys, Reader, limit_of, missing_record, passes};
 use super::record;
@@ -26,14 +26,14 @@ const MEASURED_BYTES: usize = 256 << 10;
 
 /// The last pairs of a large range. [`crate::ReadView::read_on`] reads them.
 #[derive(Clone, Debug, Default)]
-pub struct Unread {
+pub struct RangeCursor {
     /// The next versions.
     listed: std::vec::IntoIter<Revision>,
     shape: Shape,
     /// The range behind them. It has at least one pair.
     rest: Option<Box<RangeRequest>>,
     /// Set for a range in the middle of an entry, which no view shows.
-    pub(super) moment: Option<Box<Moment>>,
+    pub(super) snapshot: Option<Box<KeySpaceSnapshot>>,
 }
 
 /// The fields of a stored pair that an answer has.
@@ -67,13 +67,13 @@ impl Shape {
     }
 }
 
-impl Unread {
-    pub(super) fn listed(stamps: &[Stamp], shape: Shape) -> Unread {
+impl RangeCursor {
+    pub(super) fn listed(stamps: &[Stamp], shape: Shape) -> RangeCursor {
         let listed: Vec<Revision> = stamps.iter().map(|stamp| stamp.revision()).collect();
-        Unread {
+        RangeCursor {
             listed: listed.into_iter(),
             shape,
-            ..Unread::default()
+            ..RangeCursor::default()
         }
     }
 
@@ -86,7 +86,7 @@ impl Unread {
     /// Whether it keeps an old index and old files, because no view shows its range.
     #[must_use]
     pub fn keeps_files(&self) -> bool {
-        self.moment.is_some()
+        self.snapshot.is_some()
     }
 
     /// Bytes of memory that its list takes.
@@ -99,16 +99,16 @@ impl Unread {
 impl Reader<'_> {
     /// Chooses the first versions of a range in key order, for about `bytes_max` of its answer. The
     /// pairs of a keys-only range are made of the index and go to `kvs`. Others are listed in
-    /// `unread`. Returns their number, and whether more keys pass the filters.
+    /// `cursor`. Returns their number, and whether more keys pass the filters.
     pub(super) fn choose(
         &self,
         request: &RangeRequest,
         at: i64,
         bytes_max: usize,
         kvs: &mut Vec<Bytes>,
-        unread: &mut Unread,
+        cursor: &mut RangeCursor,
     ) -> (usize, bool) {
-        assert!(unread.is_empty(), "unread pairs would be lost");
+        assert!(cursor.is_empty(), "unread pairs would be lost");
         let keys = Keys::new(&request.key, &request.range_end);
         let limit = limit_of(request);
         let (mut listed, mut chosen, mut bytes) = (Vec::new(), 0, 0);
@@ -130,8 +130,8 @@ impl Reader<'_> {
             true
         });
         let has_others = next.is_some();
-        unread.listed = listed.into_iter();
-        unread.rest = next.filter(|_| chosen < limit).map(|key| {
+        cursor.listed = listed.into_iter();
+        cursor.rest = next.filter(|_| chosen < limit).map(|key| {
             Box::new(RangeRequest {
                 key: key.into(),
                 revision: at,
@@ -145,33 +145,36 @@ impl Reader<'_> {
     /// Reads the next pairs of a range: at least one, and about `bytes_max`.
     pub(crate) fn read_on(
         &self,
-        unread: &mut Unread,
+        cursor: &mut RangeCursor,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let moment = unread.moment.clone();
-        let reader = moment.as_deref().map_or(*self, Moment::reader);
-        let mut kvs = reader.choose_on(unread, bytes_max)?;
-        reader.read_listed(unread, bytes_max, &mut kvs)?;
+        let snapshot = cursor.snapshot.clone();
+        let reader = snapshot.as_deref().map_or(*self, KeySpaceSnapshot::reader);
+        let mut kvs = reader.choose_on(cursor, bytes_max)?;
+        reader.read_listed(cursor, bytes_max, &mut kvs)?;
         Ok(kvs)
     }
 
     /// Calls `each` with the length of each unread pair.
     pub(crate) fn measure(
         &self,
-        unread: &Unread,
+        cursor: &RangeCursor,
         mut each: impl FnMut(usize),
     ) -> Result<(), ReadError> {
-        let reader = unread.moment.as_deref().map_or(*self, Moment::reader);
-        let mut unread = unread.clone();
-        while !unread.is_empty() {
-            let mut kvs = reader.choose_on(&mut unread, MEASURED_BYTES)?;
-            if unread.shape == Shape::Whole {
-                for revision in unread.listed.by_ref() {
+        let reader = cursor
+            .snapshot
+            .as_deref()
+            .map_or(*self, KeySpaceSnapshot::reader);
+        let mut cursor = cursor.clone();
+        while !cursor.is_empty() {
+            let mut kvs = reader.choose_on(&mut cursor, MEASURED_BYTES)?;
+            if cursor.shape == Shape::Whole {
+                for revision in cursor.listed.by_ref() {
                     // A missing record becomes an error when it is read.
                     each(reader.segments.kv_bytes(revision).unwrap_or(0));
                 }
             } else {
-                reader.read_listed(&mut unread, MEASURED_BYTES, &mut kvs)?;
+                reader.read_listed(&mut cursor, MEASURED_BYTES, &mut kvs)?;
             }
             kvs.iter().for_each(|kv| each(kv.len()));
         }
@@ -179,13 +182,17 @@ impl Reader<'_> {
     }
 
     /// Calls [`Reader::choose`] for the rest of the range, if the list is empty.
-    fn choose_on(&self, unread: &mut Unread, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
+    fn choose_on(
+        &self,
+        cursor: &mut RangeCursor,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, ReadError> {
         let mut kvs = Vec::new();
-        if unread.listed.len() == 0
-            && let Some(rest) = unread.rest.take()
+        if cursor.listed.len() == 0
+            && let Some(rest) = cursor.rest.take()
         {
             let at = self.revision_for(rest.revision)?;
-            self.choose(&rest, at, bytes_max.max(1), &mut kvs, unread);
+            self.choose(&rest, at, bytes_max.max(1), &mut kvs, cursor);
         }
         Ok(kvs)
     }
@@ -194,11 +201,11 @@ impl Reader<'_> {
     /// are read together.
     pub(super) fn read_listed(
         &self,
-        unread: &mut Unread,
+        cursor: &mut RangeCursor,
         bytes_max: usize,
         kvs: &mut Vec<Bytes>,
     ) -> Result<(), ReadError> {
-        let (revisions, before) = (unread.listed.as_slice(), kvs.len());
+        let (revisions, before) = (cursor.listed.as_slice(), kvs.len());
         kvs.reserve_exact(revisions.len().min(1_000));
         let (mut bytes, mut missing) = (0, None);
         let pairs = before + revisions.len();
@@ -227,13 +234,13 @@ impl Reader<'_> {
             }
             return Err(missing_record(revision).into());
         }
-        for (kv, revision) in kvs[before..].iter_mut().zip(unread.listed.by_ref()) {
-            if unread.shape != Shape::Whole {
-                *kv = unread.shape.cut(revision, kv.clone())?;
+        for (kv, revision) in kvs[before..].iter_mut().zip(cursor.listed.by_ref()) {
+            if cursor.shape != Shape::Whole {
+                *kv = cursor.shape.cut(revision, kv.clone())?;
             }
         }
         assert_eq!(
-            kvs.len() + unread.listed.len(),
+            kvs.len() + cursor.listed.len(),
             pairs,
             "each pair is read once"
         );

@@ -18,7 +18,7 @@ use storage::segments::{Revision, SegmentsView};
 
 use super::history::{History, Stamp};
 use super::old_versions::Queue;
-use super::range_cursor::{Shape, Unread};
+use super::range_cursor::{RangeCursor, Shape};
 use super::record;
 use super::tree::{End, Tree};
 use crate::outcome::{ReadError, reject};
@@ -82,8 +82,8 @@ pub(crate) struct Reader<'a> {
 impl Reader<'_> {
     /// Answers a range request. The caller has checked that the sort target is valid.
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
-        let (result, unread) = self.range_head(request, usize::MAX)?;
-        assert!(unread.is_empty(), "no range has so many bytes");
+        let (result, cursor) = self.range_head(request, usize::MAX)?;
+        assert!(cursor.is_empty(), "no range has so many bytes");
         Ok(result)
     }
 
@@ -92,7 +92,7 @@ impl Reader<'_> {
         &self,
         request: &RangeRequest,
         bytes_max: usize,
-    ) -> Result<(RangeResult, Unread), ReadError> {
+    ) -> Result<(RangeResult, RangeCursor), ReadError> {
         let at = self.revision_for(request.revision)?;
         let Ok(target) = SortTarget::try_from(request.sort_target) else {
             return reject(&error::INVALID_SORT_OPTION);
@@ -105,14 +105,14 @@ impl Reader<'_> {
                 more: false,
                 count: self.count(keys, at),
             };
-            return Ok((result, Unread::default()));
+            return Ok((result, RangeCursor::default()));
         }
-        let (mut kvs, mut unread) = (Vec::new(), Unread::default());
+        let (mut kvs, mut cursor) = (Vec::new(), RangeCursor::default());
         let (chosen, has_others) = if is_key_order(request) {
-            self.choose(request, at, bytes_max, &mut kvs, &mut unread)
+            self.choose(request, at, bytes_max, &mut kvs, &mut cursor)
         } else {
             let (stamps, more) = self.sorted(keys, at, request, target)?;
-            unread = Unread::listed(&stamps, Shape::of(request));
+            cursor = RangeCursor::listed(&stamps, Shape::of(request));
             (stamps.len(), more)
         };
         let count = if has_others || has_filters(request) {
@@ -128,10 +128,10 @@ impl Reader<'_> {
             limit => self.pick(keys, at, request, limit + 1).len() > limit,
         };
         if bytes_max > 0 {
-            self.read_listed(&mut unread, bytes_max, &mut kvs)?;
+            self.read_listed(&mut cursor, bytes_max, &mut kvs)?;
         }
         assert!(
-            kvs.len() == chosen || !unread.is_empty(),
+            kvs.len() == chosen || !cursor.is_empty(),
             "chosen keys are lost"
         );
         let result = RangeResult {
@@ -140,7 +140,7 @@ impl Reader<'_> {
             more,
             count,
         };
-        Ok((result, unread))
+        Ok((result, cursor))
     }
 
     /// The encoded version of `key` at revision `at`, which must be readable.

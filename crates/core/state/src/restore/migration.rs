@@ -28,13 +28,13 @@ impl ClusterPart {
     pub fn of_snapshot(snapshot: Option<&Snapshot>) -> Result<ClusterPart, Fault> {
         let mut importer = in_memory()?;
         if let Some(snapshot) = snapshot {
-            let damaged = |why| {
+            let corrupt = |why| {
                 let text = format!("the v2 store in the snapshot is corrupt: {why}");
                 Fault::new(FaultKind::Corrupted, text)
             };
-            importer.complete(snapshot).map_err(damaged)?;
+            importer.complete(snapshot).map_err(corrupt)?;
             importer.applied.0 = snapshot.metadata.as_ref().map_or(0, |of| of.index());
-            let told = membership::from_v2_store(snapshot.data()).map_err(damaged)?;
+            let told = membership::from_v2_store(snapshot.data()).map_err(corrupt)?;
             if let Some(version) = told.version {
                 let row = (Table::Cluster, cluster::CLUSTER_VERSION.to_vec());
                 importer.rows.insert(row, version.into_bytes());

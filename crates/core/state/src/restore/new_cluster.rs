@@ -42,12 +42,17 @@ pub fn bump_rows(revision: i64, bump: u64) -> Result<Vec<(&'static str, Bytes, B
 }
 
 impl State {
-    /// Returns the checkpoint after which this state's directory is as [`Importer::refound`] makes it,
+    /// Returns the checkpoint after which this state's directory is as [`Importer::start_new_cluster`] makes it,
     /// but without alarms. A `bump` above 0 is added to the revision, and all before that is compacted.
     ///
     /// # Errors
     /// The bump is too large.
-    pub fn refound(self, members: &[Member], term: u64, bump: u64) -> Result<CheckpointJob, Fault> {
+    pub fn start_new_cluster(
+        self,
+        members: &[Member],
+        term: u64,
+        bump: u64,
+    ) -> Result<CheckpointJob, Fault> {
         assert!(self.fault.is_none(), "an entry may be applied in part");
         assert!(!members.is_empty(), "a cluster has a member");
         let mut rows = (*self.tables.rows()).clone();
@@ -73,7 +78,7 @@ impl State {
             importer.take(bucket, &key, value)?;
         }
         importer.set_v2(&self.v2);
-        importer.refound(members, term)?;
+        importer.start_new_cluster(members, term)?;
         Ok(importer.finish()?.1)
     }
 }

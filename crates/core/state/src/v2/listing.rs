@@ -12,7 +12,7 @@ const READ_AHEAD: usize = 32;
 
 /// The visible nodes below a directory, each with its depth (1 for a child): sorted, and parents
 /// before their children. It keeps the tree as it was.
-pub struct Below {
+pub struct Descendants {
     nodes: Tree<Stored>,
     is_recursive: bool,
     /// The directories whose children are not all listed yet, from the top.
@@ -22,12 +22,12 @@ pub struct Below {
 struct Children {
     read: VecDeque<Node>,
     /// Keys in the tree of those that are not read yet. `None`: there are no more.
-    unread: Option<(Vec<u8>, Vec<u8>)>,
+    cursor: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Below {
-    pub(super) fn new(nodes: Tree<Stored>, dir: &[u8], is_recursive: bool) -> Below {
-        Below {
+impl Descendants {
+    pub(super) fn new(nodes: Tree<Stored>, dir: &[u8], is_recursive: bool) -> Descendants {
+        Descendants {
             nodes,
             is_recursive,
             dirs: vec![Children::of(dir)],
@@ -35,7 +35,7 @@ impl Below {
     }
 }
 
-impl Iterator for Below {
+impl Iterator for Descendants {
     type Item = (u32, Node);
 
     fn next(&mut self) -> Option<(u32, Node)> {
@@ -57,18 +57,18 @@ impl Children {
     fn of(dir: &[u8]) -> Children {
         Children {
             read: VecDeque::new(),
-            unread: Some(path::children(dir)),
+            cursor: Some(path::children(dir)),
         }
     }
 
     fn next(&mut self, nodes: &Tree<Stored>) -> Option<Node> {
         if self.read.is_empty() {
-            let (from, to) = self.unread.take()?;
+            let (from, to) = self.cursor.take()?;
             let mut cursor = nodes.range(&from, End::Key(&to));
             while let Some((slot, stored)) = cursor.next() {
                 if self.read.len() == READ_AHEAD {
                     assert!(slot > &from[..], "the next search would repeat this one");
-                    self.unread = Some((slot.to_vec(), to.clone()));
+                    self.cursor = Some((slot.to_vec(), to.clone()));
                     break;
                 }
                 let path = path::from_slot(slot).expect("the tree's keys are slots");
@@ -83,7 +83,7 @@ impl Children {
 
 /// Writes the same JSON as [`super::write_event`] does for the whole result of a read.
 pub struct Listing {
-    below: Below,
+    below: Descendants,
     open: OpenNodes,
     prefix: &'static [u8],
     now_ns: i64,
@@ -93,7 +93,7 @@ impl Listing {
     /// Writes the directory itself. `event` and `below` come from [`super::View::list`].
     pub fn begin(
         out: &mut Vec<u8>,
-        (event, below): (&Event, Below),
+        (event, below): (&Event, Descendants),
         prefix: &'static [u8],
         now_ns: i64,
     ) -> Listing {

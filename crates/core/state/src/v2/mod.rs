@@ -36,7 +36,7 @@ pub use event::{Action, Event, Node};
 pub use history::HISTORY_MAX;
 pub(crate) use history::REFRESH_BYTES_MAX;
 pub use json::{write_counters, write_error, write_event, write_string, write_time};
-pub use listing::{Below, Listing};
+pub use listing::{Descendants, Listing};
 pub use path::{clean, is_too_deep};
 pub use renumber::to_index_at_mark;
 pub use store::{Change, Store};

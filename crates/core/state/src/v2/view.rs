@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::etcdserverpb::Request;
 
 use super::history::History;
-use super::listing::Below;
+use super::listing::Descendants;
 use super::renumber::Marked;
 use super::{Action, Counters, Error, Event, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
@@ -184,7 +184,11 @@ impl View {
     ///
     /// # Errors
     /// As [`View::get`].
-    pub fn list(&self, path: &[u8], recursive: bool) -> Result<(Event, Option<Below>), Error> {
+    pub fn list(
+        &self,
+        path: &[u8],
+        recursive: bool,
+    ) -> Result<(Event, Option<Descendants>), Error> {
         let path = path::cleaned(path);
         let stored = self.find(&path)?;
         let event = Event {
@@ -196,7 +200,7 @@ impl View {
             time_ns: None,
             is_refresh: false,
         };
-        let below = || Below::new(self.nodes.clone(), &path, recursive);
+        let below = || Descendants::new(self.nodes.clone(), &path, recursive);
         Ok((event, stored.is_dir().then(below)))
     }
 

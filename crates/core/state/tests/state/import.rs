@@ -160,7 +160,7 @@ fn members_are_what_the_announcement_of_a_snapshot_tells() {
 }
 
 #[test]
-fn damaged_rows_are_faults() {
+fn corrupt_rows_are_faults() {
     let cases: [(&str, &[u8], &[u8]); 12] = [
         ("key", b"short", b""),
         ("key", b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0", b""),

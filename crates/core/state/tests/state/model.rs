@@ -145,13 +145,13 @@ impl Run {
     fn read_in_parts(&mut self, request: &pb::RangeRequest, whole: &RangeResult) {
         let view = self.member.state.view();
         let part_bytes = self.below(200) as usize;
-        let (mut result, mut unread) = view.range_head(request, part_bytes).expect("readable");
+        let (mut result, mut cursor) = view.range_head(request, part_bytes).expect("readable");
         let mut lengths = Vec::new();
-        let measured = view.measure(&unread, |length| lengths.push(length));
+        let measured = view.measure(&cursor, |length| lengths.push(length));
         measured.expect("readable");
         let first = result.kvs.len();
-        while !unread.is_empty() {
-            let more = view.read_on(&mut unread, part_bytes).expect("readable");
+        while !cursor.is_empty() {
+            let more = view.read_on(&mut cursor, part_bytes).expect("readable");
             assert!(!more.is_empty());
             result.kvs.extend(more);
         }

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use super::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
 
 /// A key or a value, or only its length.
-pub(super) trait Piece: Clone {
+pub(super) trait Datum: Clone {
     fn of(bytes: &[u8]) -> Self;
     fn size(&self) -> usize;
 }
 
-impl Piece for usize {
+impl Datum for usize {
     fn of(bytes: &[u8]) -> usize {
         bytes.len()
     }
@@ -25,7 +25,7 @@ impl Piece for usize {
     }
 }
 
-impl Piece for Bytes {
+impl Datum for Bytes {
     fn of(bytes: &[u8]) -> Bytes {
         Bytes::copy_from_slice(bytes)
     }
@@ -71,7 +71,7 @@ pub(super) struct Layout<P> {
     branches: Vec<Vec<BranchElement<P>>>,
 }
 
-impl<P: Piece> Layout<P> {
+impl<P: Datum> Layout<P> {
     pub(super) fn new(first_page: u64) -> Layout<P> {
         Layout {
             next_page: first_page,
@@ -186,7 +186,7 @@ impl<P: Piece> Layout<P> {
 
 /// Number of leading children that fit into a page. At least two: if they are too large, the branch
 /// takes more than one page.
-fn fitting<P: Piece>(items: &[BranchElement<P>]) -> usize {
+fn fitting<P: Datum>(items: &[BranchElement<P>]) -> usize {
     let mut bytes = HEADER_BYTES;
     let fit = items.iter().take_while(|item| {
         bytes += branch_bytes(item);
@@ -195,7 +195,7 @@ fn fitting<P: Piece>(items: &[BranchElement<P>]) -> usize {
     fit.count().max(2).min(items.len())
 }
 
-fn branch_bytes<P: Piece>(element: &BranchElement<P>) -> usize {
+fn branch_bytes<P: Datum>(element: &BranchElement<P>) -> usize {
     ELEMENT_BYTES + element.key.size()
 }
 

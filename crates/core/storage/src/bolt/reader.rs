@@ -67,7 +67,7 @@ impl Reader {
         let meta = find_meta(&*file, &name, len)?;
         let size = meta.pages.checked_mul(u64::from(meta.page_bytes));
         if size.is_none_or(|size| size > len) {
-            return Err(damaged(
+            return Err(corrupt(
                 &name,
                 format_args!(
                     "it has {} pages of {} bytes, but only {len} bytes are present",
@@ -135,8 +135,8 @@ impl Reader {
         Ok(())
     }
 
-    fn damaged(&self, what: impl std::fmt::Display) -> Fault {
-        damaged(&self.name, what)
+    fn corrupt(&self, what: impl std::fmt::Display) -> Fault {
+        corrupt(&self.name, what)
     }
 }
 
@@ -174,11 +174,11 @@ impl<'a> Walk<'a> {
         let _ = self.tree(reader.meta.root, &mut |page, flags, key, value| {
             if flags != ELEMENT_BUCKET {
                 return Err(
-                    reader.damaged(format_args!("page {page}: a root entry is not a bucket"))
+                    reader.corrupt(format_args!("page {page}: a root entry is not a bucket"))
                 );
             }
             if buckets.len() == BUCKETS_MAX {
-                return Err(reader.damaged(format_args!("it has more than {BUCKETS_MAX} buckets")));
+                return Err(reader.corrupt(format_args!("it has more than {BUCKETS_MAX} buckets")));
             }
             buckets.push((key.to_vec(), value.to_vec()));
             Ok(ControlFlow::Continue(()))
@@ -196,13 +196,13 @@ impl<'a> Walk<'a> {
         let reader = self.reader;
         let mut each = |page: u64, flags: u32, key: &[u8], value: &[u8]| match flags {
             0 => Ok(row(key, value)),
-            _ => Err(reader.damaged(format_args!(
+            _ => Err(reader.corrupt(format_args!(
                 "page {page}: bucket \"{}\" has a nested bucket, which etcd never writes",
                 name.escape_ascii()
             ))),
         };
         if value.len() < 16 {
-            return Err(reader.damaged(format_args!(
+            return Err(reader.corrupt(format_args!(
                 "bucket \"{}\" has no root",
                 name.escape_ascii()
             )));
@@ -238,7 +238,7 @@ impl<'a> Walk<'a> {
                 continue;
             }
             if path.len() == DEPTH_MAX {
-                return Err(self.reader.damaged(format_args!(
+                return Err(self.reader.corrupt(format_args!(
                     "page {id}: the tree has more than {DEPTH_MAX} levels"
                 )));
             }
@@ -253,7 +253,7 @@ impl<'a> Walk<'a> {
         if node.count == 0 {
             return Err(self
                 .reader
-                .damaged(format_args!("page {}: a branch without children", node.id)));
+                .corrupt(format_args!("page {}: a branch without children", node.id)));
         }
         let ids = (0..node.count).rev().map(|at| {
             let element = HEADER_BYTES + at * ELEMENT_BYTES;
@@ -280,7 +280,7 @@ impl<'a> Walk<'a> {
                 .get(begin..begin + key_bytes + value_bytes)
                 .filter(|_| key_bytes <= KEY_BYTES_MAX);
             let Some((key, value)) = rows.map(|row| row.split_at(key_bytes)) else {
-                return Err(self.reader.damaged(format_args!(
+                return Err(self.reader.corrupt(format_args!(
                     "page {}: element {at} points outside its page",
                     node.id
                 )));
@@ -295,7 +295,7 @@ impl<'a> Walk<'a> {
 
     fn check_order(&mut self, page: u64, at: usize, key: &[u8]) -> Result<(), Fault> {
         match &mut self.last_key {
-            Some(last) if key <= last.as_slice() => Err(self.reader.damaged(format_args!(
+            Some(last) if key <= last.as_slice() => Err(self.reader.corrupt(format_args!(
                 "page {page}: the key of element {at} is out of order"
             ))),
             Some(last) => {
@@ -315,7 +315,7 @@ impl<'a> Walk<'a> {
         let (reader, page_bytes) = (self.reader, u64::from(self.reader.meta.page_bytes));
         let pages = reader.meta.pages;
         if !(2..pages).contains(&id) {
-            return Err(reader.damaged(format_args!(
+            return Err(reader.corrupt(format_args!(
                 "page {id} is referenced, but there are {pages} pages"
             )));
         }
@@ -323,7 +323,7 @@ impl<'a> Walk<'a> {
         self.read(id * page_bytes, &mut header)?;
         let span = u64::from(u32_at(&header, 12)) + 1;
         if u64_at(&header, 0) != id || span > pages - id {
-            return Err(reader.damaged(format_args!(
+            return Err(reader.corrupt(format_args!(
                 "page {id}: its header is that of page {} with {span} pages, of {pages} in the file",
                 u64_at(&header, 0)
             )));
@@ -331,7 +331,7 @@ impl<'a> Walk<'a> {
         self.mark_seen(id, span)?;
         let size = span * page_bytes;
         if size > NODE_BYTES_MAX {
-            return Err(reader.damaged(format_args!(
+            return Err(reader.corrupt(format_args!(
                 "page {id}: {size} bytes exceeds the limit of {NODE_BYTES_MAX}"
             )));
         }
@@ -343,7 +343,7 @@ impl<'a> Walk<'a> {
     /// Reads the leaf inside a bucket's value.
     fn inline_node(&self, name: &[u8], bytes: &[u8]) -> Result<Node, Fault> {
         if bytes.len() < HEADER_BYTES || u16_at(bytes, 8) != FLAG_LEAF {
-            return Err(self.reader.damaged(format_args!(
+            return Err(self.reader.corrupt(format_args!(
                 "bucket \"{}\" is neither a page nor an inline leaf",
                 name.escape_ascii()
             )));
@@ -361,14 +361,14 @@ impl<'a> Walk<'a> {
             FLAG_LEAF => true,
             FLAG_BRANCH => false,
             flags => {
-                return Err(self.reader.damaged(format_args!(
+                return Err(self.reader.corrupt(format_args!(
                     "page {id}: neither a leaf nor a branch (flags {flags:#x})"
                 )));
             }
         };
         let count = usize::from(u16_at(&bytes, 10));
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(self.reader.damaged(format_args!(
+            return Err(self.reader.corrupt(format_args!(
                 "page {id}: {count} elements do not fit into {} bytes",
                 bytes.len()
             )));
@@ -393,7 +393,7 @@ impl<'a> Walk<'a> {
             if *word & bit != 0 {
                 return Err(self
                     .reader
-                    .damaged(format_args!("page {page} is referenced twice")));
+                    .corrupt(format_args!("page {page} is referenced twice")));
             }
             *word |= bit;
         }
@@ -429,7 +429,7 @@ fn find_meta(file: &dyn File, name: &str, len: u64) -> Result<Meta, Fault> {
     }
     match (found, first) {
         (Some(meta), _) => Ok(meta),
-        (None, Err(what)) => Err(damaged(
+        (None, Err(what)) => Err(corrupt(
             name,
             format_args!("neither of its two meta pages is valid (the first: {what})"),
         )),
@@ -460,7 +460,7 @@ fn read_meta(
     Ok(meta)
 }
 
-fn damaged(name: &str, what: impl std::fmt::Display) -> Fault {
+fn corrupt(name: &str, what: impl std::fmt::Display) -> Fault {
     Fault::new(
         FaultKind::Corrupted,
         format!("{name}: {what}; the file is corrupt, or it is not a bbolt file."),

@@ -133,7 +133,7 @@ fn the_newer_of_the_valid_metas_counts() {
 }
 
 #[test]
-fn a_damaged_first_meta_does_not_hide_the_page_size() {
+fn a_corrupt_first_meta_does_not_hide_the_page_size() {
     let rows = random_rows(&mut ChaCha8Rng::seed_from_u64(3), 5);
     let (_, mut bytes) = write(&rows, 4096);
     bytes[16..80].fill(0xff);
@@ -169,13 +169,13 @@ fn a_file_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn damage_is_an_error_or_other_rows_and_never_a_panic_or_a_loop() {
+fn corruption_is_an_error_or_other_rows_and_never_a_panic_or_a_loop() {
     let mut dice = ChaCha8Rng::seed_from_u64(5);
     let (mut faults, mut rounds) = (0, 0);
     for size in [3, 12, 30] {
-        let (_, sound) = write(&random_rows(&mut dice, size), 4096);
+        let (_, intact) = write(&random_rows(&mut dice, size), 4096);
         for _ in 0..4000 {
-            let mut bytes = sound.clone();
+            let mut bytes = intact.clone();
             for _ in 0..=dice.next_u32() % 4 {
                 mutate(&mut dice, &mut bytes);
             }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::layout::{Content, Layout, LeafElement, Page, Piece};
+use super::layout::{Content, Datum, Layout, LeafElement, Page};
 use super::{
     ELEMENT_BUCKET, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META, HEADER_BYTES,
     Meta, PAGE_BYTES, TXID_WRITTEN,
@@ -205,7 +205,7 @@ struct Assembly<P> {
     roots: Vec<Option<u64>>,
 }
 
-impl<P: Piece> Assembly<P> {
+impl<P: Datum> Assembly<P> {
     fn new(names: Vec<Vec<u8>>) -> Assembly<P> {
         Assembly {
             names,

@@ -170,7 +170,7 @@ pub(super) struct Head {
 /// Ways in which a file header can be wrong.
 pub(super) enum HeaderError {
     Version(u32),
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 impl FrameWriter {
@@ -200,10 +200,10 @@ impl FrameWriter {
     /// Checks the header of an existing generation.
     pub(super) fn resume(header: &[u8], generation: u64) -> Result<FrameWriter, HeaderError> {
         if header.len() < HEADER_BYTES || header[..8] != MAGIC {
-            return Err(HeaderError::Damaged("invalid catalog header"));
+            return Err(HeaderError::Corrupt("invalid catalog header"));
         }
         if crc32c::crc32c(&header[..28]) != u32_at(header, 28) {
-            return Err(HeaderError::Damaged("header checksum mismatch"));
+            return Err(HeaderError::Corrupt("header checksum mismatch"));
         }
         let version = u32_at(header, 8);
         if !(VERSION_FIRST..=VERSION).contains(&version) {
@@ -211,7 +211,7 @@ impl FrameWriter {
         }
         let (expected, writer) = FrameWriter::of_version(generation, version);
         if header[..HEADER_BYTES] != expected {
-            return Err(HeaderError::Damaged(
+            return Err(HeaderError::Corrupt(
                 "the header belongs to another generation",
             ));
         }

@@ -93,7 +93,7 @@ pub struct Catalog {
     dir: PathBuf,
     generation: u64,
     /// `None` if the next commit must begin a generation: the file is damaged, or has an old format.
-    log: Option<Made>,
+    log: Option<GenerationFile>,
     /// Offset of the end of the base, the frames that this generation began with.
     base_end: u64,
     /// All but the bulk tables.
@@ -173,7 +173,11 @@ impl Catalog {
         } = log;
         let small = tables.small();
         let catalog = Catalog {
-            log: (writer.version == format::VERSION).then_some(Made { file, writer, end }),
+            log: (writer.version == format::VERSION).then_some(GenerationFile {
+                file,
+                writer,
+                end,
+            }),
             base_end,
             counted: (tables.bytes - small.bytes, end),
             tables: small,
@@ -217,10 +221,10 @@ impl Catalog {
     /// Reads the file from the disk and returns its damage. The next commit then replaces it.
     pub fn scrub(&mut self) -> Option<Fault> {
         let path = log_path(&self.dir, self.generation);
-        let damage =
+        let corruption =
             read::check(&*self.disk, &path, self.generation, self.log.as_ref()?.end).err()?;
         self.log = None;
-        Some(damage)
+        Some(corruption)
     }
 
     /// Whether a file of the store belongs to the catalog.
@@ -440,7 +444,7 @@ fn new_path(dir: &Path, generation: u64) -> PathBuf {
 }
 
 /// The file of a generation.
-struct Made {
+struct GenerationFile {
     file: Arc<dyn File>,
     writer: FrameWriter,
     /// Offset of the end of the last good frame.
@@ -456,7 +460,7 @@ fn write_generation(
     tables: &Tables,
     bulk: &Bulk,
     mark: Option<&Mark>,
-) -> Result<(Made, u64), Fault> {
+) -> Result<(GenerationFile, u64), Fault> {
     let (new, log) = (new_path(dir, generation), log_path(dir, generation));
     let result = fill_generation(disk, &new, generation, tables, bulk, mark).and_then(|made| {
         disk.rename(&new, &log)
@@ -479,7 +483,7 @@ fn fill_generation(
     tables: &Tables,
     bulk: &Bulk,
     mark: Option<&Mark>,
-) -> Result<(Made, u64), Fault> {
+) -> Result<(GenerationFile, u64), Fault> {
     let failed = |error: std::io::Error| Fault::write_failed(path.display(), &error);
     let file = disk.open(path, Open::Create).map_err(failed)?;
     file.set_len(0).map_err(failed)?;
@@ -520,5 +524,8 @@ fn fill_generation(
         put(mark, &mut ops)?;
     }
     let file = file.finish()?;
-    Ok((Made { file, writer, end }, all_bytes - tables.bytes))
+    Ok((
+        GenerationFile { file, writer, end },
+        all_bytes - tables.bytes,
+    ))
 }

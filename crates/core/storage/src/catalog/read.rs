@@ -104,7 +104,7 @@ fn begin_log(file: &dyn File, path: &Path, generation: u64) -> Result<Log, Fault
         HeaderError::Version(found) => {
             Fault::format(path.display(), u64::from(found), u64::from(VERSION))
         }
-        HeaderError::Damaged(what) => {
+        HeaderError::Corrupt(what) => {
             Fault::corrupted(path.display(), format_args!("{what} at byte 0"))
         }
     })?;
@@ -128,13 +128,13 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
     while let Some((payload, writer)) = next_frame(file, &log).map_err(read_failed)? {
         let next = log.end + (HEAD_BYTES + payload.len()) as u64;
         let frame = Frame::decode(payload)
-            .map_err(|_| damaged(path, &log, "cannot decode a frame with a valid checksum"))?;
+            .map_err(|_| corrupt(path, &log, "cannot decode a frame with a valid checksum"))?;
         if frame.clear {
             log.tables = Tables::default();
         }
         for op in &frame.ops {
             let table = Table::from_number(op.table).ok_or_else(|| {
-                damaged(
+                corrupt(
                     path,
                     &log,
                     "the frame names a table unknown to this version",
@@ -150,7 +150,7 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
             }
             log.mark = frame.mark;
         } else if log.mark.is_some() {
-            return Err(damaged(
+            return Err(corrupt(
                 path,
                 &log,
                 "a frame without a commit follows a commit",
@@ -160,14 +160,14 @@ pub(super) fn read_log(file: &dyn File, path: &Path, generation: u64) -> Result<
     // A base is complete and synced before the file gets this name. Only the first generation
     // starts without a commit.
     if log.mark.is_none() && (log.end > begin || generation > 1) {
-        return Err(damaged(
+        return Err(corrupt(
             path,
             &log,
             "the generation has no commit at the end of its base",
         ));
     }
-    match sound_frame_behind(file, &log).map_err(read_failed)? {
-        Some(number) => Err(damaged(
+    match intact_frame_after(file, &log).map_err(read_failed)? {
+        Some(number) => Err(corrupt(
             path,
             &log,
             &format!("checksum mismatch, but the later frame {number} is intact"),
@@ -200,7 +200,7 @@ fn next_frame(file: &dyn File, log: &Log) -> std::io::Result<Option<(Bytes, Fram
 }
 
 /// Number of a sound frame head found anywhere after the last good frame.
-fn sound_frame_behind(file: &dyn File, log: &Log) -> std::io::Result<Option<u64>> {
+fn intact_frame_after(file: &dyn File, log: &Log) -> std::io::Result<Option<u64>> {
     const WINDOW: usize = 1 << 20;
     let mut at = log.end;
     let mut window = vec![0; WINDOW.min(log.len.saturating_sub(at) as usize)];
@@ -222,7 +222,7 @@ fn sound_frame_behind(file: &dyn File, log: &Log) -> std::io::Result<Option<u64>
     Ok(None)
 }
 
-fn damaged(path: &Path, log: &Log, what: &str) -> Fault {
+fn corrupt(path: &Path, log: &Log, what: &str) -> Fault {
     let applied = log.mark.as_ref().map_or(0, |mark| mark.index);
     Fault::corrupted(
         format_args!("catalog {}", path.display()),

@@ -203,7 +203,7 @@ fn a_flipped_bit_before_the_last_commit_is_a_fault_that_names_file_and_byte() {
 }
 
 #[test]
-fn damage_to_the_base_of_a_later_generation_is_never_taken_for_an_empty_catalog() {
+fn corruption_to_the_base_of_a_later_generation_is_never_taken_for_an_empty_catalog() {
     let disk = MemDisk::new();
     let (mut catalog, _) = open(&disk).unwrap();
     catalog.garbage_bytes_min = 0;

@@ -24,7 +24,7 @@ use prost::Message;
 use super::*;
 use crate::catalog::{Recovered, Table};
 use crate::disk::enumerate::{Limits, crash_states};
-use crate::disk::memory::NoRoom;
+use crate::disk::memory::DiskFull;
 use crate::disk::{Disk, File, Lock, MemDisk, Open};
 use crate::fault::FaultKind;
 use crate::segments::{Revision, Segments, SegmentsOptions};
@@ -310,7 +310,7 @@ fn no_crash_loses_a_checkpoint_while_overwrites_syncs_and_renames_lack_room() {
         let mut store = Store::open(honest(disk.clone())).unwrap();
         disk.record();
         let mut acknowledged = vec![(0, 0)];
-        let full = NoRoom {
+        let full = DiskFull {
             after,
             only_syncs,
             error: std::io::ErrorKind::QuotaExceeded,

@@ -11,14 +11,14 @@
 //! ```
 //!
 //! Before step 2 the old owner's files are unchanged. From then on nobody starts with them: etcd takes
-//! the directory of step 2 for the newest file of its log, and fails to open it. [`Switch::lock`]
+//! the directory of step 2 for the newest file of its log, and fails to open it. [`Conversion::lock`]
 //! repeats the steps 3 and 4 after a crash.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::marker_files::Note;
+use super::marker_files::MarkerFile;
 use super::{
     DirLock, Layout, WAL_DIR_NAME, create_dir, name_wal_dir, no_access, recorded_wal_dir,
     remove_all, sync_dir,
@@ -87,7 +87,7 @@ pub fn is_interrupted(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> {
 }
 
 /// A data directory with a member, locked against both programs.
-pub struct Switch {
+pub struct Conversion {
     disk: Arc<dyn Disk>,
     layout: Layout,
     lock: DirLock,
@@ -101,12 +101,12 @@ pub struct Staging {
     pub log: PathBuf,
 }
 
-impl Switch {
+impl Conversion {
     /// Locks the directory, and finishes a switch that was interrupted after its commit.
     ///
     /// # Errors
     /// A fault of kind `Locked` if etcd or Quorate uses it; those of the disk.
-    pub fn lock(disk: Arc<dyn Disk>, layout: Layout) -> Result<Switch, Fault> {
+    pub fn lock(disk: Arc<dyn Disk>, layout: Layout) -> Result<Conversion, Fault> {
         let mut backend_lock = None;
         let backend = etcd::backend_path(&layout.etcds_dir());
         if exists(&*disk, &backend)? {
@@ -123,24 +123,25 @@ impl Switch {
             })?);
         }
         let lock = DirLock::take(disk.clone(), &layout)?;
-        let mut switch = Switch {
+        let mut conversion = Conversion {
             disk,
             layout,
             lock,
             _backend_lock: backend_lock,
         };
-        if is_interrupted(&*switch.disk, &switch.layout)? {
-            switch.finish()?;
-        } else if let Some(dir) = recorded_wal_dir(&*switch.disk, &switch.layout.member_dir())?
-            && exists(&*switch.disk, &dir.join(COMMITTED))?
+        if is_interrupted(&*conversion.disk, &conversion.layout)? {
+            conversion.finish()?;
+        } else if let Some(dir) =
+            recorded_wal_dir(&*conversion.disk, &conversion.layout.member_dir())?
+            && exists(&*conversion.disk, &dir.join(COMMITTED))?
         {
-            let (data_dir, dir) = (switch.layout.data_dir.display(), dir.display());
+            let (data_dir, dir) = (conversion.layout.data_dir.display(), dir.display());
             let text = format!(
                 "data directory {data_dir}: this member's WAL is in {dir}; add --wal-dir={dir}"
             );
             return Err(Fault::new(FaultKind::Gap, text));
         }
-        Ok(switch)
+        Ok(conversion)
     }
 
     /// The program whose data the directory has, if any.
@@ -320,7 +321,7 @@ impl Switch {
         }
         // An etcd that was started by mistake makes its directory before it fails.
         remove(disk, &Owner::Etcd.data_dir(layout))?;
-        remove(disk, &Note::Peers.path(&layout.member_dir()))?;
+        remove(disk, &MarkerFile::Peers.path(&layout.member_dir()))?;
         self.rename(&staged, &new.data_dir(layout))
     }
 

@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 16 << 10;
 
 /// A file in the member's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum MarkerFile {
     /// The reason why this member must not run. It is in the data directory if there is no member.
     Fence,
     /// The last start had `--force-new-cluster`.
@@ -24,16 +24,16 @@ pub enum Note {
     Witness,
 }
 
-impl Note {
+impl MarkerFile {
     /// The name of its file.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Note::Fence => "fenced",
-            Note::Forced => "forced",
-            Note::Disputed => "disputed",
-            Note::Peers => "peers",
-            Note::Witness => "witness",
+            MarkerFile::Fence => "fenced",
+            MarkerFile::Forced => "forced",
+            MarkerFile::Disputed => "disputed",
+            MarkerFile::Peers => "peers",
+            MarkerFile::Witness => "witness",
         }
     }
 

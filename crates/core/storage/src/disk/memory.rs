@@ -54,7 +54,7 @@ pub struct Faults {
     /// `StorageFull` after writing the part that fits.
     pub capacity_bytes: Option<u64>,
     /// A full file system that copies on write, where allocated files reserve nothing.
-    pub no_room: Option<NoRoom>,
+    pub no_room: Option<DiskFull>,
     /// If true, every change fails with `ReadOnlyFilesystem`.
     pub read_only: bool,
     /// Reads, writes and syncs of a file opened by one of these names fail with an I/O error.
@@ -66,7 +66,7 @@ pub struct Faults {
 
 /// Lack of room that also stops overwrites, syncs, renames and removals, as on ZFS or btrfs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoRoom {
+pub struct DiskFull {
     /// Changing operations and syncs that still succeed.
     pub after: u64,
     /// Whether only syncs fail, as on NFS. Either way, a failed sync of a file loses its data.

@@ -13,7 +13,7 @@ use proto::etcdserverpb::Metadata;
 use proto::raftpb::{Entry, HardState};
 use proto::walpb::{Record, Snapshot};
 
-use super::{damaged, unreadable, write_new};
+use super::{corrupt, unreadable, write_new};
 use crate::disk::{self, Disk, File, Open, SECTOR_BYTES};
 use crate::fault::{Fault, FaultKind};
 use crate::wal::{Identity, Name, segment_name};
@@ -44,14 +44,14 @@ pub struct Log {
     files: Vec<Opened>,
     /// The index before the first of `entries`.
     base: u64,
-    entries: Vec<Place>,
+    entries: Vec<EntryLocation>,
 }
 
 type Opened = (PathBuf, Arc<dyn File>);
 
 /// The frame of an entry.
 #[derive(Clone, Copy)]
-struct Place {
+struct EntryLocation {
     term: u64,
     offset: u64,
     file: u32,
@@ -86,7 +86,7 @@ impl Log {
             log.read_file(file, &mut crc)?;
         }
         if log.identity.member_id == 0 {
-            return Err(damaged(dir, "the WAL has no member ID"));
+            return Err(corrupt(dir, "the WAL has no member ID"));
         }
         Ok(Some(log))
     }
@@ -138,7 +138,7 @@ impl Log {
         let entry = record.and_then(|record| Entry::decode(record.data?).ok());
         entry
             .filter(|entry| (entry.index(), entry.term()) == (index, place.term))
-            .ok_or_else(|| damaged(path, format_args!("entry {index} has changed")))
+            .ok_or_else(|| corrupt(path, format_args!("entry {index} has changed")))
     }
 
     /// Reads all entries, one after the other.
@@ -146,7 +146,7 @@ impl Log {
         (self.base + 1..=self.last_index()).map(|index| self.entry(index))
     }
 
-    fn place(&self, index: u64) -> Option<&Place> {
+    fn place(&self, index: u64) -> Option<&EntryLocation> {
         let after = index.checked_sub(self.base)?.checked_sub(1)?;
         self.entries.get(usize::try_from(after).ok()?)
     }
@@ -159,7 +159,7 @@ impl Log {
         let is_last = number + 1 == self.files.len();
         loop {
             let offset = frames.offset;
-            let wrong = |what: &str| damaged(&path, format_args!("at byte {offset}: {what}"));
+            let wrong = |what: &str| corrupt(&path, format_args!("at byte {offset}: {what}"));
             let (bytes, padded) = match frames.next().map_err(failed)? {
                 Frame::End => return Ok(()),
                 Frame::Cut if is_last => break,
@@ -174,7 +174,7 @@ impl Log {
                 }
                 return Err(wrong("record checksum mismatch"));
             };
-            let place = Place {
+            let place = EntryLocation {
                 term: 0,
                 offset,
                 file: number as u32,
@@ -186,7 +186,7 @@ impl Log {
         Ok(())
     }
 
-    fn take(&mut self, record: Record, place: Place) -> Result<(), String> {
+    fn take(&mut self, record: Record, place: EntryLocation) -> Result<(), String> {
         fn decode<M: Message + Default>(record: Record) -> Result<M, String> {
             M::decode(record.data.unwrap_or_default()).map_err(|why| why.to_string())
         }
@@ -230,7 +230,7 @@ impl Log {
     }
 
     /// An entry replaces the one with its index and all behind it. After a snapshot it may leave a gap.
-    fn append(&mut self, entry: &Entry, place: Place) -> Result<(), String> {
+    fn append(&mut self, entry: &Entry, place: EntryLocation) -> Result<(), String> {
         let (index, term) = (entry.index(), entry.term());
         if !(1..=i64::MAX as u64).contains(&index) || term > i64::MAX as u64 {
             return Err(format!("an entry has index {index} and term {term}"));
@@ -239,7 +239,7 @@ impl Log {
             self.base = index - 1;
         }
         self.entries.truncate((index - 1 - self.base) as usize);
-        self.entries.push(Place { term, ..place });
+        self.entries.push(EntryLocation { term, ..place });
         assert_eq!(self.last_index(), index);
         Ok(())
     }

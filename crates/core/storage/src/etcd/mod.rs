@@ -95,7 +95,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Fault {
     Fault::new(kind, format!("cannot read {}: {error}", path.display()))
 }
 
-fn damaged(path: &Path, what: impl Display) -> Fault {
+fn corrupt(path: &Path, what: impl Display) -> Fault {
     let text = format!("{} is corrupt: {what}", path.display());
     Fault::new(FaultKind::Corrupted, text)
 }

@@ -10,7 +10,7 @@ use prost::Message as _;
 use proto::raftpb::Snapshot;
 use proto::snappb;
 
-use super::{damaged, unreadable, write_new};
+use super::{corrupt, unreadable, write_new};
 use crate::disk::{self, Disk, Open};
 use crate::fault::Fault;
 
@@ -39,14 +39,14 @@ pub fn read(
     };
     let len = file.len().map_err(failed)?;
     if len > BYTES_MAX {
-        return Err(damaged(&path, format_args!("it has {len} bytes")));
+        return Err(corrupt(&path, format_args!("it has {len} bytes")));
     }
     let mut bytes = vec![0; len as usize];
     disk::read_exact_at(&*file, 0, &mut bytes).map_err(failed)?;
-    let snapshot = decode(bytes.into()).map_err(|why| damaged(&path, why))?;
+    let snapshot = decode(bytes.into()).map_err(|why| corrupt(&path, why))?;
     let of = snapshot.metadata.as_ref();
     if of.map(|of| (of.index(), of.term())) != Some((index, term)) {
-        return Err(damaged(&path, "it is the snapshot of another entry"));
+        return Err(corrupt(&path, "it is the snapshot of another entry"));
     }
     Ok(Some(snapshot))
 }

@@ -180,19 +180,19 @@ fn changed_snapshots_of_etcd_are_refused_or_the_same() {
     assert_eq!(snap::read(&disk, dir, 9, 2), Ok(Some(snapshot.clone())));
     assert_eq!(snap::read(&disk, dir, 8, 2), Ok(None));
     let name = &disk.list(dir).unwrap()[0];
-    let mut sound = [0; 100];
+    let mut intact = [0; 100];
     let len = disk
         .open(Path::new(name), Open::Read)
         .unwrap()
-        .read_at(0, &mut sound)
+        .read_at(0, &mut intact)
         .unwrap();
     for bit in 0..len * 8 {
-        let mut flipped = sound[..len].to_vec();
+        let mut flipped = intact[..len].to_vec();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let read = snap::decode(flipped.into());
         assert!(read.is_err() || read.as_ref() == Ok(&snapshot), "bit {bit}");
     }
-    fuzz::target("etcd-snap", &[&sound[..len]], |bytes| {
+    fuzz::target("etcd-snap", &[&intact[..len]], |bytes| {
         let _ = snap::decode(bytes.to_vec().into());
     });
 }

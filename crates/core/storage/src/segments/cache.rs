@@ -23,11 +23,11 @@ pub(super) struct Cache {
     bytes_max: u64,
     /// The limit for now: at most `bytes_max`.
     allowed: AtomicU64,
-    line: Mutex<Line>,
+    line: Mutex<EvictionQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct EvictionQueue {
     /// Sum of the sizes in `places`.
     bytes: u64,
     /// Each block with its size. A block of a segment that was replaced is gone.
@@ -105,7 +105,7 @@ impl Cache {
         self.evict(&mut line);
     }
 
-    fn evict(&self, line: &mut Line) {
+    fn evict(&self, line: &mut EvictionQueue) {
         // Readers may go on marking blocks. So no block is spared twice.
         let mut spared_max = line.places.len();
         while line.bytes > self.allowed.load(Ordering::Relaxed) {

@@ -33,7 +33,7 @@ pub(super) struct Handle {
     open: RwLock<Option<Arc<dyn File>>>,
     is_obsolete: AtomicBool,
     /// The first damage that was found in it.
-    pub damage: OnceLock<Fault>,
+    pub corruption: OnceLock<Fault>,
     /// Number of the first damaged record that a reader has needed.
     pub needed: OnceLock<u32>,
 }
@@ -54,7 +54,7 @@ impl Files {
             path: path.clone(),
             open: RwLock::default(),
             is_obsolete: AtomicBool::new(false),
-            damage: OnceLock::new(),
+            corruption: OnceLock::new(),
             needed: OnceLock::new(),
         });
         let before = self.lock().by_path.insert(path, Arc::downgrade(&handle));

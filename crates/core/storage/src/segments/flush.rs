@@ -18,7 +18,7 @@ use prost::Message;
 use super::files::Files;
 use super::format::{FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
 use super::ledger::{self, Ledger};
-use super::repair::OnDamage;
+use super::repair::OnCorruption;
 use super::segment::Segment;
 use super::{SegmentEnd, Segments};
 use crate::catalog::{Op, Table};
@@ -386,7 +386,7 @@ fn build_footer(segment: &Segment, ledger: &Ledger) -> Result<Vec<u8>, Fault> {
         let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
         let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
         let mut metas = vec![KeyMeta::default(); block.len()];
-        let _ = segment.read(block, &live, OnDamage::Wait, &mut |at, record| {
+        let _ = segment.read(block, &live, OnCorruption::Wait, &mut |at, record| {
             metas[at] = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
             Ok(ControlFlow::Continue(()))
         })?;
@@ -405,5 +405,5 @@ pub(super) fn decode_meta(
     record: &super::Record,
 ) -> Result<KeyMeta, Fault> {
     KeyMeta::decode(record.kv.clone())
-        .map_err(|_| segment.damaged(offset, record.revision, "invalid key-value record"))
+        .map_err(|_| segment.corrupt(offset, record.revision, "invalid key-value record"))
 }

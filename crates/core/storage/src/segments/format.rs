@@ -113,7 +113,7 @@ pub(super) enum HeaderError {
     /// Written by a newer program.
     Version(u32),
     /// Not a header, or a damaged one.
-    Damaged(&'static str),
+    Corrupt(&'static str),
     /// A sound header, but of another segment.
     Other(SegmentId),
 }
@@ -121,14 +121,14 @@ pub(super) enum HeaderError {
 /// Checks a header.
 pub(super) fn decode_header(bytes: &[u8], expected: SegmentId) -> Result<Header, HeaderError> {
     if bytes.len() < HEADER_BYTES as usize {
-        return Err(HeaderError::Damaged("the file is shorter than a header"));
+        return Err(HeaderError::Corrupt("the file is shorter than a header"));
     }
     if bytes[..8] != HEADER_MAGIC {
-        return Err(HeaderError::Damaged("invalid segment header"));
+        return Err(HeaderError::Corrupt("invalid segment header"));
     }
     let seed = crc32c::crc32c(&bytes[..28]);
     if u32_at(bytes, 28) != seed {
-        return Err(HeaderError::Damaged("header checksum mismatch"));
+        return Err(HeaderError::Corrupt("header checksum mismatch"));
     }
     let version = u32_at(bytes, 8);
     if !(VERSION_FIRST..=VERSION).contains(&version) {

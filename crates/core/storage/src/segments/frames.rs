@@ -29,14 +29,14 @@ const IDLE_MAX: usize = 4;
 
 /// An offset without compression, and the same place in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct FrameOffset {
     plain: u32,
     stored: u32,
 }
 
 /// The borders of a segment's frames. Empty if its records lie in the file as they were appended.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Frames(Arc<[Place]>);
+pub(super) struct Frames(Arc<[FrameOffset]>);
 
 impl Frames {
     /// From the plain and the stored size of each frame. `None` if they are impossible.
@@ -44,7 +44,7 @@ impl Frames {
         if sizes.is_empty() {
             return Some(Frames::default());
         }
-        let mut end = Place {
+        let mut end = FrameOffset {
             plain: HEADER_BYTES as u32,
             stored: HEADER_BYTES as u32,
         };
@@ -67,7 +67,7 @@ impl Frames {
     }
 
     /// The frames that have some of these plain bytes, and the part of the file that is needed of them.
-    fn around(&self, offset: u64, length: usize) -> (&[Place], std::ops::Range<u64>) {
+    fn around(&self, offset: u64, length: usize) -> (&[FrameOffset], std::ops::Range<u64>) {
         let end = offset + length as u64;
         if self.0.is_empty() {
             return (&[], offset..end);
@@ -101,7 +101,7 @@ impl Frames {
         file: &dyn File,
         offset: u64,
         length: usize,
-        unpackers: &Unpackers,
+        decompressors: &DecompressorPool,
     ) -> io::Result<Vec<u8>> {
         let (places, range) = self.around(offset, length);
         let mut stored = vec![0; (range.end - range.start) as usize];
@@ -122,7 +122,7 @@ impl Frames {
             }
             let packed;
             (packed, rest) = rest.split_at((borders[1].stored - borders[0].stored) as usize);
-            unpackers.unpack(packed, frame_bytes, &mut frame)?;
+            decompressors.unpack(packed, frame_bytes, &mut frame)?;
             plain.extend_from_slice(&frame[skip..skip + wanted]);
         }
         assert_eq!((plain.len(), rest.len()), (length, 0));
@@ -130,7 +130,7 @@ impl Frames {
     }
 }
 
-fn is_plain(borders: &[Place]) -> bool {
+fn is_plain(borders: &[FrameOffset]) -> bool {
     borders[1].plain - borders[0].plain == borders[1].stored - borders[0].stored
 }
 
@@ -158,9 +158,9 @@ pub(super) fn unpack_first(stored: &[u8]) -> Option<(Bytes, usize)> {
 
 /// Decompressors for all readers of a store. Making one costs more than a frame does.
 #[derive(Default)]
-pub(super) struct Unpackers(Mutex<Vec<Decompressor<'static>>>);
+pub(super) struct DecompressorPool(Mutex<Vec<Decompressor<'static>>>);
 
-impl Unpackers {
+impl DecompressorPool {
     fn unpack(&self, packed: &[u8], bytes: usize, out: &mut Vec<u8>) -> io::Result<()> {
         let idle = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = idle().pop();
@@ -181,9 +181,9 @@ impl Unpackers {
 
 /// Compresses frames.
 #[derive(Default)]
-pub(super) struct Packer(Option<Compressor<'static>>);
+pub(super) struct FrameCompressor(Option<Compressor<'static>>);
 
-impl Packer {
+impl FrameCompressor {
     /// `None` if that saves less than an eighth.
     pub(super) fn pack(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
         if self.0.is_none() {
@@ -197,7 +197,7 @@ impl Packer {
 /// Writes the records of a new file as frames.
 pub(super) struct FrameWriter<'a> {
     file: PacedFile<'a>,
-    packer: Packer,
+    packer: FrameCompressor,
     /// The frame that is being filled, and the number of its records.
     frame: Vec<u8>,
     records: usize,
@@ -212,7 +212,7 @@ impl<'a> FrameWriter<'a> {
         assert_eq!(header.len() as u64, HEADER_BYTES);
         FrameWriter {
             file,
-            packer: Packer::default(),
+            packer: FrameCompressor::default(),
             frame: Vec::new(),
             records: 0,
             pending: header.to_vec(),

@@ -52,13 +52,13 @@ use block::BlockBuilder;
 use cache::Cache;
 use files::Files;
 use format::{HEADER_BYTES, Header, RECORD_HEADER_BYTES, SegmentId};
-use frames::Unpackers;
+use frames::DecompressorPool;
 use ledger::Ledger;
 use segment::Segment;
 use view::OpenBlock;
 
 pub use flush::{FlushJob, Flushed};
-pub use rebuild_metadata::mend;
+pub use rebuild_metadata::rebuild_metadata;
 pub use record_set::RecordSet;
 pub use repair::Donor;
 pub use rewrite_job::{RewriteJob, Rewritten};
@@ -186,10 +186,10 @@ const SUCCESSOR_GAP: u64 = 1 << 32;
 struct Shared {
     files: Arc<Files>,
     cache: Cache,
-    unpackers: Unpackers,
+    decompressors: DecompressorPool,
     donor: OnceLock<Arc<dyn Donor>>,
     /// Number of files in which damage was found.
-    damaged: AtomicU64,
+    corrupt: AtomicU64,
 }
 
 impl Shared {
@@ -197,9 +197,9 @@ impl Shared {
         Arc::new(Shared {
             files: Files::new(disk, options.open_files),
             cache: Cache::new(options.cache_bytes),
-            unpackers: Unpackers::default(),
+            decompressors: DecompressorPool::default(),
             donor: OnceLock::new(),
-            damaged: AtomicU64::new(0),
+            corrupt: AtomicU64::new(0),
         })
     }
 }
@@ -237,7 +237,7 @@ pub struct Segments {
     flush_in_flight: Option<u64>,
     /// The sequences that the running rewrite replaces.
     rewrite_in_flight: Option<std::ops::RangeInclusive<u64>>,
-    /// See [`Segments::rewrite`]: its last argument and [`Shared::damaged`], if it found no work and
+    /// See [`Segments::rewrite`]: its last argument and [`Shared::corrupt`], if it found no work and
     /// nothing has changed since.
     settled: Option<(f64, u64)>,
     /// All segments with lower sequences have been through [`Segments::pack`].

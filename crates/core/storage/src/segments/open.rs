@@ -12,7 +12,7 @@ use super::format::{
     self, FOOTER_HEADER_BYTES, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, SegmentId,
 };
 use super::ledger::{self, Ledger};
-use super::repair::OnDamage;
+use super::repair::OnCorruption;
 use super::segment::Segment;
 use super::view::OpenBlock;
 use super::{Record, RecordMeta, Revision, SegmentEnd, Segments, SegmentsOptions, Shared};
@@ -140,7 +140,7 @@ impl Segments {
             for block in &segment.blocks {
                 let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
                 let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
-                let _ = segment.read(block, &live, OnDamage::Wait, &mut |at, record| {
+                let _ = segment.read(block, &live, OnCorruption::Wait, &mut |at, record| {
                     let offset = block.offset + block.span(at).0 as u64;
                     let meta = decode_meta(segment, offset, &record)?;
                     each(&meta.as_meta(record.revision, record.tombstone));
@@ -250,7 +250,7 @@ impl Reader {
         }
         let mut reader = Reader::of(&segment.shared, segment.file.clone(), &end)?;
         if reader.segment.header != segment.header {
-            return Err(segment.damaged(0, Revision::default(), "header mismatch"));
+            return Err(segment.corrupt(0, Revision::default(), "header mismatch"));
         }
         match end.sealed {
             true => reader.read_sealed(None, &mut |_, _| {}),
@@ -280,7 +280,7 @@ impl Reader {
             HeaderError::Version(found) => {
                 Fault::format(&object, u64::from(found), u64::from(format::VERSION))
             }
-            HeaderError::Damaged(what) => {
+            HeaderError::Corrupt(what) => {
                 Fault::corrupted(&object, format_args!("{what} at byte 0"))
             }
             HeaderError::Other(other) => Fault::corrupted(
@@ -322,7 +322,7 @@ impl Reader {
             .saturating_sub(self.end.end);
         let bytes = format::footer_bytes(&header[..got]).filter(|bytes| *bytes <= room);
         let Some(bytes) = bytes else {
-            return Err(self.damaged_footer("the footer is missing or truncated"));
+            return Err(self.corrupt_footer("the footer is missing or truncated"));
         };
         let mut footer = vec![0; bytes as usize];
         disk::read_exact_at(&**file, self.end.end, &mut footer).map_err(read_failed)?;
@@ -348,11 +348,11 @@ impl Reader {
             builder.push_cold((meta.revision, meta.tombstone), payload, &mut blocks);
             each(meta, payload.0);
         })
-        .map_err(|what| self.damaged_footer(what))?;
+        .map_err(|what| self.corrupt_footer(what))?;
         let ends = frames.end().unwrap_or((self.end.end, self.end.end));
         let records = builder.next_ordinal();
         if !ordered || records != self.end.records || ends != (builder.end(), self.end.end) {
-            return Err(self.damaged_footer("its records do not match the catalog"));
+            return Err(self.corrupt_footer("its records do not match the catalog"));
         }
         blocks.extend((!builder.is_empty()).then(|| builder.finish(None)));
         (self.segment.blocks, self.segment.frames) = (blocks, frames);
@@ -376,10 +376,10 @@ impl Reader {
                 window = self.window(offset, last)?;
             }
             let head = format::decode_record(&window, segment.header.seed, offset)
-                .map_err(|what| self.damaged_record(what, offset, ordinal, last))?;
+                .map_err(|what| self.corrupt_record(what, offset, ordinal, last))?;
             if last >= Some(head.revision) {
                 let what = "a revision is out of order";
-                return Err(self.damaged_record(what, offset, ordinal, last));
+                return Err(self.corrupt_record(what, offset, ordinal, last));
             }
             last = Some(head.revision);
             let record = Record {
@@ -450,7 +450,7 @@ impl Reader {
         Ok(())
     }
 
-    pub(super) fn damaged_footer(&self, what: &str) -> Fault {
+    pub(super) fn corrupt_footer(&self, what: &str) -> Fault {
         Fault::corrupted(
             format_args!("segment {}", self.segment.path().display()),
             format_args!(
@@ -460,7 +460,7 @@ impl Reader {
         )
     }
 
-    pub(super) fn damaged_record(
+    pub(super) fn corrupt_record(
         &self,
         what: &str,
         offset: u64,

@@ -19,20 +19,20 @@ use crate::fault::Fault;
 ///
 /// # Errors
 /// A file can't be written.
-pub fn mend(
+pub fn rebuild_metadata(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     ends: &[SegmentEnd],
     salt: u32,
 ) -> Result<Vec<Fault>, Fault> {
     let shared = Shared::new(disk.clone(), &SegmentsOptions::default());
-    let mut mended = Vec::new();
+    let mut rebuilt = Vec::new();
     for end in ends {
         let opened = Reader::open(&shared, dir, end).and_then(|mut reader| match end.sealed {
             true => reader.read_sealed(None, &mut |_, _| {}),
             false => Ok(()),
         });
-        let Some(damage) = opened.err().filter(Fault::is_damage) else {
+        let Some(corruption) = opened.err().filter(Fault::is_corruption) else {
             continue;
         };
         let path = dir.join(id_of(end).file_name());
@@ -42,17 +42,17 @@ pub fn mend(
         let failed = |error| Fault::write_failed(path.display(), &error);
         let file = disk.open(&path, Open::Write).map_err(failed)?;
         let footer = end.sealed.then_some((end.end, &footer[..]));
-        for (offset, sound) in [(0, &header.encode()[..])].into_iter().chain(footer) {
-            let mut found = vec![0; sound.len()];
-            if disk::read_exact_at(&*file, offset, &mut found).is_err() || found != sound {
-                file.write_at(offset, sound).map_err(failed)?;
+        for (offset, intact) in [(0, &header.encode()[..])].into_iter().chain(footer) {
+            let mut found = vec![0; intact.len()];
+            if disk::read_exact_at(&*file, offset, &mut found).is_err() || found != intact {
+                file.write_at(offset, intact).map_err(failed)?;
             }
         }
         file.sync()
             .map_err(|error| Fault::sync_failed(path.display(), &error))?;
-        mended.push(damage);
+        rebuilt.push(corruption);
     }
-    Ok(mended)
+    Ok(rebuilt)
 }
 
 /// The header and the footer that belong to the records of a file.

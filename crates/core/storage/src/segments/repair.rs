@@ -22,7 +22,7 @@ use crate::planted;
 /// The other members, as a source of records.
 pub trait Donor: Send + Sync {
     /// Reports the first damage in a file. The owner of the store should ask for a rewrite now.
-    fn damaged(&self, damage: &Fault);
+    fn corrupt(&self, corruption: &Fault);
 
     /// Whether there are other members at all.
     fn has_peers(&self) -> bool {
@@ -42,7 +42,7 @@ pub trait Donor: Send + Sync {
 
 /// What a reader does about a damaged record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnDamage {
+pub(super) enum OnCorruption {
     /// It can't go on without the record.
     Wait,
     /// It can try again later.
@@ -57,7 +57,7 @@ impl Segment {
         &self,
         block: &Block,
         places: &[usize],
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
         each: &mut impl FnMut(usize, Record) -> Result<ControlFlow<()>, Fault>,
     ) -> Result<ControlFlow<()>, Fault> {
         let (Some(&first), Some(&last)) = (places.first(), places.last()) else {
@@ -74,15 +74,15 @@ impl Segment {
             };
             let record = match copies.remove(&at).map_or_else(own, Ok) {
                 Ok(record) => record,
-                Err(damage) if on_damage == OnDamage::Skip => {
-                    self.note_damage(&damage);
+                Err(corruption) if on_corruption == OnCorruption::Skip => {
+                    self.note_corruption(&corruption);
                     continue;
                 }
-                Err(damage) => {
+                Err(corruption) => {
                     let _ = self.file.needed.set(block.ordinal + at as u32);
-                    self.note_damage(&damage);
-                    copies = self.copies(block, at, last, on_damage == OnDamage::Wait);
-                    copies.remove(&at).ok_or(damage)?
+                    self.note_corruption(&corruption);
+                    copies = self.copies(block, at, last, on_corruption == OnCorruption::Wait);
+                    copies.remove(&at).ok_or(corruption)?
                 }
             };
             if each(at, record)?.is_break() {
@@ -93,12 +93,12 @@ impl Segment {
     }
 
     /// Marks the file for a rewrite.
-    pub(super) fn note_damage(&self, damage: &Fault) {
+    pub(super) fn note_corruption(&self, corruption: &Fault) {
         planted!(DamageIsForgotten => return);
-        if self.file.damage.set(damage.clone()).is_ok() {
-            self.shared.damaged.fetch_add(1, Ordering::Release);
+        if self.file.corruption.set(corruption.clone()).is_ok() {
+            self.shared.corrupt.fetch_add(1, Ordering::Release);
             if let Some(donor) = self.shared.donor.get() {
-                donor.damaged(damage);
+                donor.corrupt(corruption);
             }
         }
     }

@@ -29,15 +29,15 @@ impl Segments {
     /// Returns `None` if no rewrite is worthwhile, or if one is running. There is one job at a
     /// time; it must end with [`Segments::rewritten`] or [`Segments::rewrite_abandoned`].
     pub fn rewrite(&mut self, live_share_max: f64) -> Option<RewriteJob> {
-        let now = Some((live_share_max, self.shared.damaged.load(Ordering::Acquire)));
+        let now = Some((live_share_max, self.shared.corrupt.load(Ordering::Acquire)));
         if self.rewrite_in_flight.is_some() || self.settled == now {
             return None;
         }
         self.drop_dead();
-        let is_damaged =
-            |at: &usize| self.is_ready(*at) && self.frozen[*at].file.damage.get().is_some();
-        let damaged = (0..self.frozen.len()).find(is_damaged).map(|at| at..at + 1);
-        let Some(picked) = damaged.or_else(|| self.pick(live_share_max)) else {
+        let is_corrupt =
+            |at: &usize| self.is_ready(*at) && self.frozen[*at].file.corruption.get().is_some();
+        let corrupt = (0..self.frozen.len()).find(is_corrupt).map(|at| at..at + 1);
+        let Some(picked) = corrupt.or_else(|| self.pick(live_share_max)) else {
             self.settled = now;
             return None;
         };
@@ -72,17 +72,17 @@ impl Segments {
     /// Seals the unsealed segment if it is damaged, so that it can be rewritten after the next flush.
     /// Returns whether it did. That flush needs all live records and is fatal without them, so a sole
     /// member waits until the damaged one is dead.
-    pub fn seal_damaged(&mut self) -> bool {
+    pub fn seal_corrupt(&mut self) -> bool {
         assert_eq!(self.ledgers.len(), self.frozen.len(), "one for each");
         let (file, ledger) = (&self.unsealed().file, self.ledgers.last());
         let is_live = |ordinal: &u32| ledger.is_some_and(|ledger| !ledger.is_dead(*ordinal));
         let is_alone = || (self.shared.donor.get()).is_some_and(|donor| !donor.has_peers());
         let is_lost = || file.needed.get().is_some_and(is_live) && is_alone();
-        let is_damaged = file.damage.get().is_some() && !is_lost();
-        if is_damaged {
+        let is_corrupt = file.corruption.get().is_some() && !is_lost();
+        if is_corrupt {
             self.seal();
         }
-        is_damaged
+        is_corrupt
     }
 
     /// Whether segments have left the store since the last flush. Only a commit lets their files go.
@@ -164,7 +164,7 @@ impl Segments {
     /// changed.
     pub fn rewrite_abandoned(&mut self, fault: &Fault) {
         for at in self.end_rewrite() {
-            if fault.is_damage() && self.frozen[at].file.damage.get().is_some() {
+            if fault.is_corruption() && self.frozen[at].file.corruption.get().is_some() {
                 self.ledgers[at].rest = REST;
             }
         }

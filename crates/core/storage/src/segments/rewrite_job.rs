@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use super::block::{Block, BlockBuilder};
 use super::flush::{create, decode_meta, poisoned};
 use super::format::{self, FooterWriter, HEADER_BYTES, Header};
-use super::frames::{FRAME_BYTES, FrameWriter, Packer, RECORD_BYTES_MIN};
-use super::repair::OnDamage;
+use super::frames::{FRAME_BYTES, FrameCompressor, FrameWriter, RECORD_BYTES_MIN};
+use super::repair::OnCorruption;
 use super::segment::Segment;
 use super::{Ledger, Segments};
 use crate::fault::{Fault, FaultKind};
@@ -46,7 +46,7 @@ impl Rewritten {
     /// The damage in the files that this rewrite replaces.
     pub fn repaired(&self) -> impl Iterator<Item = &Fault> {
         let sources = self.job.sources.iter().filter(|_| self.segment.is_some());
-        sources.filter_map(|source| source.segment.file.damage.get())
+        sources.filter_map(|source| source.segment.file.corruption.get())
     }
 }
 
@@ -73,7 +73,7 @@ impl Source {
         if large < segment.record_bytes() / 2 {
             return false;
         }
-        let (mut packer, mut plain, mut stored) = (Packer::default(), 0, 0);
+        let (mut packer, mut plain, mut stored) = (FrameCompressor::default(), 0, 0);
         for block in segment
             .blocks
             .iter()
@@ -100,7 +100,7 @@ impl RewriteJob {
     /// Writes the new file, syncs it and its directory. Checks every record that it copies.
     ///
     /// # Errors
-    /// If the disk is full, or no member has a copy of a damaged record ([`Fault::is_damage`]), the
+    /// If the disk is full, or no member has a copy of a damaged record ([`Fault::is_corruption`]), the
     /// unfinished file is removed, and the caller must call [`Segments::rewrite_abandoned`]. Any other
     /// [`Fault`] is final.
     pub fn run(self) -> Result<Rewritten, Fault> {
@@ -119,7 +119,7 @@ impl RewriteJob {
                 job: self,
                 segment: Some(segment),
             }),
-            Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_damage() => {
+            Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_corruption() => {
                 // If the removal fails, the first checkpoint after a start removes the file.
                 let _ = shared.files.disk.remove(segment.path());
                 Err(fault)
@@ -144,10 +144,11 @@ impl RewriteJob {
             let segment = &source.segment;
             for block in &segment.blocks {
                 let kept: Vec<usize> = source.kept(block).collect();
-                let _ = segment.read(block, &kept, OnDamage::Ask, &mut |at, record| {
+                let _ = segment.read(block, &kept, OnCorruption::Ask, &mut |at, record| {
                     let meta =
                         decode_meta(segment, block.offset + block.span(at).0 as u64, &record);
-                    let meta = meta.inspect_err(|damage| segment.note_damage(damage))?;
+                    let meta =
+                        meta.inspect_err(|corruption| segment.note_corruption(corruption))?;
                     let (revision, tombstone, kv) = (record.revision, record.tombstone, record.kv);
                     let (seed, offset) = (self.header.seed, builder.end());
                     let payload = match block.payload(at) {

@@ -2,7 +2,7 @@
 
 use super::block::Block;
 use super::open::Reader;
-use super::segment::{Piece, Segment};
+use super::segment::{RecordRun, Segment};
 use super::{Revision, SegmentsView};
 use crate::fault::Fault;
 
@@ -45,8 +45,8 @@ impl SegmentsView {
                 next: None,
             };
         };
-        if let Err(damage) = check(segment, block) {
-            segment.note_damage(&damage);
+        if let Err(corruption) = check(segment, block) {
+            segment.note_corruption(&corruption);
         }
         let last = last_of(block);
         assert!(last >= from, "a scrub goes forward");
@@ -71,7 +71,7 @@ fn check(segment: &Segment, block: &Block) -> Result<(), Fault> {
     if let Ok(file) = segment.file.file() {
         segment.frames.uncache(&*file, block.offset, length);
     }
-    let piece = Piece::read(segment.read_range(block.offset, length, block.first())?, 0);
+    let piece = RecordRun::read(segment.read_range(block.offset, length, block.first())?, 0);
     let mut flushed = (0..block.len()).take_while(|at| block.span(*at).1 <= length);
     flushed.try_for_each(|at| segment.record(block, at, &piece).map(drop))
 }

@@ -31,7 +31,7 @@ pub(super) struct Segment {
 }
 
 /// Neighbouring records of one block, as bytes.
-pub(super) struct Piece {
+pub(super) struct RecordRun {
     bytes: Bytes,
     /// Offset of the bytes in the block.
     skip: usize,
@@ -39,10 +39,10 @@ pub(super) struct Piece {
     is_checked: bool,
 }
 
-impl Piece {
+impl RecordRun {
     /// Records read from the file, beginning `skip` bytes into their block.
-    pub(super) fn read(bytes: Bytes, skip: usize) -> Piece {
-        Piece {
+    pub(super) fn read(bytes: Bytes, skip: usize) -> RecordRun {
+        RecordRun {
             bytes,
             skip,
             is_checked: false,
@@ -50,8 +50,8 @@ impl Piece {
     }
 
     /// A whole block that is in memory.
-    pub(super) fn held(bytes: Bytes) -> Piece {
-        Piece {
+    pub(super) fn held(bytes: Bytes) -> RecordRun {
+        RecordRun {
             bytes,
             skip: 0,
             is_checked: true,
@@ -158,37 +158,42 @@ impl Segment {
     }
 
     /// Reads the records at these positions of a block, from memory or with one read of the file.
-    pub(super) fn piece(&self, block: &Block, records: Range<usize>) -> Result<Piece, Fault> {
+    pub(super) fn piece(&self, block: &Block, records: Range<usize>) -> Result<RecordRun, Fault> {
         assert!(!records.is_empty(), "a piece has records");
         if let Some(bytes) = block.in_memory() {
             assert_eq!(bytes.len(), block.bytes as usize, "memory has whole blocks");
-            return Ok(Piece::held(bytes));
+            return Ok(RecordRun::held(bytes));
         }
         let (start, end) = (block.span(records.start).0, block.span(records.end - 1).1);
         let revision = block.revision(records.start).0;
         let bytes = self.read_range(block.offset + start as u64, end - start, revision)?;
-        Ok(Piece::read(bytes, start))
+        Ok(RecordRun::read(bytes, start))
     }
 
     /// Reads all records of a block.
-    pub(super) fn whole(&self, block: &Block) -> Result<Piece, Fault> {
+    pub(super) fn whole(&self, block: &Block) -> Result<RecordRun, Fault> {
         self.piece(block, 0..block.len())
     }
 
     /// Takes the record at `at` out of a piece of its block. Checks it, unless that was done.
-    pub(super) fn record(&self, block: &Block, at: usize, piece: &Piece) -> Result<Record, Fault> {
+    pub(super) fn record(
+        &self,
+        block: &Block,
+        at: usize,
+        piece: &RecordRun,
+    ) -> Result<Record, Fault> {
         let (start, end) = block.span(at);
         let (revision, tombstone) = block.revision(at);
         let place = start - piece.skip..end - piece.skip;
         if !piece.is_checked {
             let offset = block.offset + start as u64;
             let head = format::decode_record(&piece.bytes[place.clone()], self.header.seed, offset)
-                .map_err(|what| self.damaged(offset, revision, what))?;
+                .map_err(|what| self.corrupt(offset, revision, what))?;
             if head.revision != revision
                 || head.tombstone != tombstone
                 || head.record_bytes() != end - start
             {
-                return Err(self.damaged(offset, revision, "the record does not match the footer"));
+                return Err(self.corrupt(offset, revision, "the record does not match the footer"));
             }
         }
         Ok(Record {
@@ -224,12 +229,12 @@ impl Segment {
         revision: Revision,
     ) -> Result<Bytes, Fault> {
         let file = self.file.file();
-        let unpackers = &self.shared.unpackers;
-        let error = match file.and_then(|file| self.frames.read(&*file, offset, length, unpackers))
-        {
-            Ok(bytes) => return Ok(bytes.into()),
-            Err(error) => error,
-        };
+        let decompressors = &self.shared.decompressors;
+        let error =
+            match file.and_then(|file| self.frames.read(&*file, offset, length, decompressors)) {
+                Ok(bytes) => return Ok(bytes.into()),
+                Err(error) => error,
+            };
         let what = match error.kind() {
             ErrorKind::UnexpectedEof => "the record is truncated",
             ErrorKind::InvalidData => "cannot decompress a frame",
@@ -240,11 +245,11 @@ impl Segment {
                 return Err(Fault::read_failed(object, &error));
             }
         };
-        Err(self.damaged(offset, revision, what))
+        Err(self.corrupt(offset, revision, what))
     }
 
     /// The fault for a damaged record.
-    pub(super) fn damaged(&self, offset: u64, revision: Revision, what: &str) -> Fault {
+    pub(super) fn corrupt(&self, offset: u64, revision: Revision, what: &str) -> Fault {
         Fault::new(
             FaultKind::Corrupted,
             format!(

@@ -127,8 +127,8 @@ fn the_segments_of_another_member_are_refused() {
         Some(FaultKind::Identity)
     );
     assert!(open(7).is_ok() && open(0).is_ok());
-    let damage = |salt| verified(&disk, &ends, salt).damage;
-    assert_eq!([8, 7, 0].map(|salt| damage(salt).len()), [1, 0, 0]);
+    let corruption = |salt| verified(&disk, &ends, salt).corruption;
+    assert_eq!([8, 7, 0].map(|salt| corruption(salt).len()), [1, 0, 0]);
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn the_index_learns_from_footers_and_records_what_was_appended() {
 }
 
 #[test]
-fn a_block_that_is_read_often_comes_into_memory_unless_a_record_is_damaged() {
+fn a_block_that_is_read_often_comes_into_memory_unless_a_record_is_corrupt() {
     let disk = MemDisk::new();
     let options = SegmentsOptions {
         cache_bytes: 1 << 20,
@@ -240,7 +240,7 @@ fn a_block_that_is_read_often_comes_into_memory_unless_a_record_is_damaged() {
         put(&mut segments, main, "a");
     }
     let ends = flush(&disk, &mut segments);
-    let damage = |end: &SegmentEnd| {
+    let corruption = |end: &SegmentEnd| {
         let id = SegmentId {
             sequence: end.sequence,
             generation: 0,
@@ -252,11 +252,11 @@ fn a_block_that_is_read_often_comes_into_memory_unless_a_record_is_damaged() {
         let reads = (2..200).map(|main| view.read(rev(main)));
         reads.filter(Result::is_err).count()
     };
-    damage(&ends[0]);
+    corruption(&ends[0]);
     for _ in 0..3 {
         assert_eq!(faults(), 1, "a reader of the damaged record gets a fault");
     }
-    damage(&ends[1]);
+    corruption(&ends[1]);
     assert_eq!(faults(), 1, "the other blocks are in memory");
 }
 
@@ -470,7 +470,7 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
         ends.len() >= 2 && !ends[ends.len() - 1].sealed,
         "sealed and unsealed: {ends:?}"
     );
-    let sound = read_all(&disk, &ends).unwrap();
+    let intact = read_all(&disk, &ends).unwrap();
     let mut flipped = 0;
     for name in disk.list(Path::new(DIR)).unwrap() {
         let path = Path::new(DIR).join(&name);
@@ -493,25 +493,25 @@ fn a_flipped_bit_anywhere_is_a_fault_that_names_the_file_and_never_wrong_data() 
             let verified = verified(&disk, &ends, 0);
             assert!(
                 verified
-                    .damage
+                    .corruption
                     .iter()
                     .all(|fault| fault.message().contains(&name)),
                 "{:?}",
-                verified.damage
+                verified.corruption
             );
-            assert!(!verified.damage.is_empty(), "byte {offset} of {name}");
+            assert!(!verified.corruption.is_empty(), "byte {offset} of {name}");
             disk.flip_bit(&path, offset, (offset % 8) as u8);
             (offset, flipped) = (offset + 1, flipped + 1);
         }
     }
     assert!(flipped > 4000, "{flipped}");
-    assert_eq!(read_all(&disk, &ends).unwrap(), sound);
+    assert_eq!(read_all(&disk, &ends).unwrap(), intact);
     let verified = verified(&disk, &ends, 0);
-    assert_eq!((verified.records, verified.damage.len()), (32, 0));
+    assert_eq!((verified.records, verified.corruption.len()), (32, 0));
 }
 
 #[test]
-fn a_damaged_record_is_named_with_its_revision_and_the_others_are_served() {
+fn a_corrupt_record_is_named_with_its_revision_and_the_others_are_served() {
     let disk = MemDisk::new();
     let mut segments = create(&disk, small());
     for main in 2..40 {
@@ -540,7 +540,7 @@ fn a_damaged_record_is_named_with_its_revision_and_the_others_are_served() {
     );
     assert_eq!(faults[0].kind(), FaultKind::Corrupted);
     let verified = verified(&disk, &ends, 0);
-    assert_eq!((verified.records, verified.damage.len()), (37, 1));
+    assert_eq!((verified.records, verified.corruption.len()), (37, 1));
 }
 
 #[test]
@@ -596,7 +596,7 @@ fn missing_short_and_foreign_files_are_named() {
 }
 
 #[test]
-fn damaged_footers_and_records_never_panic_the_decoders() {
+fn corrupt_footers_and_records_never_panic_the_decoders() {
     let header = Header {
         seed: 9,
         ..Header::new(

@@ -21,7 +21,7 @@ pub struct Verified {
     pub bytes: u64,
     /// One fault for each damage, naming file, offset, record and revision. Empty if the store is
     /// sound.
-    pub damage: Vec<Fault>,
+    pub corruption: Vec<Fault>,
 }
 
 /// Checks the header, every record and the footer of each segment that `ends` (from the catalog's
@@ -42,10 +42,10 @@ pub fn verify(
         verified.segments += 1;
         match Reader::open(&shared, dir, end) {
             Ok(reader) => {
-                (verified.damage).extend(check_salt(&reader.segment, salt).err());
+                (verified.corruption).extend(check_salt(&reader.segment, salt).err());
                 verify_segment(reader, &mut verified, &mut progress);
             }
-            Err(fault) => verified.damage.push(fault),
+            Err(fault) => verified.corruption.push(fault),
         }
         progress(&verified);
     }
@@ -66,7 +66,7 @@ fn verify_segment(
                 }
                 return;
             }
-            Err(fault) => verified.damage.push(fault),
+            Err(fault) => verified.corruption.push(fault),
         }
         // Only the footer says where a rewrite has compressed the records.
         if reader.end.generation > 0 && reader.segment.header.version > format::VERSION_FIRST {
@@ -80,7 +80,7 @@ fn verify_segment(
 fn verify_block(reader: &Reader, block: &Arc<Block>, verified: &mut Verified) {
     let piece = match reader.segment.whole(block) {
         Ok(piece) => piece,
-        Err(fault) => return verified.damage.push(fault),
+        Err(fault) => return verified.corruption.push(fault),
     };
     for at in 0..block.len() {
         match reader.segment.record(block, at, &piece) {
@@ -88,7 +88,7 @@ fn verify_block(reader: &Reader, block: &Arc<Block>, verified: &mut Verified) {
                 verified.records += 1;
                 verified.bytes += (format::RECORD_HEADER_BYTES + record.kv.len()) as u64;
             }
-            Err(fault) => verified.damage.push(fault),
+            Err(fault) => verified.corruption.push(fault),
         }
     }
 }
@@ -100,7 +100,7 @@ fn verify_by_walking(reader: &Reader, verified: &mut Verified) {
     while offset < reader.end.end {
         let bytes = match reader.window(offset, last) {
             Ok(bytes) => bytes,
-            Err(fault) => return verified.damage.push(fault),
+            Err(fault) => return verified.corruption.push(fault),
         };
         let begin = offset;
         while let Some(record_bytes) =
@@ -117,14 +117,14 @@ fn verify_by_walking(reader: &Reader, verified: &mut Verified) {
                     last = Some(head.revision);
                 }
                 Err(what) => verified
-                    .damage
-                    .push(reader.damaged_record(what, offset, ordinal, last)),
+                    .corruption
+                    .push(reader.corrupt_record(what, offset, ordinal, last)),
             }
             ordinal += 1;
             offset += record_bytes as u64;
         }
         if offset == begin {
-            return verified.damage.push(reader.damaged_record(
+            return verified.corruption.push(reader.corrupt_record(
                 "a record length exceeds the available data",
                 offset,
                 ordinal,

@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::block::Block;
 use super::format::{RECORD_HEADER_BYTES, payload_of};
-use super::repair::{Donor, OnDamage};
-use super::segment::{Piece, Segment};
+use super::repair::{Donor, OnCorruption};
+use super::segment::{RecordRun, Segment};
 use super::{Record, Revision, Shared, Summary};
 use crate::fault::Fault;
 
@@ -199,7 +199,7 @@ impl SegmentsView {
         is_wanted: impl Fn(Revision) -> bool,
         each: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
-        self.noted(self.try_scan(from, to, OnDamage::Wait, is_wanted, each))
+        self.noted(self.try_scan(from, to, OnCorruption::Wait, is_wanted, each))
     }
 
     /// The sound records of `from..=to`, until they have `bytes_max`, for a member that lacks some.
@@ -213,7 +213,7 @@ impl SegmentsView {
         let scanned = self.try_scan(
             from,
             end,
-            OnDamage::Skip,
+            OnCorruption::Skip,
             |_| true,
             |record| {
                 bytes += RECORD_HEADER_BYTES + record.kv.len();
@@ -232,7 +232,7 @@ impl SegmentsView {
         &self,
         from: Revision,
         to: Revision,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
         is_wanted: impl Fn(Revision) -> bool,
         mut each: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<(), Fault> {
@@ -241,8 +241,9 @@ impl SegmentsView {
             let all = block.lower_bound(from)..block.lower_bound(to);
             places.clear();
             places.extend(all.filter(|at| is_wanted(block.revision(*at).0)));
-            let flow =
-                segment.read(block, &places, on_damage, &mut |_, record| Ok(each(record)))?;
+            let flow = segment.read(block, &places, on_corruption, &mut |_, record| {
+                Ok(each(record))
+            })?;
             if flow.is_break() {
                 return Ok(());
             }
@@ -364,7 +365,7 @@ fn read_places(
     each: &mut impl FnMut(usize, Option<Record>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, Fault> {
     // The last block, if it is in memory. The cache is not asked for it again.
-    let mut held: Option<(&Arc<Block>, Piece)> = None;
+    let mut held: Option<(&Arc<Block>, RecordRun)> = None;
     let mut at = 0;
     while let Some(place) = places.get(at) {
         let record = match *place {
@@ -378,7 +379,7 @@ fn read_places(
                     held = found
                         .block
                         .in_memory()
-                        .map(|data| (found.block, Piece::held(data)));
+                        .map(|data| (found.block, RecordRun::held(data)));
                 }
                 let Some((_, piece)) = &held else {
                     let run = cold_run(found, &places[at + 1..]);
@@ -458,17 +459,20 @@ impl<'a> Found<'a> {
     /// The record after a failed read of it, or of its neighbours.
     fn repaired(&self) -> Result<Record, Fault> {
         let mut copy = None;
-        let _ = self
-            .segment
-            .read(self.block, &[self.at], OnDamage::Wait, &mut |_, record| {
+        let _ = self.segment.read(
+            self.block,
+            &[self.at],
+            OnCorruption::Wait,
+            &mut |_, record| {
                 copy = Some(record);
                 Ok(ControlFlow::Continue(()))
-            })?;
+            },
+        )?;
         Ok(copy.expect("a reader that waits gets the record or a fault"))
     }
 
     /// Notes a read of this record, if it was from the file.
-    fn taken(&self, piece: &Piece) {
+    fn taken(&self, piece: &RecordRun) {
         if !piece.is_checked() {
             let bytes = (self.end() - self.start()) as usize;
             self.segment.taken(self.block, bytes);
@@ -495,7 +499,7 @@ fn read_run(
     for (step, found) in run.iter().enumerate() {
         let own = bytes.as_ref().ok().and_then(|bytes| {
             let place = (found.start() - start) as usize..(found.end() - start) as usize;
-            let piece = Piece::read(bytes.slice(place), found.span.0);
+            let piece = RecordRun::read(bytes.slice(place), found.span.0);
             let record = found.segment.record(found.block, found.at, &piece).ok()?;
             found.taken(&piece);
             Some(record)

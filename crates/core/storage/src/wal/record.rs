@@ -42,7 +42,7 @@ const _: () = assert!(
 /// Kinds of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    Opening = 1,
+    SegmentHeader = 1,
     HardState = 2,
     Marker = 3,
     Entries = 4,
@@ -73,7 +73,7 @@ pub(super) struct Header {
 
 /// The header of a segment. It is the segment's first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Opening {
+pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
     pub(super) sequence: u64,
     /// Index of the next entry when the segment was opened. Entries in it may still begin lower, if
@@ -89,7 +89,7 @@ pub(super) struct Opening {
     pub(super) zeroed: bool,
 }
 
-impl Opening {
+impl SegmentHeader {
     /// The tag of all records in the segment. Never 0, so that zeros are never a record.
     pub(super) fn tag(&self) -> u32 {
         tag(self.salt)
@@ -130,9 +130,9 @@ pub(super) struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    pub(super) fn opening(&mut self, opening: &Opening) {
+    pub(super) fn opening(&mut self, opening: &SegmentHeader) {
         assert_eq!(self.chain.tag, opening.tag());
-        self.record(Kind::Opening, |buffer| {
+        self.record(Kind::SegmentHeader, |buffer| {
             buffer.extend_from_slice(MAGIC);
             buffer.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
             buffer.extend_from_slice(&(if opening.zeroed { FLAG_ZEROED } else { 0 }).to_le_bytes());
@@ -318,35 +318,40 @@ impl Header {
 
 impl Kind {
     pub(super) fn from_byte(byte: u8) -> Option<Kind> {
-        [Kind::Opening, Kind::HardState, Kind::Marker, Kind::Entries]
-            .into_iter()
-            .find(|&kind| kind as u8 == byte)
+        [
+            Kind::SegmentHeader,
+            Kind::HardState,
+            Kind::Marker,
+            Kind::Entries,
+        ]
+        .into_iter()
+        .find(|&kind| kind as u8 == byte)
     }
 }
 
 /// Reasons for not accepting an opening.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BadOpening {
+pub(super) enum SegmentHeaderError {
     /// Not one of our files, or damaged.
-    Damaged,
+    Corrupt,
     /// One of our files, in a format version unknown to this program.
     Format(u32),
 }
 
-pub(super) fn decode_opening(payload: &[u8]) -> Result<Opening, BadOpening> {
+pub(super) fn decode_opening(payload: &[u8]) -> Result<SegmentHeader, SegmentHeaderError> {
     let mut at = Cursor(payload);
     if at.take(8) != Some(MAGIC) {
-        return Err(BadOpening::Damaged);
+        return Err(SegmentHeaderError::Corrupt);
     }
-    let version = at.u32().ok_or(BadOpening::Damaged)?;
+    let version = at.u32().ok_or(SegmentHeaderError::Corrupt)?;
     if version != FORMAT_VERSION {
-        return Err(BadOpening::Format(version));
+        return Err(SegmentHeaderError::Format(version));
     }
     if payload.len() != OPENING_BYTES {
-        return Err(BadOpening::Damaged);
+        return Err(SegmentHeaderError::Corrupt);
     }
     let read = |at: &mut Cursor| {
-        Some(Opening {
+        Some(SegmentHeader {
             zeroed: at.u32()? & FLAG_ZEROED != 0,
             identity: Identity {
                 cluster_id: at.u64()?,
@@ -360,7 +365,7 @@ pub(super) fn decode_opening(payload: &[u8]) -> Result<Opening, BadOpening> {
             previous_checksum: u32::try_from(at.u64()?).ok()?,
         })
     };
-    read(&mut at).ok_or(BadOpening::Damaged)
+    read(&mut at).ok_or(SegmentHeaderError::Corrupt)
 }
 
 /// Whether these bytes begin like the payload of an opening.

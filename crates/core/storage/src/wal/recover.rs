@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use proto::raftpb::{Entry, HardState};
 
-use super::record::{self, BadOpening, Chain, HEADER_BYTES, Header, Kind, Opening};
+use super::record::{self, Chain, HEADER_BYTES, Header, Kind, SegmentHeader, SegmentHeaderError};
 use super::segment::{Name, display};
 use super::{Identity, Marker, Recovered, forget_covered};
 use crate::disk::{self, Disk, File, Open, SECTOR_BYTES};
@@ -91,7 +91,7 @@ pub(super) struct Scanned {
 /// One segment, as scanned.
 pub(super) struct Segment {
     pub(super) name: String,
-    pub(super) opening: Opening,
+    pub(super) opening: SegmentHeader,
     /// End of the opening (header and the copies of hard state and marker).
     pub(super) opening_end: u64,
     /// End of the chain.
@@ -140,7 +140,9 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Fault> {
     match openings.next() {
         None => Err(Fault::gap(dir.display(), "the WAL has no segment")),
         // A repair needs the identity of a damaged log.
-        Some(Err(fault)) if Fault::is_damage(&fault) => openings.find_map(Result::ok).ok_or(fault),
+        Some(Err(fault)) if Fault::is_corruption(&fault) => {
+            openings.find_map(Result::ok).ok_or(fault)
+        }
         Some(newest) => newest,
     }
 }
@@ -234,7 +236,7 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Files, Fault> {
 fn check_opening(
     name: &str,
     sequence: u64,
-    opening: &Opening,
+    opening: &SegmentHeader,
     first: Option<&Segment>,
     before: Option<&Segment>,
     log: &Log,
@@ -316,7 +318,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads the header of the segment, and checks that the file is whole.
-    fn opening(&mut self) -> Result<Opening, Fault> {
+    fn opening(&mut self) -> Result<SegmentHeader, Fault> {
         let opening = self.first_record()?;
         if self.window.file_bytes < opening.file_bytes {
             let detail = format!(
@@ -329,7 +331,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The header was durable before the file got its name, so a bad one is damage.
-    fn first_record(&mut self) -> Result<Opening, Fault> {
+    fn first_record(&mut self) -> Result<SegmentHeader, Fault> {
         let head = self.get(0, HEADER_BYTES.min(self.window.file_bytes as usize))?;
         // Recognize a log of etcd, which begins with a frame length and a record of type 4
         // (upstream server/storage/wal/encoder.go).
@@ -338,7 +340,7 @@ impl<'a> Scanner<'a> {
             return Err(self.bad_opening(false));
         };
         let record_bytes = HEADER_BYTES as u64 + u64::from(header.payload_bytes);
-        if header.kind != Kind::Opening as u8
+        if header.kind != Kind::SegmentHeader as u8
             || record_bytes > self.window.file_bytes
             || record_bytes > 4096
         {
@@ -351,8 +353,8 @@ impl<'a> Scanner<'a> {
         }
         let opening = match record::decode_opening(payload) {
             Ok(opening) => opening,
-            Err(BadOpening::Damaged) => return Err(self.bad_opening(false)),
-            Err(BadOpening::Format(found)) => {
+            Err(SegmentHeaderError::Corrupt) => return Err(self.bad_opening(false)),
+            Err(SegmentHeaderError::Format(found)) => {
                 return Err(Fault::format(
                     display(self.name),
                     found.into(),
@@ -384,7 +386,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads records from the opening on, to the end of the chain.
-    fn records(&mut self, opening: &Opening, log: &mut Log) -> Result<Segment, Fault> {
+    fn records(&mut self, opening: &SegmentHeader, log: &mut Log) -> Result<Segment, Fault> {
         let mut chain = Chain {
             tag: opening.tag(),
             previous: opening.previous_checksum,
@@ -392,7 +394,7 @@ impl<'a> Scanner<'a> {
         let (mut at, mut records, mut opening_end, mut synced_end) = (0, 0, 0, 0);
         while let Some((header, payload)) = self.record(at, chain)? {
             let fits = match (records, Kind::from_byte(header.kind)) {
-                (0, Some(Kind::Opening)) => Ok(()),
+                (0, Some(Kind::SegmentHeader)) => Ok(()),
                 (_, Some(Kind::HardState)) => log.hard_state(payload),
                 (_, Some(Kind::Marker)) => log.marker(payload),
                 (_, Some(Kind::Entries)) => log.entries(payload),
@@ -464,7 +466,7 @@ impl<'a> Scanner<'a> {
     /// module's documentation.
     fn judge_tail(&mut self, segment: &Segment, last_index: u64) -> Result<Tail, Fault> {
         let tag = segment.chain.tag;
-        let damage = |why: &str| {
+        let corruption = |why: &str| {
             let detail = format!(
                 "checksum mismatch {}: {why}",
                 place(segment.end, segment.records, last_index)
@@ -476,29 +478,29 @@ impl<'a> Scanner<'a> {
         let header_bytes = HEADER_BYTES as u64;
         match bad.filter(|bad| bad.is_plausible(tag) && bad.previous == segment.chain.previous) {
             Some(bad) if in_one_sector(bad.record_bytes()) => {
-                return damage("the record is within one sector and cannot be torn");
+                return corruption("the record is within one sector and cannot be torn");
             }
             Some(bad)
                 if segment.opening.zeroed
                     && self.every_sector_holds_something(segment.end, bad.record_bytes())? =>
             {
-                return damage("no sector of the record is missing, so it is not torn");
+                return corruption("no sector of the record is missing, so it is not torn");
             }
             None if segment.opening.zeroed
                 && self.every_sector_holds_something(segment.end, header_bytes)? =>
             {
-                return damage("the record's header was written and is not readable");
+                return corruption("the record's header was written and is not readable");
             }
             None if bad.is_some_and(|bad| bad.tag == tag) && in_one_sector(header_bytes) => {
-                return damage("the record's header is within one sector and cannot be torn");
+                return corruption("the record's header is within one sector and cannot be torn");
             }
             _ => {}
         }
         match self.search(segment, tag)? {
-            Found::Proof(at) => damage(&format!(
+            Found::Proof(at) => corruption(&format!(
                 "the record at byte {at} says that this one had been synced"
             )),
-            Found::TooMuch => damage("the following bytes may contain records"),
+            Found::TooMuch => corruption("the following bytes may contain records"),
             Found::Remains => Ok(Tail::Torn {
                 segment: segment.name.clone(),
                 byte: segment.end,
@@ -625,7 +627,7 @@ struct Log {
 }
 
 impl Log {
-    fn begin(&mut self, opening: &Opening) {
+    fn begin(&mut self, opening: &SegmentHeader) {
         if !std::mem::replace(&mut self.begun, true) {
             self.last_index = opening.first_index.saturating_sub(1);
         }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use proto::raftpb::{Entry, HardState};
 
-use super::record::{self, Chain, Encoder, Opening};
+use super::record::{self, Chain, Encoder, SegmentHeader};
 use super::segment::{self, Name, segment_name};
 use super::{Identity, Marker, Options};
 use crate::disk::Disk;
@@ -58,7 +58,7 @@ pub fn replace(
     }
     let records = entries.chunks(RECORD_ENTRIES);
     let entry_bytes: u64 = records.clone().map(record::entries_record_bytes).sum();
-    let opening = Opening {
+    let opening = SegmentHeader {
         identity,
         sequence,
         first_index: marker.index + 1,

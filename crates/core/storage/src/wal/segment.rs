@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Marker;
-use super::record::{Chain, Encoder, Opening};
+use super::record::{Chain, Encoder, SegmentHeader};
 use crate::disk::{Disk, File, Open};
 use crate::fault::Fault;
 use crate::planted;
@@ -191,7 +191,7 @@ pub(super) fn write_zeros(file: &dyn File, start: u64, end: u64) -> io::Result<(
 
 /// First records of a new segment.
 pub(super) struct Start<'a> {
-    pub(super) opening: Opening,
+    pub(super) opening: SegmentHeader,
     pub(super) hard_state: Option<&'a HardState>,
     pub(super) marker: Option<&'a Marker>,
 }

@@ -489,19 +489,19 @@ fn a_full_disk_under_a_batch_too_large_for_a_segment_loses_nothing() {
 
 /// Flips a bit in the record at `offset`, after its header, and returns the fault of opening the
 /// log.
-fn damaged(disk: &MemDisk, segment: &str, offset: u64) -> Fault {
+fn corrupt(disk: &MemDisk, segment: &str, offset: u64) -> Fault {
     assert!(disk.flip_bit(&dir().join(segment), offset, 3));
     open(disk).err().expect("damage is refused")
 }
 
 #[test]
-fn damage_in_the_middle_is_refused_and_named() {
+fn corruption_in_the_middle_is_refused_and_named() {
     let disk = MemDisk::new();
     let mut wal = create(&disk);
     fill(&mut wal, 1, 3, 100);
     let name = segments(&disk)[0].clone();
     // The opening takes 104 bytes, each record 24 + 16 + 16 + 100, padded to 160.
-    let fault = damaged(&disk, &name, 104 + 160 + 50);
+    let fault = corrupt(&disk, &name, 104 + 160 + 50);
     assert_eq!(fault.kind(), FaultKind::Corrupted);
     let text = fault.to_string();
     assert!(
@@ -519,7 +519,7 @@ fn damage_in_the_middle_is_refused_and_named() {
 }
 
 #[test]
-fn damage_is_refused_wherever_a_bit_flips_in_synced_records() {
+fn corruption_is_refused_wherever_a_bit_flips_in_synced_records() {
     let disk = MemDisk::new();
     let mut wal = create(&disk);
     fill(&mut wal, 1, 6, 400);
@@ -542,12 +542,12 @@ fn damage_is_refused_wherever_a_bit_flips_in_synced_records() {
 }
 
 #[test]
-fn damage_in_an_older_segment_is_refused() {
+fn corruption_in_an_older_segment_is_refused() {
     let disk = MemDisk::new();
     let mut wal = create(&disk);
     fill(&mut wal, 1, 12, 900);
     let name = segments(&disk)[0].clone();
-    let fault = damaged(&disk, &name, 104 + 2 * 960 + 300);
+    let fault = corrupt(&disk, &name, 104 + 2 * 960 + 300);
     assert!(
         fault
             .to_string()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proto::raftpb::{Entry, HardState};
 
-use super::record::{self, Chain, Encoder, Opening};
+use super::record::{self, Chain, Encoder, SegmentHeader};
 use super::recover::{self, Scanned, Verified};
 use super::segment::{self, Name, Spare, SpareJob, Start, display, segment_name};
 use super::{Batch, Identity, Marker, Options, Recovered};
@@ -127,7 +127,7 @@ impl Wal {
         };
         let salt = record::salt(identity, 0, 0);
         planted!(NoSalt: salt = 0);
-        let opening = Opening {
+        let opening = SegmentHeader {
             identity,
             sequence: 0,
             first_index: 1,
@@ -644,7 +644,7 @@ impl Wal {
         let previous_checksum = self.active.chain.previous;
         let salt = record::salt(self.identity, sequence, previous_checksum);
         planted!(NoSalt: salt = 0);
-        let opening = Opening {
+        let opening = SegmentHeader {
             identity: self.identity,
             sequence,
             first_index: self.last_index + 1,
@@ -799,7 +799,7 @@ impl Wal {
 }
 
 impl Active {
-    fn new(spare: Spare, opening: &Opening, end: u64, chain: Chain) -> Active {
+    fn new(spare: Spare, opening: &SegmentHeader, end: u64, chain: Chain) -> Active {
         Active {
             file: spare.file,
             name: segment_name(opening.sequence, opening.first_index),

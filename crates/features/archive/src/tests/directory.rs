@@ -20,7 +20,7 @@ fn only_a_group_that_may_write_the_parent_gets_access() {
         fs::set_permissions(&dir, Permissions::from_mode(parent)).unwrap();
         let root = dir.path().join("backups");
         let archive = writer(root.to_str().unwrap(), &[], false).unwrap();
-        let file = root.join(archive.put(LINE, KIND, "x".into()).unwrap().to_string());
+        let file = root.join(archive.put(TIMELINE, KIND, "x".into()).unwrap().to_string());
         let modes = file
             .ancestors()
             .take(3)

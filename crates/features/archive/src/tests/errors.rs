@@ -5,7 +5,7 @@ use std::time::Duration;
 use backup::StoreErrorKind::{Denied, Full, NotFound, Other, Retryable};
 
 use super::*;
-use crate::Place as _;
+use crate::Backend as _;
 use crate::bucket::Bucket;
 
 const EMPTY: &str = "<ListBucketResult></ListBucketResult>";
@@ -28,7 +28,7 @@ fn refusing(status: &'static str, code: &'static str) -> (String, Arc<Mutex<Stri
 }
 
 fn object() -> Object {
-    Object::of(LINE, KIND, b"x", false)
+    Object::of(TIMELINE, KIND, b"x", false)
 }
 
 /// The same repository in S3, Google and Azure.
@@ -179,7 +179,7 @@ fn uploads_carry_a_checksum_once_object_lock_asks_for_it() {
     });
     let [archive, ..] = clouds(&url);
     for _ in 0..2 {
-        archive.put(LINE, KIND, "x".into()).unwrap();
+        archive.put(TIMELINE, KIND, "x".into()).unwrap();
         // The failure rebuilds the client, which must keep the checksum.
         archive.remove(&object()).unwrap_err();
     }
@@ -188,7 +188,10 @@ fn uploads_carry_a_checksum_once_object_lock_asks_for_it() {
 
 #[test]
 fn foreign_keys_do_not_fail_a_listing() {
-    let (own, other) = (object().to_string(), Object::of(LINE, KIND, b"y", false));
+    let (own, other) = (
+        object().to_string(),
+        Object::of(TIMELINE, KIND, b"y", false),
+    );
     let (url, _) = serve(move |_, head| {
         let keys = [
             "",
@@ -224,7 +227,7 @@ fn foreign_keys_do_not_fail_a_listing() {
     for archive in clouds(&url) {
         let inventory = archive.list().unwrap();
         assert_eq!(
-            Vec::from_iter(inventory.lines[&LINE].objects.keys()),
+            Vec::from_iter(inventory.timelines[&TIMELINE].objects.keys()),
             [&object()]
         );
     }

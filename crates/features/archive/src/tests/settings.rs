@@ -250,7 +250,7 @@ fn upload(line: &str, uses_metadata: bool) -> Result<String, String> {
     });
     let line = format!("AWS_ENDPOINT_URL=@ AWS_METADATA_ENDPOINT=@ HTTPS_PROXY=@ {line}")
         .replace("=@", &format!("={url}"));
-    writer("s3://b", &variables(&line), uses_metadata)?.put(LINE, KIND, "x".into())?;
+    writer("s3://b", &variables(&line), uses_metadata)?.put(TIMELINE, KIND, "x".into())?;
     Ok(seen.lock().unwrap().clone())
 }
 

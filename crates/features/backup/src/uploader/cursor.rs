@@ -2,28 +2,28 @@
 
 use super::states::Phase;
 use crate::jobs::Run;
-use crate::recent_uploads::Written;
+use crate::recent_uploads::RecentUploads;
 use crate::tail::Tail;
-use crate::{Finding, History, Line, Now, Point, Problem};
+use crate::{Finding, History, Now, Point, Problem, Timeline};
 
 /// The line that a leader writes.
 pub(super) struct Cursor {
-    pub(super) line: Line,
+    pub(super) timeline: Timeline,
     /// The next upload starts after this point.
     pub(super) sent: Point,
     phase: Phase,
-    pub(super) written: Written,
-    /// See [`crate::Piece::begins`].
+    pub(super) written: RecentUploads,
+    /// See [`crate::LogSegment::begins`].
     pub(super) begins: bool,
     pub(super) run: Run,
     /// The newest base.
-    pub(super) base: Option<Point>,
-    pub(super) base_recipients: u32,
+    pub(super) full_backup: Option<Point>,
+    pub(super) full_backup_recipients: u32,
     pub(super) restorable: Option<Point>,
     /// Index of the newest base that was proven, and the time of the last proof by [`Now::mono_ms`].
-    pub(super) proven: u64,
-    pub(super) proven_ms: Option<u64>,
-    pub(super) damage: Option<Problem>,
+    pub(super) verified: u64,
+    pub(super) verified_ms: Option<u64>,
+    pub(super) corruption: Option<Problem>,
     /// Index of the last finding, and of the last one in the store. Older bases don't count.
     finding: u64,
     pub(super) stored_finding: u64,
@@ -31,27 +31,29 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// Goes on where `history` ends, if the tail reaches back that far.
-    pub(super) fn new(line: Line, history: &History, tail: &Tail, now: Now) -> Cursor {
-        let base = history.bases().pop();
-        let (restorable, proof) = (history.restorable(), history.proof());
+    pub(super) fn new(timeline: Timeline, history: &History, tail: &Tail, now: Now) -> Cursor {
+        let full_backup = history.full_backups().pop();
+        let (restorable, restore_test) = (history.restorable(), history.restore_test());
         let finding = history.findings().next().map_or(0, |found| found.index);
         let mut cursor = Cursor {
-            line,
+            timeline,
             sent: tail.last,
             phase: Phase::Streaming,
-            written: Written::default(),
+            written: RecentUploads::default(),
             begins: true,
             run: Run::default(),
-            base_recipients: base.as_ref().map_or(0, |base| base.recipients),
-            base: base.map(|base| base.at),
+            full_backup_recipients: full_backup
+                .as_ref()
+                .map_or(0, |full_backup| full_backup.recipients),
+            full_backup: full_backup.map(|full_backup| full_backup.at),
             restorable,
-            proven: proof.map_or(0, |(index, _)| index),
-            proven_ms: proof.map(|(_, time_ms)| now.at(time_ms)),
-            damage: None,
+            verified: restore_test.map_or(0, |(index, _)| index),
+            verified_ms: restore_test.map(|(_, time_ms)| now.at(time_ms)),
+            corruption: None,
             finding,
             stored_finding: finding,
         };
-        cursor.require_base(finding);
+        cursor.require_full_backup(finding);
         match history
             .log_end()
             .filter(|end| end.index >= tail.start.index)
@@ -60,7 +62,7 @@ impl Cursor {
                 let is_reached = restorable.is_some_and(|point| point.index >= end.index);
                 (cursor.sent, cursor.begins) = (end, false);
                 if !is_reached {
-                    cursor.require_base(end.index);
+                    cursor.require_full_backup(end.index);
                 }
             }
             None => cursor.skip(tail),
@@ -70,29 +72,38 @@ impl Cursor {
     }
 
     fn assert_invariants(&self) {
-        let base = self.base.map(|base| base.index);
+        let full_backup = self.full_backup.map(|full_backup| full_backup.index);
         let restorable = self.restorable.map(|point| point.index);
-        assert!(restorable >= base, "a full backup is restorable");
+        assert!(restorable >= full_backup, "a full backup is restorable");
         match self.phase {
-            Phase::NeedsBase { min_index } => {
-                assert!(base < Some(min_index), "the needed full backup is missing");
+            Phase::NeedsFullBackup { min_index } => {
+                assert!(
+                    full_backup < Some(min_index),
+                    "the needed full backup is missing"
+                );
                 assert!(min_index >= self.finding, "it will follow the last alarm");
             }
             Phase::Streaming => {
-                assert!(base >= Some(self.finding), "a trusted full backup exists");
+                assert!(
+                    full_backup >= Some(self.finding),
+                    "a trusted full backup exists"
+                );
                 assert!(restorable >= Some(self.sent.index), "the log has no gap");
             }
         }
     }
 
-    /// Enters [`Phase::NeedsBase`], unless a full backup at or after `index` exists.
-    fn require_base(&mut self, index: u64) {
+    /// Enters [`Phase::NeedsFullBackup`], unless a full backup at or after `index` exists.
+    fn require_full_backup(&mut self, index: u64) {
         let min_index = match self.phase {
-            Phase::NeedsBase { min_index } => min_index.max(index),
+            Phase::NeedsFullBackup { min_index } => min_index.max(index),
             Phase::Streaming => self.finding.max(index),
         };
-        if self.base.is_none_or(|base| base.index < min_index) {
-            self.phase = Phase::NeedsBase { min_index };
+        if self
+            .full_backup
+            .is_none_or(|full_backup| full_backup.index < min_index)
+        {
+            self.phase = Phase::NeedsFullBackup { min_index };
         }
     }
 
@@ -102,23 +113,26 @@ impl Cursor {
 
     /// Whether the newest base is older than a finding.
     pub(super) fn is_suspect(&self) -> bool {
-        self.base.is_some_and(|base| base.index < self.finding)
+        self.full_backup
+            .is_some_and(|full_backup| full_backup.index < self.finding)
     }
 
     /// Takes the last finding. Returns whether it is new, and calls for a base.
     pub(super) fn suspect(&mut self, finding: Finding) -> bool {
         let is_new = finding.index > self.finding;
         self.finding = self.finding.max(finding.index);
-        self.require_base(self.finding);
+        self.require_full_backup(self.finding);
         is_new && self.is_suspect()
     }
 
     /// Gives up the entries that the tail has lost.
     pub(super) fn skip(&mut self, tail: &Tail) {
-        let base = self.base.filter(|base| base.index >= tail.start.index);
-        self.sent = base.unwrap_or(tail.last);
+        let full_backup = self
+            .full_backup
+            .filter(|full_backup| full_backup.index >= tail.start.index);
+        self.sent = full_backup.unwrap_or(tail.last);
         (self.begins, self.run) = (true, Run::default());
-        self.require_base(self.sent.index);
+        self.require_full_backup(self.sent.index);
         self.assert_invariants();
     }
 
@@ -132,12 +146,15 @@ impl Cursor {
         self.assert_invariants();
     }
 
-    pub(super) fn based(&mut self, at: Point) {
+    pub(super) fn full_backup_stored(&mut self, at: Point) {
         // A restore test reads nothing before the previous full backup.
-        let previous = self.base.replace(at).map_or(0, |base| base.index);
+        let previous = self
+            .full_backup
+            .replace(at)
+            .map_or(0, |full_backup| full_backup.index);
         self.written
             .retain(|object| object.kind.last_index() >= previous);
-        if matches!(self.phase, Phase::NeedsBase { min_index } if at.index >= min_index) {
+        if matches!(self.phase, Phase::NeedsFullBackup { min_index } if at.index >= min_index) {
             self.phase = Phase::Streaming;
         }
         let logged = self.is_streaming().then_some(self.sent);
@@ -147,9 +164,9 @@ impl Cursor {
 
     /// The store has lost what came after `good`. Only a base after `index` helps.
     pub(super) fn lost(&mut self, good: Option<Point>, index: u64) {
-        (self.base, self.restorable) = (None, good);
-        self.written = Written::default();
-        self.require_base(index);
+        (self.full_backup, self.restorable) = (None, good);
+        self.written = RecentUploads::default();
+        self.require_full_backup(index);
         self.assert_invariants();
     }
 }

@@ -3,9 +3,9 @@
 
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
-use super::{Note, Now, State, Uploader};
-use crate::recent_uploads::Survey;
-use crate::{DAY_MS, History, Inventory, Kind, Line, Problem, Retention, Span};
+use super::{Now, State, Uploader, UploaderEvent};
+use crate::recent_uploads::RepositoryScan;
+use crate::{DAY_MS, History, Inventory, Kind, Problem, Retention, Span, Timeline};
 
 impl Uploader {
     pub(super) fn is_sole_member(&self) -> bool {
@@ -14,14 +14,14 @@ impl Uploader {
 
     pub(super) fn choose_timeline(&mut self, inventory: &Inventory) -> Choice {
         // A sole member whose timeline has a later term may run on an old copy of its directory.
-        let previous = self.options.previous_line.filter(|(line, term)| {
-            let tip = inventory.lines.get(line).and_then(History::tip);
+        let previous = self.options.previous_timeline.filter(|(timeline, term)| {
+            let tip = inventory.timelines.get(timeline).and_then(History::tip);
             !self.is_sole_member() || tip.is_none_or(|tip| tip.term <= *term)
         });
         let writer = Writer {
             cluster_id: self.options.cluster_id,
-            current: self.state.cursor().map(|cursor| cursor.line),
-            previous: previous.map(|(line, _)| line),
+            current: self.state.cursor().map(|cursor| cursor.timeline),
+            previous: previous.map(|(timeline, _)| timeline),
             is_sole_member: self.is_sole_member(),
         };
         timeline::choose(&timeline::tips(inventory, &mut self.tail), writer)
@@ -29,11 +29,13 @@ impl Uploader {
 
     /// # Errors
     /// The repository is another cluster's.
-    pub(super) fn surveyed(&mut self, survey: Survey, now: Now) -> Result<(), String> {
-        let inventory = &survey.inventory;
+    pub(super) fn scanned(&mut self, scan: RepositoryScan, now: Now) -> Result<(), String> {
+        let inventory = &scan.inventory;
         let choice = self.choose_timeline(inventory);
-        let line = match choice {
-            Choice::Continue(line) | Choice::Assume(line) | Choice::Begin(line) => line,
+        let timeline = match choice {
+            Choice::Continue(timeline) | Choice::Assume(timeline) | Choice::Begin(timeline) => {
+                timeline
+            }
             Choice::Foreign(owner) => {
                 let leadership = self.state.leadership().expect("only a leader surveys");
                 self.enter(State::Listing(leadership));
@@ -47,45 +49,46 @@ impl Uploader {
             }
         };
         let none = History::default();
-        let history = inventory.lines.get(&line).unwrap_or(&none);
+        let history = inventory.timelines.get(&timeline).unwrap_or(&none);
         if self
             .state
             .cursor()
-            .is_some_and(|cursor| cursor.line == line)
+            .is_some_and(|cursor| cursor.timeline == timeline)
         {
             self.check_for_loss(inventory, history, now);
         } else {
-            self.start_uploading(line, history, now);
+            self.start_uploading(timeline, history, now);
         }
         if let Choice::Assume(_) = choice {
             // If it is another cluster's after all, that one warns within hours.
             self.schedule.keep_all_until = now.mono_ms + DAY_MS;
         }
-        self.report_conflicts(inventory, line, history);
-        self.plan_cleanup(&survey.into_listed(), line, now);
+        self.report_conflicts(inventory, timeline, history);
+        self.plan_cleanup(&scan.into_listed(), timeline, now);
         Ok(())
     }
 
-    fn start_uploading(&mut self, line: Line, history: &History, now: Now) {
+    fn start_uploading(&mut self, timeline: Timeline, history: &History, now: Now) {
         let leadership = self.state.leadership().expect("only a leader surveys");
-        let mut cursor = Cursor::new(line, history, &self.tail, now);
+        let mut cursor = Cursor::new(timeline, history, &self.tail, now);
         let finding = self.findings.last().max(history.findings().next());
         if let Some(finding) = finding {
             cursor.suspect(finding);
         }
         let is_new = history.objects.is_empty();
-        self.notes.push(match is_new {
-            true => Note::Began(line),
-            false => Note::Continued(line),
+        self.events.push(match is_new {
+            true => UploaderEvent::Began(timeline),
+            false => UploaderEvent::Continued(timeline),
         });
         let finding = finding.filter(|_| cursor.is_suspect());
-        self.notes.extend(finding.map(Note::Suspect));
+        self.events.extend(finding.map(UploaderEvent::Suspect));
         let is_gap = !is_new && !cursor.is_streaming() && !cursor.is_suspect();
-        let (base, restorable) = (cursor.base, cursor.restorable);
+        let (full_backup, restorable) = (cursor.full_backup, cursor.restorable);
         self.enter(State::Uploading(leadership, Box::new(cursor)));
-        self.options.previous_line = Some((line, leadership.term));
-        let based = base.map_or(now.mono_ms, |base| now.at(base.time_ms));
-        self.schedule.based = (based, self.tail.total_bytes);
+        self.options.previous_timeline = Some((timeline, leadership.term));
+        let full_backup_stored =
+            full_backup.map_or(now.mono_ms, |full_backup| now.at(full_backup.time_ms));
+        self.schedule.full_backup_stored = (full_backup_stored, self.tail.total_bytes);
         self.schedule.hashed = (restorable.map_or(0, |point| point.index), now.mono_ms);
         self.behind_since.get_or_insert(now.mono_ms);
         // Otherwise a member that restarts from a checkpoint could not join the log.
@@ -106,33 +109,35 @@ impl Uploader {
         } else if good.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {
             let what = "the repository has lost objects".to_owned();
             let problem = history.problems().into_iter().find(|p| p.good == good);
-            self.damaged(problem.unwrap_or(Problem { what, good }), now);
+            self.corrupt(problem.unwrap_or(Problem { what, good }), now);
         }
     }
 
-    fn report_conflicts(&mut self, inventory: &Inventory, line: Line, history: &History) {
+    fn report_conflicts(&mut self, inventory: &Inventory, timeline: Timeline, history: &History) {
         let to = self.tail.last;
         let from = history.extent().map_or(to, |extent| extent.from);
         let known = std::mem::take(&mut self.schedule.conflicts);
-        for (&other, history) in &inventory.lines {
+        for (&other, history) in &inventory.timelines {
             if let Some(end) = history.restorable()
-                && let Some(conflict) = inventory.conflict((line, Span { from, to }), (other, end))
+                && let Some(conflict) =
+                    inventory.conflict((timeline, Span { from, to }), (other, end))
             {
                 self.schedule.conflicts.push((other, conflict));
                 if !known.contains(&(other, conflict)) {
-                    self.notes.push(Note::Conflict(conflict, other, end));
+                    self.events
+                        .push(UploaderEvent::Conflict(conflict, other, end));
                 }
             }
         }
     }
 
-    fn plan_cleanup(&mut self, inventory: &Inventory, line: Line, now: Now) {
+    fn plan_cleanup(&mut self, inventory: &Inventory, timeline: Timeline, now: Now) {
         let retention = match self.schedule.may_expire(now) {
             true => self.options.retention,
             false => Retention::FOR_EVER,
         };
-        let mut cleanup = retention.cleanup(inventory, line, now.wall_ms);
-        let own = inventory.lines.get(&line).into_iter();
+        let mut cleanup = retention.cleanup(inventory, timeline, now.wall_ms);
+        let own = inventory.timelines.get(&timeline).into_iter();
         let abandoned = own.flat_map(|history| history.objects.keys()).filter(|object| {
             matches!(object.kind, Kind::Part { index, id, .. } if self.schedule.abandoned == Some((index, id)))
         });
@@ -141,6 +146,6 @@ impl Uploader {
         cursor
             .written
             .retain(|object| !cleanup.objects.contains(object));
-        self.schedule.surveyed(inventory, cleanup, now);
+        self.schedule.scanned(inventory, cleanup, now);
     }
 }

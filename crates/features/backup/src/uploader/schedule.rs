@@ -6,21 +6,21 @@ use state::ReadView;
 
 use super::Now;
 use crate::cleanup::{Cleaned, Cleanup};
-use crate::jobs::{FailedBase, NoBase};
-use crate::{Conflict, DAY_MS, HOUR_MS, Inventory, Line, Point, Scope, StoreErrorKind};
+use crate::jobs::{FailedFullBackup, FullBackupError};
+use crate::{Conflict, DAY_MS, HOUR_MS, Inventory, Point, Scope, StoreErrorKind, Timeline};
 
 /// Time between a change that leaves surplus objects and their removal.
 const TIDY_AFTER_MS: u64 = 20_000;
 /// Each object beyond this number delays the next listing by this time, up to an hour.
-const SURVEY_COST: (u64, u64) = (2_000, 5);
+const SCAN_COST: (u64, u64) = (2_000, 5);
 /// Time between two listings, with uploads and without any.
-const SURVEY_EVERY_MS: (u64, u64) = (HOUR_MS, 6 * HOUR_MS);
+const SCAN_EVERY_MS: (u64, u64) = (HOUR_MS, 6 * HOUR_MS);
 /// First and longest pause after a failed listing, while uploads work.
-const SURVEY_BACKOFF_MS: (u64, u64) = (1_000, 300_000);
+const SCAN_BACKOFF_MS: (u64, u64) = (1_000, 300_000);
 /// First and longest pause after a full backup that was wasted, and probably would be again.
-const BASE_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
+const FULL_BACKUP_BACKOFF_MS: (u64, u64) = (5_000, 600_000);
 /// Longest pause that a slow or full store imposes on a full backup that the log needs.
-const BASE_PAUSE_MS_MAX: u64 = 60_000;
+const FULL_BACKUP_PAUSE_MS_MAX: u64 = 60_000;
 /// A cleanup that deletes this many objects is working off a backlog, even if some were refused.
 const BACKLOG_OBJECTS: u64 = 1_000;
 
@@ -33,19 +33,19 @@ fn back_off(pause_ms: &mut u64, (first, longest): (u64, u64)) -> u64 {
 /// Times are by [`Now::mono_ms`].
 #[derive(Default)]
 pub(super) struct Schedule {
-    pub(super) survey_at: u64,
+    pub(super) scan_at: u64,
     /// The newest restorable point when the running listing began.
     pub(super) expected: Option<Point>,
     /// A large listing is not repeated soon, whatever calls for it.
-    pub(super) survey_not_before: u64,
+    pub(super) scan_not_before: u64,
     /// Number of objects in the last listing, and whether its inventory had to omit some.
     pub(super) objects: u64,
     has_omitted: bool,
     /// The reason why the last listing failed.
     pub(super) unlistable: Option<String>,
-    survey_pause_ms: u64,
+    scan_pause_ms: u64,
     /// Those of the last listing, which have been logged.
-    pub(super) conflicts: Vec<(Line, Conflict)>,
+    pub(super) conflicts: Vec<(Timeline, Conflict)>,
     pub(super) cleanup: Option<Cleanup>,
     /// Whether the last cleanup deleted anything, and how many objects it left.
     can_delete: bool,
@@ -56,15 +56,15 @@ pub(super) struct Schedule {
     pub(super) tidy_failures: u32,
     /// Time of the first failure of a base that is still due, and the last reason.
     pub(super) overdue: Option<(u64, String)>,
-    pub(super) base_pause_ms: u64,
-    base_took_ms: u64,
-    damaged_at: Option<u64>,
-    damage_pause_ms: u64,
+    pub(super) full_backup_pause_ms: u64,
+    full_backup_took_ms: u64,
+    corrupt_at: Option<u64>,
+    corruption_pause_ms: u64,
     /// Start of the running task.
     pub(super) began: u64,
-    pub(super) base_not_before: u64,
+    pub(super) full_backup_not_before: u64,
     /// Time of the newest base, and [`crate::tail::Tail::total_bytes`] then.
-    pub(super) based: (u64, u64),
+    pub(super) full_backup_stored: (u64, u64),
     /// The same for the running base, and whether it is to be proven.
     pub(super) basing: (u64, bool),
     /// Index and time of the newest hashes.
@@ -73,11 +73,11 @@ pub(super) struct Schedule {
     pub(super) to_hash: Option<(Point, Arc<ReadView>)>,
     /// The newest base is ours, and waits for its proof.
     pub(super) is_fresh: bool,
-    pub(super) proof_not_before: u64,
+    pub(super) restore_test_not_before: u64,
     /// Bases before this index are known to be damaged.
-    pub(super) sound_from: u64,
+    pub(super) intact_from: u64,
     /// The reason why the last proof could not be made.
-    pub(super) unprovable: Option<String>,
+    pub(super) restore_test_error: Option<String>,
     /// The difference of the two clocks.
     clock_offset: Option<i64>,
     /// Nothing expires before this time.
@@ -87,11 +87,11 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn tidy_soon(&mut self, now: Now) {
         let pause_ms = HOUR_MS.min(TIDY_AFTER_MS << self.tidy_failures.min(16));
-        self.survey_at = self.survey_at.min(now.mono_ms + pause_ms);
+        self.scan_at = self.scan_at.min(now.mono_ms + pause_ms);
     }
 
     pub(super) fn uploaded(&mut self, now: Now) {
-        self.survey_at = self.survey_at.min(now.mono_ms + SURVEY_EVERY_MS.0);
+        self.scan_at = self.scan_at.min(now.mono_ms + SCAN_EVERY_MS.0);
     }
 
     /// The old log is listed only to delete it.
@@ -103,23 +103,22 @@ impl Schedule {
         }
     }
 
-    pub(super) fn surveyed(&mut self, inventory: &Inventory, cleanup: Cleanup, now: Now) {
+    pub(super) fn scanned(&mut self, inventory: &Inventory, cleanup: Cleanup, now: Now) {
         self.cleanup = Some(cleanup).filter(|cleanup| !cleanup.objects.is_empty());
         if self.cleanup.is_none() {
             self.undeletable = 0;
         }
-        (self.unlistable, self.survey_pause_ms) = (None, 0);
-        self.survey_at = now.mono_ms + SURVEY_EVERY_MS.1;
+        (self.unlistable, self.scan_pause_ms) = (None, 0);
+        self.scan_at = now.mono_ms + SCAN_EVERY_MS.1;
         (self.objects, self.has_omitted) = (inventory.count(), inventory.omitted.count > 0);
-        let cost_ms = self.objects.saturating_sub(SURVEY_COST.0) * SURVEY_COST.1;
-        self.survey_not_before = now.mono_ms + cost_ms.min(HOUR_MS);
+        let cost_ms = self.objects.saturating_sub(SCAN_COST.0) * SCAN_COST.1;
+        self.scan_not_before = now.mono_ms + cost_ms.min(HOUR_MS);
     }
 
     /// Lets the other tasks run while only listings fail.
-    pub(super) fn survey_failed(&mut self, why: String, now: Now) {
+    pub(super) fn scan_failed(&mut self, why: String, now: Now) {
         self.unlistable = Some(why);
-        self.survey_not_before =
-            now.mono_ms + back_off(&mut self.survey_pause_ms, SURVEY_BACKOFF_MS);
+        self.scan_not_before = now.mono_ms + back_off(&mut self.scan_pause_ms, SCAN_BACKOFF_MS);
     }
 
     pub(super) fn tidied(&mut self, cleaned: &Cleaned, now: Now) {
@@ -132,7 +131,7 @@ impl Schedule {
         let has_backlog =
             self.has_omitted && (cleaned.remaining == 0 || cleaned.removed >= BACKLOG_OBJECTS);
         if has_backlog {
-            self.survey_not_before = 0;
+            self.scan_not_before = 0;
         }
         if has_backlog || cleaned.remaining > 0 {
             self.tidy_soon(now);
@@ -141,45 +140,48 @@ impl Schedule {
 
     /// A store that is slower than the writes must not get one full backup after the other. A single
     /// slow one is no evidence of that, because the store may have hung.
-    pub(super) fn base_ended(&mut self, now: Now) {
+    pub(super) fn full_backup_ended(&mut self, now: Now) {
         let took_ms = now.mono_ms - self.began;
-        let previous_ms = std::mem::replace(&mut self.base_took_ms, took_ms);
-        self.base_not_before = now.mono_ms + took_ms.min(previous_ms).min(BASE_PAUSE_MS_MAX);
+        let previous_ms = std::mem::replace(&mut self.full_backup_took_ms, took_ms);
+        self.full_backup_not_before =
+            now.mono_ms + took_ms.min(previous_ms).min(FULL_BACKUP_PAUSE_MS_MAX);
     }
 
     /// Returns the text of the failure.
-    pub(super) fn base_failed(
+    pub(super) fn full_backup_failed(
         &mut self,
-        failed: &FailedBase,
+        failed: &FailedFullBackup,
         is_streaming: bool,
         now: Now,
     ) -> String {
         let (leftover, refusal) = failed.leftover.unzip();
         self.abandoned = leftover.or(self.abandoned);
         let wastes_space = refusal == Some(StoreErrorKind::Denied)
-            || matches!(&failed.why, NoBase::Store(why) if why.kind == StoreErrorKind::Full);
+            || matches!(&failed.why, FullBackupError::Store(why) if why.kind == StoreErrorKind::Full);
         let longest_ms = match failed.why {
-            NoBase::Unreadable(_) => BASE_BACKOFF_MS.1,
+            FullBackupError::Unreadable(_) => FULL_BACKUP_BACKOFF_MS.1,
             _ if !wastes_space => 0,
-            _ if is_streaming => BASE_BACKOFF_MS.1,
-            _ => BASE_PAUSE_MS_MAX,
+            _ if is_streaming => FULL_BACKUP_BACKOFF_MS.1,
+            _ => FULL_BACKUP_PAUSE_MS_MAX,
         };
         if longest_ms > 0 {
-            self.base_not_before +=
-                back_off(&mut self.base_pause_ms, (BASE_BACKOFF_MS.0, longest_ms));
+            self.full_backup_not_before += back_off(
+                &mut self.full_backup_pause_ms,
+                (FULL_BACKUP_BACKOFF_MS.0, longest_ms),
+            );
         }
         let since = self.overdue.take().map_or(now.mono_ms, |(since, _)| since);
         self.overdue.insert((since, failed.why.text())).1.clone()
     }
 
     /// The first damage in an hour is repaired at once. A store that keeps losing objects must wait.
-    pub(super) fn damaged(&mut self, now: Now) {
-        let last = self.damaged_at.replace(now.mono_ms);
+    pub(super) fn corrupt(&mut self, now: Now) {
+        let last = self.corrupt_at.replace(now.mono_ms);
         if last.is_some_and(|last| now.mono_ms < last + HOUR_MS) {
-            self.base_not_before =
-                now.mono_ms + back_off(&mut self.damage_pause_ms, BASE_BACKOFF_MS);
+            self.full_backup_not_before =
+                now.mono_ms + back_off(&mut self.corruption_pause_ms, FULL_BACKUP_BACKOFF_MS);
         } else {
-            self.damage_pause_ms = 0;
+            self.corruption_pause_ms = 0;
         }
     }
 

@@ -5,9 +5,9 @@
 //! and leaves a [`Kind::Stale`] marker so that a restore does not take old data for the newest.
 
 use super::timeline::Choice;
-use super::{Note, Now, REMIND_MS, State, Uploader};
+use super::{Now, REMIND_MS, State, Uploader, UploaderEvent};
 use crate::jobs::Work;
-use crate::{DAY_MS, HOUR_MS, Inventory, Kind, Line, StoreError};
+use crate::{DAY_MS, HOUR_MS, Inventory, Kind, StoreError, Timeline};
 
 /// Delay of the first check in a term. It doubles after each failure, up to [`REMIND_MS`].
 const DELAY_MS: u64 = 2_000;
@@ -24,8 +24,8 @@ pub(super) struct Standby {
     check_at: u64,
     failures: u32,
     /// A marker that waits for its upload.
-    marker: Option<(Line, Kind)>,
-    pub(super) trouble: Option<String>,
+    marker: Option<(Timeline, Kind)>,
+    pub(super) last_error: Option<String>,
 }
 
 impl Uploader {
@@ -36,8 +36,8 @@ impl Uploader {
             (standby.term, standby.check_at) = (term, now.mono_ms + DELAY_MS);
             standby.failures = 0;
         }
-        if let Some((line, kind)) = standby.marker.take() {
-            return Some(Work::Mark(line, kind));
+        if let Some((timeline, kind)) = standby.marker.take() {
+            return Some(Work::Mark(timeline, kind));
         }
         let lists = self.options.is_directory;
         (now.mono_ms >= standby.check_at && !is_sole_member).then_some(Work::Check { lists })
@@ -58,24 +58,25 @@ impl Uploader {
                 DAY_MS
             };
             (standby.check_at, standby.failures) = (now.mono_ms + pause_ms, 0);
-            self.notes
-                .extend(standby.trouble.take().map(|_| Note::Recovered));
+            self.events
+                .extend(standby.last_error.take().map(|_| UploaderEvent::Recovered));
             return;
         };
         standby.check_at = now.mono_ms + REMIND_MS.min(DELAY_MS << standby.failures.min(16));
         standby.failures += 1;
         if is_denied || standby.failures >= FAILURES_TO_REPORT {
-            standby.trouble = Some(why.clone());
-            self.remind(Note::Unusable(why), now);
+            standby.last_error = Some(why.clone());
+            self.remind(UploaderEvent::Unusable(why), now);
         }
     }
 
     fn compare_directory(&mut self, inventory: &Inventory) -> Result<(), String> {
         let term = self.state.standby().term.expect("a check has run");
-        let mut lines = inventory.lines.iter();
-        let newest = lines.rfind(|(line, _)| line.cluster_id == self.options.cluster_id);
+        let mut timelines = inventory.timelines.iter();
+        let newest =
+            timelines.rfind(|(timeline, _)| timeline.cluster_id == self.options.cluster_id);
         let own = match self.choose_timeline(inventory) {
-            Choice::Continue(line) => inventory.lines.get_key_value(&line),
+            Choice::Continue(timeline) => inventory.timelines.get_key_value(&timeline),
             // Also if this follower has not applied the newest upload yet.
             _ => None,
         };
@@ -86,12 +87,12 @@ impl Uploader {
         if term == 0 || tips.any(|tip| tip.term >= term) {
             return Ok(());
         }
-        if let Some((line, history)) = own
+        if let Some((timeline, history)) = own
             && history.restorable().is_some()
             && !history.is_stale()
         {
             let index = self.tail.last.index;
-            self.state.standby().marker = Some((*line, Kind::Stale { index, term }));
+            self.state.standby().marker = Some((*timeline, Kind::Stale { index, term }));
         }
         Err(NOT_SHARED.to_owned())
     }

@@ -29,7 +29,7 @@ pub(super) enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Not until a full backup at or after this index is stored.
-    NeedsBase { min_index: u64 },
+    NeedsFullBackup { min_index: u64 },
     /// The stored log continues a trusted full backup without a gap.
     Streaming,
 }

@@ -1,15 +1,15 @@
 //! Schedules the work besides the log: listings, bases, hashes, proofs and clean-ups.
 
-use super::{Note, Now, State, Uploader};
+use super::{Now, State, Uploader, UploaderEvent};
 use crate::cleanup::Cleaned;
-use crate::jobs::{BaseJob, FailedBase, Outcome, Work};
-use crate::recent_uploads::Written;
+use crate::jobs::{FailedFullBackup, FullBackupJob, Outcome, Work};
+use crate::recent_uploads::RecentUploads;
 use crate::{Done, HOUR_MS, Kind, Object, Point, Problem, Scope, StoreErrorKind, Task};
 
 /// Hashes are recorded soon after a base, then less and less often.
 const HASHES_AFTER_MS: (u64, u64) = (5_000, 600_000);
 /// Pause after a proof that could not be made, or that has found damage again.
-const PROOF_PAUSE_MS: u64 = HOUR_MS / 6;
+const RESTORE_TEST_PAUSE_MS: u64 = HOUR_MS / 6;
 /// Pause after finding another cluster's repository.
 const FOREIGN_PAUSE_MS: u64 = 60_000;
 
@@ -23,7 +23,7 @@ impl Uploader {
         }
         let work = match self.state {
             State::Follower(_) => self.next_check(now)?,
-            State::Listing(_) => Work::Survey(Scope::RECENT, Written::default()),
+            State::Listing(_) => Work::RepositoryScan(Scope::RECENT, RecentUploads::default()),
             State::Uploading(..) => self.next_work(now)?,
         };
         (self.tasks.is_busy, self.schedule.began) = (true, now.mono_ms);
@@ -34,57 +34,75 @@ impl Uploader {
     fn next_work(&mut self, now: Now) -> Option<Work> {
         let (schedule, options) = (&mut self.schedule, &self.options);
         let cursor = self.state.cursor().expect("it is uploading");
-        if now.mono_ms >= schedule.survey_at.max(schedule.survey_not_before) {
+        if now.mono_ms >= schedule.scan_at.max(schedule.scan_not_before) {
             schedule.expected = cursor.restorable;
-            return Some(Work::Survey(schedule.scope(), cursor.written.clone()));
+            return Some(Work::RepositoryScan(
+                schedule.scope(),
+                cursor.written.clone(),
+            ));
         }
         // First, because the store may be full.
         if let Some(cleanup) = schedule.cleanup.take() {
             return Some(Work::Remove(cleanup));
         }
-        let (line, at, view) = (cursor.line, self.tail.last, self.view.clone());
-        let base = cursor.base.map_or(0, |base| base.index);
+        let (timeline, at, view) = (cursor.timeline, self.tail.last, self.view.clone());
+        let full_backup = cursor
+            .full_backup
+            .map_or(0, |full_backup| full_backup.index);
         let is_older = |since: u64, age| now.mono_ms.saturating_sub(since) >= age;
-        let is_unproven = |age| options.proves && cursor.proven_ms.is_none_or(|t| is_older(t, age));
-        let wants_proof =
-            is_unproven(options.interval_ms) && now.mono_ms >= schedule.proof_not_before;
-        let is_changed = self.tail.changed > base;
-        let log_bytes = self.tail.total_bytes - schedule.based.1;
-        let is_long = log_bytes >= options.sizes.base_after_bytes.max(2 * view.live_bytes());
-        let wants_base = !cursor.is_streaming()
-            || cursor.base_recipients != options.recipients
-            || is_changed && (is_long || is_older(schedule.based.0, options.interval_ms))
-            || wants_proof && !schedule.is_fresh && (is_changed || cursor.proven < base);
-        schedule.overdue.take_if(|_| !wants_base);
-        let is_provable = schedule.is_fresh && now.mono_ms >= schedule.proof_not_before;
-        if cursor.is_streaming() && (is_provable || wants_proof && !wants_base) {
-            let (index, time_ms) = (base, now.wall_ms);
-            return Some(Work::Prove {
-                line,
-                first: schedule.sound_from,
+        let is_unproven =
+            |age| options.tests_restores && cursor.verified_ms.is_none_or(|t| is_older(t, age));
+        let wants_restore_test =
+            is_unproven(options.interval_ms) && now.mono_ms >= schedule.restore_test_not_before;
+        let is_changed = self.tail.changed > full_backup;
+        let log_bytes = self.tail.total_bytes - schedule.full_backup_stored.1;
+        let is_long = log_bytes
+            >= options
+                .sizes
+                .full_backup_after_bytes
+                .max(2 * view.live_bytes());
+        let wants_full_backup = !cursor.is_streaming()
+            || cursor.full_backup_recipients != options.recipients
+            || is_changed
+                && (is_long || is_older(schedule.full_backup_stored.0, options.interval_ms))
+            || wants_restore_test
+                && !schedule.is_fresh
+                && (is_changed || cursor.verified < full_backup);
+        schedule.overdue.take_if(|_| !wants_full_backup);
+        let is_provable = schedule.is_fresh && now.mono_ms >= schedule.restore_test_not_before;
+        if cursor.is_streaming() && (is_provable || wants_restore_test && !wants_full_backup) {
+            let (index, time_ms) = (full_backup, now.wall_ms);
+            return Some(Work::TestRestore {
+                timeline,
+                first: schedule.intact_from,
                 written: cursor.written.clone(),
-                record: (cursor.proven < base).then_some(Kind::Proof { index, time_ms }),
+                record: (cursor.verified < full_backup)
+                    .then_some(Kind::RestoreTest { index, time_ms }),
             });
         }
-        if wants_base && now.mono_ms >= schedule.base_not_before {
-            let is_to_prove = is_unproven(options.interval_ms / 2);
-            (schedule.basing, schedule.is_fresh) = ((self.tail.total_bytes, is_to_prove), false);
+        if wants_full_backup && now.mono_ms >= schedule.full_backup_not_before {
+            let needs_restore_test = is_unproven(options.interval_ms / 2);
+            (schedule.basing, schedule.is_fresh) =
+                ((self.tail.total_bytes, needs_restore_test), false);
             self.tail.close();
             self.options.salt = self.options.salt.wrapping_add(1);
-            return Some(Work::Base(BaseJob {
-                line,
+            return Some(Work::FullBackup(FullBackupJob {
+                timeline,
                 at,
                 view,
                 id: self.options.salt,
                 recipients: self.options.recipients,
                 part_bytes: self.options.sizes.part_bytes,
-                is_to_prove,
+                needs_restore_test,
             }));
         }
-        let pause = schedule.hashed.1.saturating_sub(schedule.based.0);
+        let pause = schedule
+            .hashed
+            .1
+            .saturating_sub(schedule.full_backup_stored.0);
         let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
         let pause = pause.max(options.upload_interval_ms);
-        let is_unhashed = self.tail.changed > schedule.hashed.0.max(base);
+        let is_unhashed = self.tail.changed > schedule.hashed.0.max(full_backup);
         if is_unhashed && cursor.is_streaming() && is_older(schedule.hashed.1, pause) {
             (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
             schedule.to_hash = Some((at, view));
@@ -92,7 +110,7 @@ impl Uploader {
         }
         let stored = cursor.restorable.map_or(0, |point| point.index);
         let (at, view) = schedule.to_hash.take_if(|(at, _)| at.index <= stored)?;
-        Some(Work::Hashes(line, at, view))
+        Some(Work::Hashes(timeline, at, view))
     }
 
     /// Takes the result of [`Uploader::next_task`].
@@ -105,20 +123,22 @@ impl Uploader {
         let failure = match done.outcome {
             Outcome::Checked(outcome) => return self.checked(outcome, now),
             Outcome::Marked => return,
-            Outcome::Surveyed(Ok(survey)) => {
-                let refusal = self.surveyed(survey, now).err();
+            Outcome::Scanned(Ok(scan)) => {
+                let refusal = self.scanned(scan, now).err();
                 pause_ms = refusal.as_ref().map_or(0, |_| FOREIGN_PAUSE_MS);
                 refusal
             }
-            Outcome::Surveyed(Err(why)) => {
+            Outcome::Scanned(Err(why)) => {
                 if self.uploads.failures == 0 {
-                    self.schedule.survey_failed(why.clone(), now);
+                    self.schedule.scan_failed(why.clone(), now);
                 }
                 Some(why)
             }
-            Outcome::Based(at, outcome) => self.based(at, outcome, now).err(),
-            Outcome::Proven(outcome) => {
-                self.proven(outcome, now);
+            Outcome::FullBackupStored(at, outcome) => {
+                self.full_backup_stored(at, outcome, now).err()
+            }
+            Outcome::RestoreTested(outcome) => {
+                self.verified(outcome, now);
                 return;
             }
             Outcome::Hashed(outcome) => outcome.err(),
@@ -144,86 +164,89 @@ impl Uploader {
         if let Some(why) = &cleaned.refusal {
             self.counts.failures += u64::from(why.kind != StoreErrorKind::Denied);
             if self.schedule.undeletable == 0 {
-                self.notes.push(Note::Undeletable(why.to_string()));
+                self.events
+                    .push(UploaderEvent::Undeletable(why.to_string()));
             }
         }
         self.schedule.tidied(cleaned, now);
     }
 
     pub(super) fn fell_behind(&mut self, good: Option<Point>, now: Now) {
-        self.notes.push(Note::Gap(good));
+        self.events.push(UploaderEvent::Gap(good));
         let since = good.map_or(now.mono_ms, |good| now.at(good.time_ms));
         self.behind_since = Some(self.behind_since.map_or(since, |old| old.min(since)));
     }
 
     /// Replaces what the store has lost by a new base.
-    pub(super) fn damaged(&mut self, problem: Problem, now: Now) {
+    pub(super) fn corrupt(&mut self, problem: Problem, now: Now) {
         let cursor = self.state.cursor_mut().expect("a result of this epoch");
         cursor.lost(problem.good, self.tail.last.index);
-        (cursor.damage, cursor.proven) = (Some(problem.clone()), 0);
-        cursor.proven_ms = cursor.proven_ms.filter(|_| !self.options.proves);
-        self.schedule.sound_from = self.tail.last.index;
-        self.schedule.damaged(now);
-        self.counts.damages += 1;
+        (cursor.corruption, cursor.verified) = (Some(problem.clone()), 0);
+        cursor.verified_ms = cursor.verified_ms.filter(|_| !self.options.tests_restores);
+        self.schedule.intact_from = self.tail.last.index;
+        self.schedule.corrupt(now);
+        self.counts.corruptions += 1;
         let good = problem.good;
-        self.notes.push(Note::Damaged(problem));
+        self.events.push(UploaderEvent::Corrupt(problem));
         self.fell_behind(good, now);
     }
 
-    fn based(
+    fn full_backup_stored(
         &mut self,
         at: Point,
-        outcome: Result<Vec<Object>, FailedBase>,
+        outcome: Result<Vec<Object>, FailedFullBackup>,
         now: Now,
     ) -> Result<(), String> {
         let cursor = self.state.cursor_mut().expect("a result of this epoch");
         let schedule = &mut self.schedule;
-        schedule.base_ended(now);
-        let objects =
-            outcome.map_err(|failed| schedule.base_failed(&failed, cursor.is_streaming(), now))?;
+        schedule.full_backup_ended(now);
+        let objects = outcome
+            .map_err(|failed| schedule.full_backup_failed(&failed, cursor.is_streaming(), now))?;
         for object in objects {
             cursor.written.push(object);
         }
-        cursor.based(at);
-        (schedule.overdue, schedule.base_pause_ms) = (None, 0);
-        cursor.base_recipients = self.options.recipients;
-        cursor.damage.take_if(|_| !self.options.proves);
-        (schedule.based, schedule.is_fresh) =
+        cursor.full_backup_stored(at);
+        (schedule.overdue, schedule.full_backup_pause_ms) = (None, 0);
+        cursor.full_backup_recipients = self.options.recipients;
+        cursor.corruption.take_if(|_| !self.options.tests_restores);
+        (schedule.full_backup_stored, schedule.is_fresh) =
             ((schedule.began, schedule.basing.0), schedule.basing.1);
         schedule.hashed = (at.index, schedule.began);
         schedule.tidy_soon(now);
         self.flush_to = self.flush_to.max(at.index);
-        self.counts.bases += 1;
-        self.notes.push(Note::Based(at));
+        self.counts.full_backups += 1;
+        self.events.push(UploaderEvent::FullBackupStored(at));
         self.uploads.expedite(now);
         self.advanced();
         Ok(())
     }
 
-    fn proven(&mut self, outcome: Result<Vec<Problem>, String>, now: Now) {
+    fn verified(&mut self, outcome: Result<Vec<Problem>, String>, now: Now) {
         let cursor = self.state.cursor_mut().expect("a result of this epoch");
         let schedule = &mut self.schedule;
-        schedule.unprovable = None;
+        schedule.restore_test_error = None;
         match outcome.map(|problems| problems.into_iter().next()) {
             Ok(None) => {
-                cursor.proven = cursor.base.map_or(0, |base| base.index);
-                (cursor.proven_ms, cursor.damage) = (Some(schedule.began), None);
+                cursor.verified = cursor
+                    .full_backup
+                    .map_or(0, |full_backup| full_backup.index);
+                (cursor.verified_ms, cursor.corruption) = (Some(schedule.began), None);
                 schedule.is_fresh = false;
-                self.notes.push(Note::Proven);
+                self.events.push(UploaderEvent::RestoreTested);
             }
             Ok(Some(problem)) => {
-                if cursor.damage.is_some() {
-                    schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
+                if cursor.corruption.is_some() {
+                    schedule.restore_test_not_before = now.mono_ms + RESTORE_TEST_PAUSE_MS;
                 }
                 schedule.is_fresh = false;
-                self.damaged(problem, now);
+                self.corrupt(problem, now);
             }
             Err(why) => {
                 let why = format!("cannot run the restore test: {why}");
-                schedule.proof_not_before = now.mono_ms + PROOF_PAUSE_MS;
-                schedule.unprovable = Some(why.clone());
+                schedule.restore_test_not_before = now.mono_ms + RESTORE_TEST_PAUSE_MS;
+                schedule.restore_test_error = Some(why.clone());
                 self.counts.failures += 1;
-                self.notes.push(Note::Failed(why));
+                self.events.push(UploaderEvent::Failed(why));
             }
         }
     }

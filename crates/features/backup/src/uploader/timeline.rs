@@ -3,7 +3,7 @@
 //! The cluster ID is not enough: it follows from names and URLs, so two clusters can share it.
 
 use crate::tail::Tail;
-use crate::{History, Inventory, Line};
+use crate::{History, Inventory, Timeline};
 
 /// The newest entry of a timeline, compared with this member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,25 +21,25 @@ pub(super) enum Tip {
 pub(super) struct Writer {
     pub(super) cluster_id: u64,
     /// The timeline that it is writing now.
-    pub(super) current: Option<Line>,
+    pub(super) current: Option<Timeline>,
     /// The last timeline that it wrote, also before a restart.
-    pub(super) previous: Option<Line>,
+    pub(super) previous: Option<Timeline>,
     pub(super) is_sole_member: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     /// The timeline has this member's history.
-    Continue(Line),
+    Continue(Timeline),
     /// It is the only one that another member of this cluster can have written.
-    Assume(Line),
-    Begin(Line),
+    Assume(Timeline),
+    Begin(Timeline),
     /// The repository belongs to the cluster with this ID.
     Foreign(u64),
 }
 
 /// Compares each timeline with `tail`. Oldest first.
-pub(super) fn tips(inventory: &Inventory, tail: &mut Tail) -> Vec<(Line, Tip)> {
+pub(super) fn tips(inventory: &Inventory, tail: &mut Tail) -> Vec<(Timeline, Tip)> {
     let mut compare = |history: &History| {
         let Some(tip) = history.tip() else {
             return Tip::Empty;
@@ -52,33 +52,36 @@ pub(super) fn tips(inventory: &Inventory, tail: &mut Tail) -> Vec<(Line, Tip)> {
             Some(false) | None => Tip::Differs,
         }
     };
-    let lines = inventory.lines.iter();
-    lines
-        .map(|(line, history)| (*line, compare(history)))
+    let timelines = inventory.timelines.iter();
+    timelines
+        .map(|(timeline, history)| (*timeline, compare(history)))
         .collect()
 }
 
-pub(super) fn choose(tips: &[(Line, Tip)], writer: Writer) -> Choice {
+pub(super) fn choose(tips: &[(Timeline, Tip)], writer: Writer) -> Choice {
     let cluster_id = writer.cluster_id;
     // Of two clusters that take the same number at once, the lower ID keeps it.
-    let is_valid = |line: Line| {
+    let is_valid = |timeline: Timeline| {
         !tips
             .iter()
-            .any(|(o, _)| o.number == line.number && *o < line)
+            .any(|(o, _)| o.number == timeline.number && *o < timeline)
     };
     if let Some((owner, _)) = tips.first()
         && !tips
             .iter()
-            .any(|(line, _)| line.is_kin(cluster_id) && is_valid(*line))
+            .any(|(timeline, _)| timeline.is_related_to(cluster_id) && is_valid(*timeline))
     {
         return Choice::Foreign(owner.cluster_id);
     }
     // Former members that regain a quorum must not compete with the recovered cluster.
     for (own, _) in tips
         .iter()
-        .filter(|(line, _)| line.cluster_id == cluster_id)
+        .filter(|(timeline, _)| timeline.cluster_id == cluster_id)
     {
-        if let Some((successor, _)) = tips.iter().find(|(line, _)| own.is_replaced_by(*line)) {
+        if let Some((successor, _)) = tips
+            .iter()
+            .find(|(timeline, _)| own.is_replaced_by(*timeline))
+        {
             return Choice::Foreign(successor.cluster_id);
         }
     }
@@ -89,24 +92,24 @@ pub(super) fn choose(tips: &[(Line, Tip)], writer: Writer) -> Choice {
         return Choice::Continue(current);
     }
     let mut ours = tips.to_vec();
-    ours.retain(|(line, _)| line.cluster_id == cluster_id && is_valid(*line));
-    if let Some((line, _)) = ours.iter().rfind(|(_, tip)| *tip == Tip::Matches) {
-        return Choice::Continue(*line);
+    ours.retain(|(timeline, _)| timeline.cluster_id == cluster_id && is_valid(*timeline));
+    if let Some((timeline, _)) = ours.iter().rfind(|(_, tip)| *tip == Tip::Matches) {
+        return Choice::Continue(*timeline);
     }
     let older = ours.iter().filter(|(_, tip)| *tip == Tip::Older).count();
     let previous = writer
         .previous
-        .filter(|line| ours.contains(&(*line, Tip::Older)));
+        .filter(|timeline| ours.contains(&(*timeline, Tip::Older)));
     match (previous, ours.last()) {
-        (Some(line), _) | (None, Some(&(line, Tip::Empty))) => Choice::Continue(line),
-        (None, Some(&(line, Tip::Older))) if older == 1 && !writer.is_sole_member => {
-            Choice::Assume(line)
+        (Some(timeline), _) | (None, Some(&(timeline, Tip::Empty))) => Choice::Continue(timeline),
+        (None, Some(&(timeline, Tip::Older))) if older == 1 && !writer.is_sole_member => {
+            Choice::Assume(timeline)
         }
         _ => {
             let number = tips
                 .last()
-                .map_or(1, |(line, _)| line.number.saturating_add(1));
-            Choice::Begin(Line { number, cluster_id })
+                .map_or(1, |(timeline, _)| timeline.number.saturating_add(1));
+            Choice::Begin(Timeline { number, cluster_id })
         }
     }
 }
@@ -124,8 +127,8 @@ mod tests {
         is_sole_member: false,
     };
 
-    fn line(number: u32) -> Line {
-        Line {
+    fn timeline(number: u32) -> Timeline {
+        Timeline {
             number,
             cluster_id: 7,
         }
@@ -138,31 +141,31 @@ mod tests {
             ..WRITER
         };
         let restarted = Writer {
-            previous: Some(line(1)),
+            previous: Some(timeline(1)),
             ..sole
         };
         let running = Writer {
-            current: Some(line(1)),
+            current: Some(timeline(1)),
             ..restarted
         };
         let cases: [(&[Tip], Writer, Choice); 14] = [
-            (&[], WRITER, Begin(line(1))),
-            (&[], running, Continue(line(1))),
-            (&[Empty], WRITER, Continue(line(1))),
-            (&[Matches], sole, Continue(line(1))),
-            (&[Matches, Empty], sole, Continue(line(1))),
-            (&[Matches, Older], sole, Continue(line(1))),
-            (&[Differs], restarted, Begin(line(2))),
-            (&[Differs], running, Begin(line(2))),
-            (&[Older], WRITER, Assume(line(1))),
-            (&[Older], sole, Begin(line(2))),
-            (&[Older, Older], restarted, Continue(line(1))),
-            (&[Older, Older], WRITER, Begin(line(3))),
-            (&[Older, Differs], WRITER, Begin(line(3))),
-            (&[Differs, Older], WRITER, Assume(line(2))),
+            (&[], WRITER, Begin(timeline(1))),
+            (&[], running, Continue(timeline(1))),
+            (&[Empty], WRITER, Continue(timeline(1))),
+            (&[Matches], sole, Continue(timeline(1))),
+            (&[Matches, Empty], sole, Continue(timeline(1))),
+            (&[Matches, Older], sole, Continue(timeline(1))),
+            (&[Differs], restarted, Begin(timeline(2))),
+            (&[Differs], running, Begin(timeline(2))),
+            (&[Older], WRITER, Assume(timeline(1))),
+            (&[Older], sole, Begin(timeline(2))),
+            (&[Older, Older], restarted, Continue(timeline(1))),
+            (&[Older, Older], WRITER, Begin(timeline(3))),
+            (&[Older, Differs], WRITER, Begin(timeline(3))),
+            (&[Differs, Older], WRITER, Assume(timeline(2))),
         ];
         for (row, (tips, writer, expected)) in cases.into_iter().enumerate() {
-            let tips: Vec<_> = (1..).map(line).zip(tips.iter().copied()).collect();
+            let tips: Vec<_> = (1..).map(timeline).zip(tips.iter().copied()).collect();
             assert_eq!(choose(&tips, writer), expected, "row {row}");
         }
     }
@@ -170,23 +173,29 @@ mod tests {
     #[test]
     fn a_recovery_ends_the_old_timeline_but_a_restore_does_not() {
         let beside = |cluster_id| {
-            let later = Line {
+            let later = Timeline {
                 number: 2,
                 cluster_id,
             };
-            choose(&[(line(1), Matches), (later, Differs)], WRITER)
+            choose(&[(timeline(1), Matches), (later, Differs)], WRITER)
         };
-        assert_eq!(beside(line(1).heir(&[1])), Continue(line(1)));
-        assert_eq!(beside(line(1).successor(5)), Foreign(line(1).successor(5)));
+        assert_eq!(
+            beside(timeline(1).restored_cluster_id(&[1])),
+            Continue(timeline(1))
+        );
+        assert_eq!(
+            beside(timeline(1).successor(5)),
+            Foreign(timeline(1).successor(5))
+        );
     }
 
     #[test]
     fn only_the_owner_and_clusters_restored_from_it_may_write() {
-        let rival = Line {
+        let rival = Timeline {
             number: 1,
             cluster_id: 8,
         };
-        let tips = [(line(1), Differs), (rival, Matches)];
+        let tips = [(timeline(1), Differs), (rival, Matches)];
         let of = |cluster_id| {
             choose(
                 &tips,
@@ -197,7 +206,7 @@ mod tests {
             )
         };
         assert_eq!([of(8), of(9)], [Foreign(7); 2]);
-        let (number, cluster_id) = (2, line(1).heir(&[1]));
-        assert_eq!(of(cluster_id), Begin(Line { number, cluster_id }));
+        let (number, cluster_id) = (2, timeline(1).restored_cluster_id(&[1]));
+        assert_eq!(of(cluster_id), Begin(Timeline { number, cluster_id }));
     }
 }

@@ -29,7 +29,7 @@ use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 use transport::listen::{Listener, SocketOptions};
 use transport::url::Url;
-use transport::{Answering, Caller, Handler, Incoming, Protocols, Transport, json, streams};
+use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport, json, streams};
 
 use crate::{API, HOME, files, guard, keys};
 use cluster::{Cluster, Visitor};
@@ -94,7 +94,7 @@ fn secret() -> String {
 }
 
 impl Handler for Server {
-    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, _: Rc<Caller>) -> Answering {
+    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, _: Rc<Caller>) -> ResponseFuture {
         Box::pin(async move {
             self.answer(&head, body)
                 .await

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use logging::{Level, LogConfig, Logger, Note};
+use logging::{Level, LogConfig, LogRecord, Logger};
 use machine::service_manager;
 use tokio::net::TcpStream;
 use transport::dial::{connect_any, prepare};
@@ -47,7 +47,7 @@ pub fn run(options: Options) -> Result<Infallible, String> {
     log.map_err(|why| format!("cannot open the log: {why}"))?
         .install();
     let command_line: Vec<String> = std::env::args().collect();
-    logging::note(&Note::new(Level::Info, "Running: ").with("args", command_line));
+    logging::note(&LogRecord::new(Level::Info, "Running: ").with("args", command_line));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
@@ -130,7 +130,8 @@ impl Gateway {
             .collect();
         let servers = Arc::new(Servers::new(servers, retry_delay));
         logging::note(
-            &Note::new(Level::Info, "ready to proxy client requests").with("endpoints", addresses),
+            &LogRecord::new(Level::Info, "ready to proxy client requests")
+                .with("endpoints", addresses),
         );
         Ok(Gateway { listener, servers })
     }

@@ -12,12 +12,17 @@ use transport::grpc::frame::{self, Messages};
 use transport::grpc::metadata::Metadata;
 use transport::grpc::refusals::{is_grpc, need_grpc, refuse, unknown};
 use transport::grpc::status::Status;
-use transport::{Answering, Caller, Handler, Incoming, Protocols};
+use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture};
 
 use super::{Proxy, Requests, calls, json, monitoring};
 
 impl Handler for Proxy {
-    fn handle(self: Rc<Self>, head: Rc<Parts>, body: Incoming, caller: Rc<Caller>) -> Answering {
+    fn handle(
+        self: Rc<Self>,
+        head: Rc<Parts>,
+        body: Incoming,
+        caller: Rc<Caller>,
+    ) -> ResponseFuture {
         let is_for_clients = caller.protocols != Protocols::Metrics;
         if is_for_clients && is_grpc(&head) {
             return Box::pin(async move {

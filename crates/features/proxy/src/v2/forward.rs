@@ -19,7 +19,7 @@ use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};
 use transport::url::Url;
 
 use super::endpoints::Endpoints;
-use super::local_response::Own;
+use super::local_response::LocalResponse;
 use super::metrics::{Dropped, Metrics};
 use super::upstream::{Upstream, UpstreamResponse};
 use super::wire::Wire;
@@ -85,7 +85,7 @@ impl Forwarder {
                 Ok(None) => break,
                 Err(status) => {
                     let _ = client
-                        .write(&Own::refusal(status).into_bytes("GET", false))
+                        .write(&LocalResponse::refusal(status).into_bytes("GET", false))
                         .await;
                     break;
                 }
@@ -116,20 +116,22 @@ impl Forwarder {
         // It makes a list of members.
         let is_new = percent_decode_str(path).eq(*b"/new");
         let mut own = match (asked.access.refusal(is_new), path, asked.method.as_str()) {
-            (Some(refusal), ..) => Own::no_access(refusal),
+            (Some(refusal), ..) => LocalResponse::no_access(refusal),
             // A member with another list would allow the request that follows.
-            (_, _, "OPTIONS") if asked.access.is_restricted() => Own::new(200, "", ""),
-            (_, "/metrics", _) => Own::metrics(self.metrics.page(), &request.headers),
-            (_, _, method) if self.readonly && (method != "GET" || is_new) => Own::new(501, "", ""),
+            (_, _, "OPTIONS") if asked.access.is_restricted() => LocalResponse::new(200, "", ""),
+            (_, "/metrics", _) => LocalResponse::metrics(self.metrics.page(), &request.headers),
+            (_, _, method) if self.readonly && (method != "GET" || is_new) => {
+                LocalResponse::new(501, "", "")
+            }
             (_, "/v2/config/local/proxy", "GET") => {
                 let urls = self.endpoints.available(Instant::now());
                 let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();
-                Own::text(format!("{}\n", serde_json::json!({ "endpoints": urls })))
+                LocalResponse::text(format!("{}\n", serde_json::json!({ "endpoints": urls })))
             }
-            (_, "/v2/config/local/proxy", _) => Own::only_get(),
+            (_, "/v2/config/local/proxy", _) => LocalResponse::only_get(),
             _ if request.headers.words(FORWARDED_FOR).count() >= HOPS_MAX => {
                 tracing::warn!("{PROXY_LOOP}");
-                Own::error(508, PROXY_LOOP)
+                LocalResponse::error(508, PROXY_LOOP)
             }
             _ => {
                 let request = outgoing(request, &body, remote);
@@ -169,13 +171,16 @@ impl Forwarder {
         client: &mut Wire<Stream>,
         asked: &RequestContext,
         request: &[u8],
-    ) -> Result<Result<(), Own>, Ended> {
+    ) -> Result<Result<(), LocalResponse>, Ended> {
         let (begun, method) = (Instant::now(), asked.method.as_str());
         self.metrics.incoming(method);
         let endpoints = self.endpoints.available(begun);
         if endpoints.is_empty() {
             self.metrics.dropped(method, Dropped::ZeroEndpoints);
-            return Ok(Err(Own::error(503, "zero endpoints currently available")));
+            return Ok(Err(LocalResponse::error(
+                503,
+                "zero endpoints currently available",
+            )));
         }
         let mut tried = 0;
         for url in &endpoints {
@@ -202,7 +207,7 @@ impl Forwarder {
         }
         self.metrics.dropped(method, Dropped::FailedGettingResponse);
         let why = format!("unable to get response from {tried} endpoint(s)");
-        Ok(Err(Own::error(502, &why)))
+        Ok(Err(LocalResponse::error(502, &why)))
     }
 
     async fn pass_on(

@@ -7,7 +7,7 @@ use transport::http_message::Headers;
 
 /// A whole answer.
 #[derive(Debug)]
-pub struct Own {
+pub struct LocalResponse {
     status: u16,
     pub headers: Headers,
     body: Vec<u8>,
@@ -15,7 +15,7 @@ pub struct Own {
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-impl Own {
+impl LocalResponse {
     /// `kind` is the content type, or empty.
     pub fn new(status: u16, kind: &str, body: impl Into<Vec<u8>>) -> Self {
         let mut headers = Headers::default();
@@ -23,7 +23,7 @@ impl Own {
             headers.add("Content-Type", kind);
         }
         headers.add(NOSNIFF.0, NOSNIFF.1);
-        Own {
+        LocalResponse {
             status,
             headers,
             body: body.into(),
@@ -31,13 +31,13 @@ impl Own {
     }
 
     pub fn text(body: String) -> Self {
-        Own::new(200, TEXT, body)
+        LocalResponse::new(200, TEXT, body)
     }
 
     /// The page of metrics, compressed if the request's headers ask for it.
     pub fn metrics(page: Page, request: &Headers) -> Self {
         let (headers, body) = page.into_response(request.values("accept-encoding"));
-        let mut own = Own::new(200, "", body);
+        let mut own = LocalResponse::new(200, "", body);
         for (name, value) in headers {
             own.headers.add(name, *value);
         }
@@ -47,25 +47,25 @@ impl Own {
     /// An error in the shape of etcd's `httptypes.HTTPError`.
     pub fn error(status: u16, why: &str) -> Self {
         let text = serde_json::json!({ "message": format!("httpproxy: {why}") });
-        Own::new(status, "application/json", text.to_string())
+        LocalResponse::new(status, "application/json", text.to_string())
     }
 
     /// The answer to a method that a path does not have.
     pub fn only_get() -> Self {
-        let mut own = Own::new(405, TEXT, "Method Not Allowed\n");
+        let mut own = LocalResponse::new(405, TEXT, "Method Not Allowed\n");
         own.headers.add("Allow", "GET");
         own
     }
 
     /// The answer to what is no request. The connection ends with it.
     pub fn refusal(status: u16) -> Self {
-        Own::new(status, TEXT, format!("{status} {}", reason(status)))
+        LocalResponse::new(status, TEXT, format!("{status} {}", reason(status)))
     }
 
     /// The answer to a host name or an origin that is not listed.
     pub fn no_access(refusal: OriginError) -> Self {
         let status = refusal.status.as_u16();
-        Own::new(status, refusal.content_type, refusal.body.into_owned())
+        LocalResponse::new(status, refusal.content_type, refusal.body.into_owned())
     }
 
     pub fn into_bytes(mut self, method: &str, keeps_alive: bool) -> Vec<u8> {

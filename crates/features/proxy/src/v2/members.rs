@@ -203,11 +203,11 @@ async fn discover(source: &Source) -> Result<Vec<Url>, String> {
     match source {
         Source::Peers(urls) => Ok(urls.clone()),
         Source::Srv { domain, name } => {
-            let asking = srv::Asking {
+            let local_member = srv::LocalMember {
                 name: "",
                 advertised: &[],
             };
-            let members = srv::members(domain, name, asking).await;
+            let members = srv::members(domain, name, local_member).await;
             members
                 .map(urls)
                 .map_err(|why| format!("error setting up initial cluster: {why}"))

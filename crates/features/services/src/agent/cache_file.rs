@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use go::{quote, unquote};
 
-use crate::directory::{Api, Directory, Key, Life};
+use crate::directory::{Api, Directory, Key, Lifetime};
 use crate::follow::Mirror;
 
 const NAME: &str = "services.copy";
@@ -28,18 +28,18 @@ struct Copy {
     /// The user who has read the keys. Another user must not serve them.
     user: String,
     revision: i64,
-    keys: Vec<(Key, Bytes, Life)>,
+    keys: Vec<(Key, Bytes, Lifetime)>,
 }
 
-pub(crate) struct CopyFile {
+pub(crate) struct CacheFile {
     folder: PathBuf,
     user: String,
     /// Keeps other agents out.
     _lock: File,
 }
 
-impl CopyFile {
-    pub(crate) fn open(folder: &Path, user: String) -> io::Result<CopyFile> {
+impl CacheFile {
+    pub(crate) fn open(folder: &Path, user: String) -> io::Result<CacheFile> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -47,7 +47,7 @@ impl CopyFile {
         let lock = create(&folder.join("agent.lock"))?;
         lock.try_lock()
             .map_err(|_| io::Error::other("in use by another agent"))?;
-        Ok(CopyFile {
+        Ok(CacheFile {
             folder: folder.to_owned(),
             user,
             _lock: lock,
@@ -80,8 +80,8 @@ impl CopyFile {
         };
         tracing::info!(path, keys = copy.keys.len(), "serving from the disk cache");
         mirror.change(|directory| {
-            for (key, value, life) in copy.keys {
-                directory.put(key.api, &key.bytes, &value, life);
+            for (key, value, lifetime) in copy.keys {
+                directory.put(key.api, &key.bytes, &value, lifetime);
             }
         });
         mirror.revision.set(copy.revision);
@@ -118,7 +118,7 @@ impl CopyFile {
 }
 
 struct Keeper<'a> {
-    file: &'a CopyFile,
+    file: &'a CacheFile,
     mirror: &'a Mirror,
     /// The index of the directory that the file has.
     written: u64,
@@ -203,11 +203,11 @@ fn encode(copy: &Copy) -> String {
         copy.revision,
         quote(&copy.user)
     );
-    for (key, value, life) in &copy.keys {
-        let (api, lease) = match (key.api, *life) {
-            (Api::V3, Life::Lease(id)) => ("v3", id),
+    for (key, value, lifetime) in &copy.keys {
+        let (api, lease) = match (key.api, *lifetime) {
+            (Api::V3, Lifetime::Lease(id)) => ("v3", id),
             (Api::V3, _) => ("v3", 0),
-            (Api::V2, life) => ("v2", i64::from(life != Life::Lasting)),
+            (Api::V2, lifetime) => ("v2", i64::from(lifetime != Lifetime::Lasting)),
         };
         text += &format!("{api} {lease} {} {}\n", quote(&key.bytes), quote(value));
     }
@@ -243,10 +243,10 @@ fn decode_lines(bytes: &[u8]) -> Option<Copy> {
         let (lease, rest) = rest.split_once(' ')?;
         let (key, rest) = unquote(rest)?;
         let (value, _) = unquote(rest.strip_prefix(' ')?)?;
-        let (api, life) = match (api, lease.parse().ok()?) {
-            ("v3", id) => (Api::V3, Life::of_lease(id)),
-            ("v2", 0) => (Api::V2, Life::Lasting),
-            ("v2", _) => (Api::V2, Life::Until { ms: 0 }),
+        let (api, lifetime) = match (api, lease.parse().ok()?) {
+            ("v3", id) => (Api::V3, Lifetime::of_lease(id)),
+            ("v2", 0) => (Api::V2, Lifetime::Lasting),
+            ("v2", _) => (Api::V2, Lifetime::Until { ms: 0 }),
             _ => return None,
         };
         Some((
@@ -255,7 +255,7 @@ fn decode_lines(bytes: &[u8]) -> Option<Copy> {
                 bytes: key.into(),
             },
             value.into(),
-            life,
+            lifetime,
         ))
     });
     Some(Copy {
@@ -276,7 +276,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         fs::write(folder.path().join(NAME), bytes).expect("written");
         let mirror = Mirror::new(Prefixes::default(), true, crate::Host::standalone());
-        CopyFile::open(folder.path(), user.to_owned())
+        CacheFile::open(folder.path(), user.to_owned())
             .expect("opened")
             .restore(&mirror);
         mirror.known().map(|directory| directory.stored().count())
@@ -284,14 +284,14 @@ mod tests {
 
     #[test]
     fn a_file_of_version_1_is_read_and_written_as_ever() {
-        let key = |api, key: &'static str, value: &'static str, life| {
+        let key = |api, key: &'static str, value: &'static str, lifetime| {
             (
                 Key {
                     api,
                     bytes: key.into(),
                 },
                 value.into(),
-                life,
+                lifetime,
             )
         };
         let expected = Copy {
@@ -302,14 +302,19 @@ mod tests {
                     Api::V3,
                     "/skydns/org/example/a",
                     r#"{"host":"10.0.0.9"}"#,
-                    Life::Lasting,
+                    Lifetime::Lasting,
                 ),
-                key(Api::V3, "services/web/é", "10.0.0.7:80\n", Life::Lease(-7)),
+                key(
+                    Api::V3,
+                    "services/web/é",
+                    "10.0.0.7:80\n",
+                    Lifetime::Lease(-7),
+                ),
                 key(
                     Api::V2,
                     "/services/web/2",
                     "10.0.0.8:80",
-                    Life::Until { ms: 0 },
+                    Lifetime::Until { ms: 0 },
                 ),
             ],
         };
@@ -334,8 +339,8 @@ mod tests {
     #[test]
     fn two_agents_do_not_share_a_folder() {
         let folder = tempfile::tempdir().expect("a folder");
-        let _first = CopyFile::open(folder.path(), String::new()).expect("opened");
-        assert!(CopyFile::open(folder.path(), String::new()).is_err());
+        let _first = CacheFile::open(folder.path(), String::new()).expect("opened");
+        assert!(CacheFile::open(folder.path(), String::new()).is_err());
     }
 
     #[test]

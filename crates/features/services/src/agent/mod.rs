@@ -15,7 +15,7 @@ use crate::follow::Source;
 use crate::layout::Prefixes;
 use crate::server::{Host, Ports, Server};
 use crate::settings::Settings;
-use cache_file::CopyFile;
+use cache_file::CacheFile;
 use client::Client as _;
 pub use files::ReadDocuments;
 
@@ -68,7 +68,7 @@ impl Agent {
             let ports = Ports::bind(&settings)
                 .await
                 .map_err(|(option, why)| format!("--{option}: {why}"))?;
-            let copy = CopyFile::open(&data_dir, source.user().unwrap_or_default());
+            let copy = CacheFile::open(&data_dir, source.user().unwrap_or_default());
             let copy = copy.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
             server = Some(Server::with_copy(
                 settings,

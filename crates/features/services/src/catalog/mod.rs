@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use transport::grpc::body::Body;
-use transport::{Answering, Caller, Handler, Incoming, origins};
+use transport::{Caller, Handler, Incoming, ResponseFuture, origins};
 
 use crate::directory::Directory;
 use crate::follow::Mirror;
@@ -65,7 +65,7 @@ impl Query {
 }
 
 impl Handler for Catalog {
-    fn handle(self: Rc<Self>, head: Rc<Parts>, _: Incoming, caller: Rc<Caller>) -> Answering {
+    fn handle(self: Rc<Self>, head: Rc<Parts>, _: Incoming, caller: Rc<Caller>) -> ResponseFuture {
         Box::pin(async move {
             // Otherwise a client that has left would keep its connection for the whole wait.
             caller.cancel_on_half_close();

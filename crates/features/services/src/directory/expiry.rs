@@ -18,7 +18,7 @@ const ASK_EVERY_MS: u64 = 1_000;
 
 /// The cause that ends a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Life {
+pub(crate) enum Lifetime {
     Lasting,
     Lease(i64),
     /// A key of the v2 API with a TTL, which lives at least until this time.
@@ -27,24 +27,28 @@ pub(crate) enum Life {
     },
 }
 
-impl Life {
-    pub(crate) fn of_lease(id: i64) -> Life {
+impl Lifetime {
+    pub(crate) fn of_lease(id: i64) -> Lifetime {
         if id == 0 {
-            Life::Lasting
+            Lifetime::Lasting
         } else {
-            Life::Lease(id)
+            Lifetime::Lease(id)
         }
     }
 
-    pub(super) fn is_like(self, other: Life) -> bool {
-        self == other || matches!((self, other), (Life::Until { .. }, Life::Until { .. }))
+    pub(super) fn is_like(self, other: Lifetime) -> bool {
+        self == other
+            || matches!(
+                (self, other),
+                (Lifetime::Until { .. }, Lifetime::Until { .. })
+            )
     }
 
     fn holder(self, key: &Key) -> Option<Holder> {
         match self {
-            Life::Lasting => None,
-            Life::Lease(id) => Some(Holder::Lease(id)),
-            Life::Until { .. } => Some(Holder::V2Key(key.bytes.clone())),
+            Lifetime::Lasting => None,
+            Lifetime::Lease(id) => Some(Holder::Lease(id)),
+            Lifetime::Until { .. } => Some(Holder::V2Key(key.bytes.clone())),
         }
     }
 }
@@ -73,8 +77,8 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    pub(super) fn hold(&mut self, key: &Key, life: Life) -> Option<Rc<Expiry>> {
-        let holder = life.holder(key)?;
+    pub(super) fn hold(&mut self, key: &Key, lifetime: Lifetime) -> Option<Rc<Expiry>> {
+        let holder = lifetime.holder(key)?;
         let (expiry, keys) = self.held.entry(holder.clone()).or_insert_with(|| {
             let (ends_ms, quiet_until_ms) = Default::default();
             (
@@ -88,8 +92,8 @@ impl Expiries {
         });
         *keys += 1;
         let (expiry, is_new) = (expiry.clone(), *keys == 1);
-        match life {
-            Life::Until { ms } => expiry.ends_ms.set(ms),
+        match lifetime {
+            Lifetime::Until { ms } => expiry.ends_ms.set(ms),
             _ if is_new => self.want(&expiry),
             _ => {}
         }
@@ -97,14 +101,14 @@ impl Expiries {
     }
 
     /// Takes the new end of a key that was put again with the same value.
-    pub(super) fn learn(&self, key: &Key, life: Life) {
-        if let (Life::Until { ms }, Some(holder)) = (life, life.holder(key)) {
+    pub(super) fn learn(&self, key: &Key, lifetime: Lifetime) {
+        if let (Lifetime::Until { ms }, Some(holder)) = (lifetime, lifetime.holder(key)) {
             self.held[&holder].0.ends_ms.set(ms);
         }
     }
 
-    pub(super) fn release(&mut self, key: &Key, life: Life) {
-        let Some(holder) = life.holder(key) else {
+    pub(super) fn release(&mut self, key: &Key, lifetime: Lifetime) {
+        let Some(holder) = lifetime.holder(key) else {
             return;
         };
         let (_, keys) = self.held.get_mut(&holder).expect("the key held it");

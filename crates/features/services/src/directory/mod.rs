@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
-pub(crate) use expiry::{Expiries, Expiry, Holder, Life};
+pub(crate) use expiry::{Expiries, Expiry, Holder, Lifetime};
 
 /// Estimate of what a key takes beside its own bytes.
 const KEY_OVERHEAD: usize = 512;
@@ -75,7 +75,7 @@ impl Service {
 struct Stored {
     /// Empty if it is left out.
     value: Bytes,
-    life: Life,
+    lifetime: Lifetime,
     content: Content,
     /// Its part of [`Directory::bytes`].
     bytes: usize,
@@ -85,7 +85,7 @@ struct Stored {
 enum Content {
     Instance(Rc<Entry>),
     Sky,
-    LeftOut(String),
+    IgnoredKey(String),
 }
 
 #[derive(Debug)]
@@ -132,7 +132,13 @@ impl Directory {
     }
 
     /// Stores a key. Returns the reason if it is left out, unless it was so before.
-    pub(crate) fn put(&mut self, api: Api, key: &[u8], value: &[u8], life: Life) -> Option<String> {
+    pub(crate) fn put(
+        &mut self,
+        api: Api,
+        key: &[u8],
+        value: &[u8],
+        lifetime: Lifetime,
+    ) -> Option<String> {
         // Copies, because a slice would keep its whole message in memory.
         let key = Key {
             api,
@@ -140,11 +146,11 @@ impl Directory {
         };
         let before = match self.keys.get(&key) {
             Some(Stored {
-                content: Content::LeftOut(why),
+                content: Content::IgnoredKey(why),
                 ..
             }) => Some(why.clone()),
-            Some(known) if known.value == value && known.life.is_like(life) => {
-                self.expiries.learn(&key, life);
+            Some(known) if known.value == value && known.lifetime.is_like(lifetime) => {
+                self.expiries.learn(&key, lifetime);
                 return None;
             }
             _ => None,
@@ -157,10 +163,10 @@ impl Directory {
         }
         self.index += 1;
         let content = self
-            .add(&key, value, life)?
-            .unwrap_or_else(Content::LeftOut);
+            .add(&key, value, lifetime)?
+            .unwrap_or_else(Content::IgnoredKey);
         let (value, news) = match &content {
-            Content::LeftOut(why) => (Bytes::new(), Some(why.clone())),
+            Content::IgnoredKey(why) => (Bytes::new(), Some(why.clone())),
             _ => (Bytes::copy_from_slice(value), None),
         };
         let bytes = size_of_key(&key, &value, &content);
@@ -169,7 +175,7 @@ impl Directory {
             key,
             Stored {
                 value,
-                life,
+                lifetime,
                 content,
                 bytes,
             },
@@ -201,12 +207,17 @@ impl Directory {
     }
 
     /// Enters a key into the tables. `None`: it is below no prefix.
-    fn add(&mut self, key: &Key, value: &[u8], life: Life) -> Option<Result<Content, String>> {
+    fn add(
+        &mut self,
+        key: &Key,
+        value: &[u8],
+        lifetime: Lifetime,
+    ) -> Option<Result<Content, String>> {
         let Some(parts) = self.prefixes.split(&key.bytes) else {
             let place = sky_place(key)?;
             return Some(SkyRecord::parse(value).map(|record| {
                 let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
-                let expiry = self.expiries.hold(key, life);
+                let expiry = self.expiries.hold(key, lifetime);
                 self.sky.insert(
                     place,
                     SkyEntry {
@@ -226,7 +237,7 @@ impl Directory {
                 spelling: name.into(),
                 id: id.into(),
                 instance,
-                expiry: self.expiries.hold(key, life),
+                expiry: self.expiries.hold(key, lifetime),
             });
             if name.contains('.') {
                 self.dotted.insert(reversed(&entry.service));
@@ -249,14 +260,14 @@ impl Directory {
         self.index += 1;
         self.bytes -= stored.bytes;
         match stored.content {
-            Content::LeftOut(_) => return,
+            Content::IgnoredKey(_) => return,
             Content::Sky => {
                 let removed = sky_place(key).and_then(|place| self.sky.remove(&place));
                 assert!(removed.is_some(), "each record is in the table");
             }
             Content::Instance(entry) => self.remove_instance(&entry),
         }
-        self.expiries.release(key, stored.life);
+        self.expiries.release(key, stored.lifetime);
     }
 
     fn remove_instance(&mut self, entry: &Entry) {
@@ -346,18 +357,18 @@ impl Directory {
         self.keys
             .iter()
             .filter_map(|(key, stored)| match &stored.content {
-                Content::LeftOut(why) => Some((key, why.as_str())),
+                Content::IgnoredKey(why) => Some((key, why.as_str())),
                 _ => None,
             })
     }
 
     /// All that is served, as it was put.
-    pub(crate) fn stored(&self) -> impl Iterator<Item = (Key, Bytes, Life)> {
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (Key, Bytes, Lifetime)> {
         let served = self
             .keys
             .iter()
             .filter(|(_, stored)| !stored.value.is_empty());
-        served.map(|(key, stored)| (key.clone(), stored.value.clone(), stored.life))
+        served.map(|(key, stored)| (key.clone(), stored.value.clone(), stored.lifetime))
     }
 }
 
@@ -367,7 +378,7 @@ fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
             key.bytes.len() + 2 * entry.service.len() + entry.instance.heap_bytes()
         }
         Content::Sky => 3 * key.bytes.len() + value.len(),
-        Content::LeftOut(why) => why.len(),
+        Content::IgnoredKey(why) => why.len(),
     };
     KEY_OVERHEAD + key.bytes.len() + value.len() + parsed
 }

@@ -7,7 +7,7 @@ use crate::listing::Listing;
 pub(crate) fn directory(keys: &[(&str, &str)]) -> Directory {
     let mut directory = Directory::new(Prefixes::default(), 1, usize::MAX);
     for (key, value) in keys {
-        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Life::Lasting);
+        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting);
     }
     directory
 }
@@ -50,13 +50,16 @@ fn any_history_gives_the_directory_of_its_last_keys() {
             });
             last.remove(key);
         } else {
-            let (value, life) = (values[pick(values.len())], Life::of_lease(pick(3) as i64));
-            changed.put(Api::V3, key.as_bytes(), value.as_bytes(), life);
-            last.insert(key, (value, life));
+            let (value, lifetime) = (
+                values[pick(values.len())],
+                Lifetime::of_lease(pick(3) as i64),
+            );
+            changed.put(Api::V3, key.as_bytes(), value.as_bytes(), lifetime);
+            last.insert(key, (value, lifetime));
         }
         let mut fresh = directory(&[]);
-        for (key, (value, life)) in &last {
-            fresh.put(Api::V3, key.as_bytes(), value.as_bytes(), *life);
+        for (key, (value, lifetime)) in &last {
+            fresh.put(Api::V3, key.as_bytes(), value.as_bytes(), *lifetime);
         }
         assert_eq!(facts(&changed), facts(&fresh));
     }
@@ -68,7 +71,7 @@ fn keys_beyond_the_memory_are_counted_and_the_rest_is_served() {
     directory.bytes_max = directory.bytes;
     assert!(
         directory
-            .put(Api::V3, b"services/a/2", b"10.0.0.2:80", Life::Lasting)
+            .put(Api::V3, b"services/a/2", b"10.0.0.2:80", Lifetime::Lasting)
             .is_some()
     );
     let listing = Listing::of(&directory);

@@ -20,16 +20,16 @@ struct Kept {
     index: u64,
 }
 
-pub(super) struct Memo {
+pub(super) struct AnswerCache {
     by_kind: BTreeMap<u16, BTreeMap<Box<str>, Kept>>,
     bytes: usize,
     /// Beyond this size, all is forgotten.
     bytes_max: usize,
 }
 
-impl Memo {
-    pub(super) fn new(bytes_max: usize) -> Memo {
-        Memo {
+impl AnswerCache {
+    pub(super) fn new(bytes_max: usize) -> AnswerCache {
+        AnswerCache {
             by_kind: BTreeMap::new(),
             bytes: 0,
             bytes_max,
@@ -37,7 +37,7 @@ impl Memo {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Memo::new(self.bytes_max);
+        *self = AnswerCache::new(self.bytes_max);
     }
 
     pub(super) fn answer(

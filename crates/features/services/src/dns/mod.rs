@@ -29,7 +29,7 @@ use hickory_proto::rr::{DNSClass, Name, RecordType};
 use crate::directory::Directory;
 use crate::settings::Zones;
 use amplification::Budgets;
-use answer_cache::Memo;
+use answer_cache::AnswerCache;
 use wire::{HEADER_BYTES, Writer};
 
 /// Largest answer over UDP. It passes every network without fragments. Source: DNS flag day 2020.
@@ -51,7 +51,7 @@ pub(crate) struct Now {
 
 pub(crate) struct Responder {
     zones: Zones,
-    memo: Memo,
+    answer_cache: AnswerCache,
     external: external::Cache,
     /// The lookups that the last answer lacked. Once they are cached, respond again.
     missing: Vec<external::Question>,
@@ -66,7 +66,7 @@ impl Responder {
     pub(crate) fn new(zones: Zones, memo_bytes: usize) -> Responder {
         Responder {
             zones,
-            memo: Memo::new(memo_bytes),
+            answer_cache: AnswerCache::new(memo_bytes),
             budgets: Budgets::default(),
             external: external::Cache::default(),
             missing: Vec::new(),
@@ -77,7 +77,7 @@ impl Responder {
 
     /// Replaces `out` with SERVFAIL, after [`Responder::respond`] has panicked.
     pub(crate) fn fail(&mut self, query: &[u8], out: &mut Vec<u8>) {
-        self.memo.clear();
+        self.answer_cache.clear();
         out.clear();
         if query.len() >= HEADER_BYTES && query[2] & 0x80 == 0 {
             let name = query[HEADER_BYTES..].iter().position(|byte| *byte == 0);
@@ -135,14 +135,16 @@ impl Responder {
             });
         };
         self.turn += 1;
-        let answer = self.memo.answer(directory, &name, kind, now.ms, || {
-            let context = resolve::Context {
-                external: &self.external,
-                local,
-                now,
-            };
-            resolve::answer(directory, &self.zones, &name, kind, context).turned(self.turn)
-        });
+        let answer = self
+            .answer_cache
+            .answer(directory, &name, kind, now.ms, || {
+                let context = resolve::Context {
+                    external: &self.external,
+                    local,
+                    now,
+                };
+                resolve::answer(directory, &self.zones, &name, kind, context).turned(self.turn)
+            });
         // The name may be among the keys that found no room, and resolvers cache a negative answer.
         if directory.overflow > 0 && answer.code == ResponseCode::NXDomain {
             return writer.end(ResponseCode::ServFail);

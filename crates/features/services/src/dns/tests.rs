@@ -5,7 +5,7 @@ use hickory_proto::rr::RecordType::{A, AAAA, ANY, AXFR, CNAME, MX, NS, PTR, SOA,
 
 use super::*;
 use crate::directory::tests::directory;
-use crate::directory::{Api, Life};
+use crate::directory::{Api, Lifetime};
 use crate::settings::Settings;
 
 const UDP: Via = Via::Udp {
@@ -114,17 +114,17 @@ impl Asked {
 
     fn with_instances(count: u32) -> Asked {
         let mut asked = Asked::new(&[]);
-        (0..count).for_each(|number| asked.add(number, Life::Lasting));
+        (0..count).for_each(|number| asked.add(number, Lifetime::Lasting));
         asked
     }
 
-    fn add(&mut self, number: u32, life: Life) {
+    fn add(&mut self, number: u32, lifetime: Lifetime) {
         let (key, value) = (
             format!("services/web/{number}"),
             format!("10.0.{}.{}:80", number / 256, number % 256),
         );
         self.directory
-            .put(Api::V3, key.as_bytes(), value.as_bytes(), life);
+            .put(Api::V3, key.as_bytes(), value.as_bytes(), lifetime);
     }
 
     fn bytes(&mut self, query: &[u8], via: Via) -> Vec<u8> {
@@ -348,7 +348,7 @@ fn large_answers_rotate_are_cut_over_udp_and_whole_over_tcp() {
         assert!((most - 16..=most).contains(&bytes.len()), "{}", bytes.len());
         assert!(Message::from_vec(&bytes).expect("read").metadata.truncation);
     }
-    asked.add(100, Life::Lasting);
+    asked.add(100, Lifetime::Lasting);
     let whole = asked.ask(name, SRV, Via::Tcp);
     assert_eq!((whole.answers.len(), whole.additionals.len()), (101, 101));
     assert_eq!(asked.ask(name, A, Via::Tcp).answers.len(), 101);
@@ -373,14 +373,14 @@ fn ten_thousand_instances_fill_a_message_and_the_log_says_so() {
     let kept = || unreachable!("the answer is kept");
     asked
         .responder
-        .memo
+        .answer_cache
         .answer(&asked.directory, "web.service.quorate", A, 0, kept);
 }
 
 #[test]
 fn no_ttl_outlasts_the_lease() {
     let mut asked = Asked::with_instances(1);
-    asked.add(1, Life::Lease(7));
+    asked.add(1, Lifetime::Lease(7));
     let lease = asked
         .directory
         .expiries

@@ -7,7 +7,7 @@ use proto::error;
 use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 
-use crate::directory::{Api, Directory, Life};
+use crate::directory::{Api, Directory, Lifetime};
 use crate::layout::Span;
 
 /// DNS queries wait while a page is added to the directory.
@@ -100,5 +100,5 @@ pub(crate) async fn pages(
 }
 
 pub(crate) fn put(directory: &mut Directory, kv: &KeyValue) -> Option<String> {
-    directory.put(Api::V3, &kv.key, &kv.value, Life::of_lease(kv.lease))
+    directory.put(Api::V3, &kv.key, &kv.value, Lifetime::of_lease(kv.lease))
 }

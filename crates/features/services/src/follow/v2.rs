@@ -17,7 +17,7 @@ use transport::http_client::{Connection, read_body};
 
 use super::source::CALL_MAX;
 use super::{Mirror, Source};
-use crate::directory::{Api, Key, Life};
+use crate::directory::{Api, Key, Lifetime};
 use crate::layout::Span;
 
 /// A request waits this long for an event. The next one shows whether the server is still there, and
@@ -32,7 +32,7 @@ const EVENT_BYTES_MAX: usize = 8 << 20;
 const KEY_NOT_FOUND: u32 = 100;
 
 /// Each with its value.
-type Keys = Vec<(String, String, Life)>;
+type Keys = Vec<(String, String, Lifetime)>;
 
 #[derive(Deserialize)]
 struct Event {
@@ -77,7 +77,7 @@ impl Node {
             keys.push((
                 self.key,
                 self.value,
-                ends_ms.map_or(Life::Lasting, |ms| Life::Until { ms }),
+                ends_ms.map_or(Lifetime::Lasting, |ms| Lifetime::Until { ms }),
             ));
         }
         for node in self.nodes {
@@ -249,9 +249,12 @@ async fn session(
     mirror.change(|directory| {
         let kept: BTreeSet<&[u8]> = all.iter().map(|(key, ..)| key.as_bytes()).collect();
         directory.retain(Api::V2, Some(span), |key| kept.contains(key));
-        for (key, value, life) in &all {
+        for (key, value, lifetime) in &all {
             let key = key.as_bytes();
-            mirror.report(key, directory.put(Api::V2, key, value.as_bytes(), *life));
+            mirror.report(
+                key,
+                directory.put(Api::V2, key, value.as_bytes(), *lifetime),
+            );
         }
     });
     drop((all, answer, reading));
@@ -292,13 +295,13 @@ async fn session(
                 bytes: node.key.into(),
             }),
             _ => {
-                let life = node
+                let lifetime = node
                     .ends_ms(asked_ms)
-                    .map_or(Life::Lasting, |ms| Life::Until { ms });
+                    .map_or(Lifetime::Lasting, |ms| Lifetime::Until { ms });
                 let key = node.key.as_bytes();
                 mirror.report(
                     key,
-                    directory.put(Api::V2, key, node.value.as_bytes(), life),
+                    directory.put(Api::V2, key, node.value.as_bytes(), lifetime),
                 );
             }
         });
@@ -329,14 +332,14 @@ mod tests {
         let lives: Vec<_> = keys(answer, 500)
             .expect("keys")
             .into_iter()
-            .map(|(.., life)| life)
+            .map(|(.., lifetime)| lifetime)
             .collect();
         assert_eq!(
             lives,
             [
-                Life::Until { ms: 9_500 },
-                Life::Until { ms: 2_500 },
-                Life::Lasting
+                Lifetime::Until { ms: 9_500 },
+                Lifetime::Until { ms: 2_500 },
+                Lifetime::Lasting
             ]
         );
     }

@@ -12,9 +12,9 @@ const ROUNDS: u64 = 1_000;
 const STREAMS_MAX: u32 = 80;
 
 /// SplitMix64.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -74,7 +74,7 @@ struct Handled {
 }
 
 struct Session {
-    dice: Dice,
+    rng: SeededRng,
     /// Bytes are changed on their way to the server.
     is_changed: bool,
     is_broken: bool,
@@ -101,7 +101,7 @@ struct Session {
 impl Session {
     fn new(seed: u64, is_changed: bool) -> Self {
         let mut session = Session {
-            dice: Dice(seed),
+            rng: SeededRng(seed),
             is_changed,
             is_broken: false,
             is_leaving: false,
@@ -128,10 +128,10 @@ impl Session {
     }
 
     fn settings(&mut self) {
-        let size = self.dice.size() as u32;
+        let size = self.rng.size() as u32;
         let mut payload = vec![0, 4];
         payload.extend_from_slice(&size.to_be_bytes());
-        if self.dice.one_in(4) {
+        if self.rng.one_in(4) {
             payload.extend_from_slice(&[0, 1, 0, 0, 0, 0]);
         }
         self.sizes.push(i64::from(size));
@@ -144,17 +144,17 @@ impl Session {
         }
         let stream = self.next;
         self.next += 2;
-        let left = self.dice.size();
-        let is_whole = self.dice.one_in(3);
+        let left = self.rng.size();
+        let is_whole = self.rng.one_in(3);
         let mut block = POST.to_vec();
-        if !is_whole && self.dice.one_in(3) {
+        if !is_whole && self.rng.one_in(3) {
             // content-length
             let length = left.to_string();
             block.extend_from_slice(&[0x0f, 0x0d, length.len() as u8]);
             block.extend_from_slice(length.as_bytes());
         }
         let end = if is_whole { flag::END_STREAM } else { 0 };
-        let cut = self.dice.below(2 * block.len());
+        let cut = self.rng.below(2 * block.len());
         if cut < block.len() {
             self.frame(kind::HEADERS, end, stream, &block[..cut]);
             self.frame(kind::CONTINUATION, flag::END_HEADERS, stream, &block[cut..]);
@@ -174,10 +174,10 @@ impl Session {
     /// Sends part of a body, as large as the windows allow.
     fn data(&mut self) {
         let open = self.asked.iter().filter(|(_, asked)| !asked.is_whole);
-        let Some(stream) = self.dice.of(open.map(|(id, _)| *id)) else {
+        let Some(stream) = self.rng.of(open.map(|(id, _)| *id)) else {
             return;
         };
-        let (length, padding) = (self.dice.size(), self.dice.below(300));
+        let (length, padding) = (self.rng.size(), self.rng.below(300));
         let asked = self.asked.get_mut(&stream).expect("open");
         let room = asked.room.min(self.room).clamp(0, 16_384) as usize;
         let length = length.min(asked.left).min(room);
@@ -192,8 +192,8 @@ impl Session {
         asked.sent += length;
         asked.room -= payload.len() as i64;
         self.room -= payload.len() as i64;
-        asked.is_whole = asked.left == 0 && self.dice.one_in(2);
-        let (is_whole, has_trailers) = (asked.is_whole, self.dice.one_in(4));
+        asked.is_whole = asked.left == 0 && self.rng.one_in(2);
+        let (is_whole, has_trailers) = (asked.is_whole, self.rng.one_in(4));
         if is_whole && !has_trailers {
             flags |= flag::END_STREAM;
         }
@@ -205,7 +205,7 @@ impl Session {
     }
 
     fn give_up(&mut self) {
-        if let Some(stream) = self.dice.of(self.asked.keys().copied()) {
+        if let Some(stream) = self.rng.of(self.asked.keys().copied()) {
             self.asked.remove(&stream);
             self.frame(kind::RST_STREAM, 0, stream, &8u32.to_be_bytes());
         }
@@ -225,9 +225,9 @@ impl Session {
     fn deliver(&mut self, count: usize) {
         let count = count.min(self.to_server.len());
         let mut bytes: Vec<u8> = self.to_server.drain(..count).collect();
-        if self.is_changed && count > 0 && self.dice.one_in(8) {
-            let place = self.dice.below(count);
-            bytes[place] ^= 1 << self.dice.below(8);
+        if self.is_changed && count > 0 && self.rng.one_in(8) {
+            let place = self.rng.below(count);
+            bytes[place] ^= 1 << self.rng.below(8);
         }
         let mut input = &bytes[..];
         loop {
@@ -266,13 +266,13 @@ impl Session {
         if !handled.is_begun {
             handled.is_begun = true;
             let mut headers = HeaderMap::new();
-            let long = "x".repeat(self.dice.size().min(20_000));
+            let long = "x".repeat(self.rng.size().min(20_000));
             headers.insert("long", HeaderValue::from_str(&long).expect("a value"));
-            let start = match self.dice.below(8) {
+            let start = match self.rng.below(8) {
                 0 => Start::Http(StatusCode::NOT_FOUND, &headers),
                 _ => Start::Grpc,
             };
-            let is_all = self.dice.one_in(16);
+            let is_all = self.rng.one_in(16);
             self.server.start(stream, start, is_all);
             handled.is_over = is_all;
             return;
@@ -284,7 +284,7 @@ impl Session {
         let data = Bytes::from(body(stream, *sent, length));
         *sent += length;
         if is_last {
-            let end = match self.dice.below(3) {
+            let end = match self.rng.below(3) {
                 0 => End::Plain,
                 1 => End::Success,
                 _ => End::Trailers(HeaderMap::new()),
@@ -398,30 +398,30 @@ impl Session {
     }
 
     fn turn(&mut self) {
-        let (size, handled) = (self.dice.size(), self.handled.keys().copied());
-        match self.dice.below(16) {
+        let (size, handled) = (self.rng.size(), self.handled.keys().copied());
+        match self.rng.below(16) {
             0..2 => self.open(),
             2..5 => self.data(),
-            5 if self.dice.one_in(4) => self.give_up(),
+            5 if self.rng.one_in(4) => self.give_up(),
             5 => self.settings(),
             6 => {
-                let stream = self.dice.of(self.asked.keys().copied());
+                let stream = self.rng.of(self.asked.keys().copied());
                 self.open_windows(stream, size);
             }
             7 => self.open_windows(None, size),
             8..11 => self.deliver(size),
             11 => {
-                if let Some(stream) = self.dice.of(handled) {
+                if let Some(stream) = self.rng.of(handled) {
                     self.read(stream, size);
                 }
             }
             12..14 => {
-                if let Some(stream) = self.dice.of(handled) {
-                    let is_last = self.dice.one_in(4);
+                if let Some(stream) = self.rng.of(handled) {
+                    let is_last = self.rng.one_in(4);
                     self.answer(stream, size, is_last);
                 }
             }
-            14 if self.dice.one_in(100) => {
+            14 if self.rng.one_in(100) => {
                 self.is_leaving = true;
                 self.server.shut_down();
             }
@@ -466,7 +466,7 @@ fn all_bytes_arrive_in_order_and_all_windows_are_whole_again_whatever_happens_wh
     for seed in 0..rounds() {
         let mut session = Session::new(seed, false);
         let _shown = ShownAtPanic(seed);
-        for _ in 0..session.dice.below(400) {
+        for _ in 0..session.rng.below(400) {
             session.turn();
         }
         session.finish();
@@ -487,7 +487,7 @@ fn changed_frames_never_harm_the_server() {
     for seed in 0..rounds() {
         let mut session = Session::new(seed, true);
         let _shown = ShownAtPanic(seed);
-        for _ in 0..session.dice.below(400) {
+        for _ in 0..session.rng.below(400) {
             session.turn();
         }
         session.finish();

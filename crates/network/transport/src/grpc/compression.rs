@@ -163,10 +163,10 @@ mod tests {
             text(&whole[..whole.len() - 9]),
             "grpc: failed to read decompressed data: unexpected EOF"
         );
-        let mut damaged = whole.clone();
-        let at = damaged.len() - 8;
-        damaged[at] ^= 1;
-        assert!(text(&damaged).starts_with("grpc: failed to read decompressed data: "));
+        let mut corrupt = whole.clone();
+        let at = corrupt.len() - 8;
+        corrupt[at] ^= 1;
+        assert!(text(&corrupt).starts_with("grpc: failed to read decompressed data: "));
     }
 
     #[test]

@@ -21,8 +21,8 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use super::files::{Contents, Files, Kind};
 use super::hosts::Names;
 use super::identity::TlsIdentity;
-use super::loaded::{Loaded, Terms};
-use super::suites::Offer;
+use super::loaded::{Loaded, TlsSettings};
+use super::suites::CryptoPolicy;
 use super::verify::with_refusal;
 use super::{Anonymous, JOIN_PROTOCOL, Role};
 use crate::url::Url;
@@ -116,9 +116,9 @@ impl Connector {
     }
 
     fn fixed(options: &ToolOptions, contents: &Contents) -> Result<Self, String> {
-        let terms = Terms {
+        let settings = TlsSettings {
             role: Role::Clients,
-            offer: Offer::new(&[], (None, None))?,
+            crypto: CryptoPolicy::new(&[], (None, None))?,
             demands_certificate: false,
             anonymous: Anonymous::Nobody,
             common_names: Vec::new(),
@@ -126,7 +126,7 @@ impl Connector {
             is_self_signed: options.skips_verification,
             is_http1_only: false,
         };
-        let loaded = Loaded::new(&terms, contents)?;
+        let loaded = Loaded::new(&settings, contents)?;
         let mut config = ClientConfig::clone(&loaded.client);
         config.alpn_protocols = options.protocols.clone();
         Ok(Connector {

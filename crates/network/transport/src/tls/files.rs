@@ -128,7 +128,7 @@ impl Contents {
                 key_path.display()
             ),
             pem::Error::NoItemsFound => missing(key_path, key, "key"),
-            why => damaged(key_path, &why),
+            why => corrupt(key_path, &why),
         })?;
         Ok(Some((chain, key)))
     }
@@ -155,7 +155,7 @@ impl Contents {
         };
         let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(bytes)
             .collect::<Result<_, _>>()
-            .map_err(|why| damaged(path, &why))?;
+            .map_err(|why| corrupt(path, &why))?;
         if lists.is_empty() {
             return Ok(Some(vec![bytes.to_vec().into()]));
         }
@@ -220,10 +220,10 @@ pub type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(bytes)
         .collect::<Result<_, _>>()
-        .map_err(|why| damaged(path, &why))
+        .map_err(|why| corrupt(path, &why))
 }
 
-fn damaged(path: &Path, why: &pem::Error) -> String {
+fn corrupt(path: &Path, why: &pem::Error) -> String {
     let path = path.display();
     match why {
         pem::Error::MissingSectionEnd { .. } => {

@@ -17,13 +17,13 @@ use rustls::pki_types::UnixTime;
 use super::Role;
 use super::files::{Files, Kind, Stamp};
 use super::hosts::Names;
-use super::loaded::{Loaded, Terms};
+use super::loaded::{Loaded, TlsSettings};
 use super::options::Setup;
 use super::self_signed;
-use super::suites::Offer;
+use super::suites::CryptoPolicy;
 use crate::go_errors;
 use crate::metrics::{Counter, Gauge};
-use logging::{Level, Note, timestamp};
+use logging::{Level, LogRecord, timestamp};
 use pki::x509::{self, Certificate, Roots};
 
 /// Interval of checks that do not depend on connections.
@@ -60,7 +60,7 @@ pub struct Counts {
 /// Certificates, keys, authorities and rules of one [`Role`].
 #[derive(Debug)]
 pub struct TlsIdentity {
-    terms: Terms,
+    settings: TlsSettings,
     files: Files,
     skips_addresses: bool,
     is_managed: bool,
@@ -96,7 +96,7 @@ impl TlsIdentity {
     pub(super) fn load(
         role: Role,
         setup: &Setup,
-        notes: &mut Vec<Note>,
+        notes: &mut Vec<LogRecord>,
     ) -> Result<Arc<Self>, String> {
         let tls = &setup.options;
         let mut files = Files::default();
@@ -113,9 +113,9 @@ impl TlsIdentity {
                 files.0.extend(path.clone().map(|path| (kind, path)));
             }
         }
-        let terms = Terms {
+        let settings = TlsSettings {
             role,
-            offer: Offer::new(&setup.cipher_suites, setup.versions)?,
+            crypto: CryptoPolicy::new(&setup.cipher_suites, setup.versions)?,
             demands_certificate: tls.client_cert_auth || tls.trusted_ca_file.is_some(),
             anonymous: tls.anonymous,
             common_names: tls.allowed_cns.clone(),
@@ -125,12 +125,12 @@ impl TlsIdentity {
         };
         let stamps = files.stamps();
         let contents = files.read()?;
-        let loaded = Loaded::new(&terms, &contents)?;
+        let loaded = Loaded::new(&settings, &contents)?;
         if loaded.server.is_some() {
-            notes.push(begins(&terms, &files, setup));
+            notes.push(begins(&settings, &files, setup));
         }
         Ok(Arc::new(TlsIdentity {
-            terms,
+            settings,
             is_managed: tls.is_managed,
             skips_addresses: tls.skip_client_san_verification,
             current: ArcSwap::from_pointee(loaded),
@@ -147,7 +147,7 @@ impl TlsIdentity {
     }
 
     pub fn role(&self) -> Role {
-        self.terms.role
+        self.settings.role
     }
 
     /// Whether any file is configured.
@@ -168,14 +168,14 @@ impl TlsIdentity {
 
     /// Whether the other end of an incoming connection must present a certificate.
     pub fn demands_certificate(&self) -> bool {
-        self.terms.demands_certificate
+        self.settings.demands_certificate
     }
 
     /// Whether a certificate that was issued for the connections of `other` passes here, too: no
     /// name is required, and a CA of `other` is one of ours or was issued by one. The system's CAs
     /// issue certificates to everybody.
     pub fn accepts_certificates_of(&self, other: &TlsIdentity) -> bool {
-        if !(self.terms.common_names.is_empty() && self.terms.hosts.is_empty()) {
+        if !(self.settings.common_names.is_empty() && self.settings.hosts.is_empty()) {
             return false;
         }
         let (own, theirs) = (self.current.load(), other.current.load());
@@ -189,7 +189,11 @@ impl TlsIdentity {
             // Loading has accepted it.
             let _ = roots.add(authority.clone());
         }
-        let algorithms = self.terms.offer.provider.signature_verification_algorithms;
+        let algorithms = self
+            .settings
+            .crypto
+            .provider
+            .signature_verification_algorithms;
         let options = || x509::Options {
             roots: &roots,
             usage: x509::Usage::Client,
@@ -257,7 +261,7 @@ impl TlsIdentity {
                     return self.log_broken_again(&mut read);
                 }
                 read.digest = digest;
-                Loaded::new(&self.terms, &contents)
+                Loaded::new(&self.settings, &contents)
             }
             Err(why) => {
                 // Forget the digest, so that the next content that can be read is loaded.
@@ -272,7 +276,7 @@ impl TlsIdentity {
                 self.counts.is_stale.set(0);
                 self.counts.reloads.inc();
                 tracing::info!(
-                    side = self.terms.role.name(),
+                    side = self.settings.role.name(),
                     "reloaded the TLS files; new connections use them"
                 );
             }
@@ -301,7 +305,7 @@ impl TlsIdentity {
 
     fn log_broken(&self, why: &str) {
         tracing::warn!(
-            side = self.terms.role.name(),
+            side = self.settings.role.name(),
             error = why,
             "cannot reload the TLS files; using the old ones until the files are fixed (no \
              restart needed)"
@@ -324,7 +328,7 @@ impl TlsIdentity {
             reported.push((*kind, *end, Instant::now()));
             let file = self.files.path(*kind);
             tracing::warn!(
-                side = self.terms.role.name(),
+                side = self.settings.role.name(),
                 file = file.map_or(String::new(), |path| path.display().to_string()),
                 "not-after" = time(*end),
                 "{}",
@@ -344,10 +348,10 @@ impl TlsIdentity {
             (Kind::Authorities, true) => {
                 "a trusted CA certificate has expired, and certificates signed by it are rejected: add its successor to the file"
             }
-            (_, false) if self.terms.is_self_signed => {
+            (_, false) if self.settings.is_self_signed => {
                 "the generated certificate expires soon: remove it and its key, and restart"
             }
-            (_, true) if self.terms.is_self_signed => {
+            (_, true) if self.settings.is_self_signed => {
                 "the generated certificate has expired: remove it and its key, and restart"
             }
             (_, false) => "a certificate expires soon: replace it and its key (no restart needed)",
@@ -388,7 +392,7 @@ impl TlsIdentity {
     }
 
     fn rejected_where(&self) -> &'static str {
-        match self.terms.role {
+        match self.settings.role {
             Role::Clients => "rejected connection on client endpoint",
             Role::Members => "rejected connection on peer endpoint",
         }
@@ -417,7 +421,7 @@ fn own_certificate(
     role: Role,
     setup: &Setup,
     files: &mut Files,
-    notes: &mut Vec<Note>,
+    notes: &mut Vec<LogRecord>,
 ) -> Result<bool, String> {
     let tls = &setup.options;
     let given = [
@@ -432,15 +436,15 @@ fn own_certificate(
     }
     if !files.0.is_empty() {
         let text = format!("ignoring {} auto TLS since certs given", role.name());
-        notes.push(Note::new(Level::Warn, text));
+        notes.push(LogRecord::new(Level::Warn, text));
         return Ok(false);
     }
     let made = self_signed::find_or_make(&setup.generated)?;
     if made.is_new {
         let created = |text: &str, path: &PathBuf| {
-            Note::new(Level::Info, text).with("path", path.display().to_string())
+            LogRecord::new(Level::Info, text).with("path", path.display().to_string())
         };
-        notes.push(Note::new(
+        notes.push(LogRecord::new(
             Level::Warn,
             "automatically generate certificates",
         ));
@@ -453,7 +457,7 @@ fn own_certificate(
 }
 
 /// The line that etcd logs when it starts with TLS.
-fn begins(terms: &Terms, files: &Files, setup: &Setup) -> Note {
+fn begins(settings: &TlsSettings, files: &Files, setup: &Setup) -> LogRecord {
     let path = |kind| {
         let path = files.path(kind);
         path.map_or(String::new(), |path| path.display().to_string())
@@ -465,11 +469,11 @@ fn begins(terms: &Terms, files: &Files, setup: &Setup) -> Note {
         path(Kind::ClientCertificate),
         path(Kind::ClientKey),
         path(Kind::Authorities),
-        terms.demands_certificate,
+        settings.demands_certificate,
         path(Kind::Revoked),
     );
-    let text = format!("starting with {} TLS", terms.role.name());
-    Note::new(Level::Info, text)
+    let text = format!("starting with {} TLS", settings.role.name());
+    LogRecord::new(Level::Info, text)
         .with("tls-info", info)
         .with("cipher-suites", setup.cipher_suites.clone())
 }

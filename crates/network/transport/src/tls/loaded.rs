@@ -11,16 +11,16 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 
 use super::files::{Contents, Kind, Pair};
-use super::suites::Offer;
+use super::suites::CryptoPolicy;
 use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_this_system};
 use super::{Anonymous, JOIN_PROTOCOL, Role};
 use pki::x509::{Certificate, Roots};
 
 /// Settings that do not change while the member runs.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct TlsSettings {
     pub role: Role,
-    pub offer: Offer,
+    pub crypto: CryptoPolicy,
     /// Whether a client must present a certificate.
     pub demands_certificate: bool,
     pub anonymous: Anonymous,
@@ -50,8 +50,8 @@ pub struct Loaded {
 impl Loaded {
     /// # Errors
     /// A file is unusable. The message names it and the fault.
-    pub fn new(terms: &Terms, contents: &Contents) -> Result<Self, String> {
-        let provider = &terms.offer.provider;
+    pub fn new(settings: &TlsSettings, contents: &Contents) -> Result<Self, String> {
+        let provider = &settings.crypto.provider;
         let own = contents.pair(Kind::Certificate, Kind::Key)?;
         let as_client = contents.pair(Kind::ClientCertificate, Kind::ClientKey)?;
         let authorities = contents.authorities()?;
@@ -80,20 +80,20 @@ impl Loaded {
         let own = certified(own, Kind::Certificate, contents, provider)?;
         let as_client = certified(as_client, Kind::ClientCertificate, contents, provider)?;
         let rules = Arc::new(Rules {
-            common_names: terms.common_names.clone(),
-            hosts: terms.hosts.clone(),
+            common_names: settings.common_names.clone(),
+            hosts: settings.hosts.clone(),
             revoked,
         });
         let roots = authorities.clone().map(roots).transpose()?;
         let joining = own
             .as_ref()
-            .filter(|_| terms.anonymous == Anonymous::Joining);
-        let joining = joining.map(|own| for_joining(terms, own)).transpose()?;
+            .filter(|_| settings.anonymous == Anonymous::Joining);
+        let joining = joining.map(|own| for_joining(settings, own)).transpose()?;
         let server = match &own {
-            Some(own) => Some(server(terms, own, &roots, &rules)?),
+            Some(own) => Some(server(settings, own, &roots, &rules)?),
             None => None,
         };
-        let client = client(terms, as_client.or(own), roots, rules)?;
+        let client = client(settings, as_client.or(own), roots, rules)?;
         Ok(Loaded {
             server,
             joining,
@@ -113,23 +113,23 @@ fn roots(authorities: Vec<CertificateDer<'static>>) -> Result<Arc<Roots>, String
 }
 
 fn server(
-    terms: &Terms,
+    settings: &TlsSettings,
     own: &Arc<CertifiedKey>,
     roots: &Option<Arc<Roots>>,
     rules: &Arc<Rules>,
 ) -> Result<Arc<ServerConfig>, String> {
-    let provider = &terms.offer.provider;
+    let provider = &settings.crypto.provider;
     let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&terms.offer.versions)
+        .with_protocol_versions(&settings.crypto.versions)
         .map_err(|why| why.to_string())?;
-    let builder = if terms.demands_certificate {
+    let builder = if settings.demands_certificate {
         let verifier = ClientVerifier {
             roots: match roots {
                 Some(roots) => roots.clone(),
                 None => Arc::new(of_this_system()?),
             },
             rules: rules.clone(),
-            is_mandatory: terms.anonymous != Anonymous::Anybody,
+            is_mandatory: settings.anonymous != Anonymous::Anybody,
             provider: provider.clone(),
         };
         builder.with_client_cert_verifier(Arc::new(verifier))
@@ -137,8 +137,8 @@ fn server(
         builder.with_no_client_auth()
     };
     let mut config = builder.with_cert_resolver(Arc::new(Always(own.clone())));
-    config.alpn_protocols = terms.role.protocols();
-    if terms.is_http1_only {
+    config.alpn_protocols = settings.role.protocols();
+    if settings.is_http1_only {
         config.alpn_protocols.retain(|name| name != b"h2");
     }
     // Never resume sessions: a resumed one skips the verification, so a certificate that was
@@ -148,26 +148,29 @@ fn server(
     Ok(Arc::new(config))
 }
 
-fn for_joining(terms: &Terms, own: &Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, String> {
-    let terms = Terms {
+fn for_joining(
+    settings: &TlsSettings,
+    own: &Arc<CertifiedKey>,
+) -> Result<Arc<ServerConfig>, String> {
+    let settings = TlsSettings {
         demands_certificate: false,
-        ..terms.clone()
+        ..settings.clone()
     };
-    let mut config = server(&terms, own, &None, &Arc::default())?;
+    let mut config = server(&settings, own, &None, &Arc::default())?;
     Arc::make_mut(&mut config).alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     Ok(config)
 }
 
 fn client(
-    terms: &Terms,
+    settings: &TlsSettings,
     own: Option<Arc<CertifiedKey>>,
     roots: Option<Arc<Roots>>,
     rules: Arc<Rules>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let provider = &terms.offer.provider;
+    let provider = &settings.crypto.provider;
     let verifier = ServerVerifier {
         trust: match roots {
-            _ if terms.is_self_signed => Trust::Anybody,
+            _ if settings.is_self_signed => Trust::Anybody,
             Some(roots) => Trust::Given(roots),
             None => Trust::System(OnceLock::new()),
         },
@@ -175,7 +178,7 @@ fn client(
         provider: provider.clone(),
     };
     let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&terms.offer.versions)
+        .with_protocol_versions(&settings.crypto.versions)
         .map_err(|why| why.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));

@@ -32,7 +32,7 @@ mod verify;
 
 use std::sync::Arc;
 
-use logging::Note;
+use logging::LogRecord;
 
 pub use accept::{Acceptor, Address, TIMEOUT};
 pub use connect::{Connector, ToolOptions};
@@ -84,7 +84,7 @@ impl TlsIdentities {
     /// # Errors
     /// A file cannot be read, or its content is not as expected. The message names the file, and
     /// has Go's text where etcd shows one.
-    pub fn load(clients: &Setup, members: &Setup) -> Result<(Arc<Self>, Vec<Note>), String> {
+    pub fn load(clients: &Setup, members: &Setup) -> Result<(Arc<Self>, Vec<LogRecord>), String> {
         let mut notes = Vec::new();
         let clients = TlsIdentity::load(Role::Clients, clients, &mut notes)?;
         let members = TlsIdentity::load(Role::Members, members, &mut notes)?;

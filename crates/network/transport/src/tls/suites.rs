@@ -26,12 +26,12 @@ pub const CIPHER_SUITES: &[&str] = &[
 
 /// Versions and cipher suites that may be negotiated.
 #[derive(Clone, Debug)]
-pub struct Offer {
+pub struct CryptoPolicy {
     pub provider: Arc<CryptoProvider>,
     pub versions: Vec<&'static SupportedProtocolVersion>,
 }
 
-impl Offer {
+impl CryptoPolicy {
     /// Makes the offer from the configuration. As in Go, the list concerns only TLS 1.2, and its
     /// order has no effect.
     ///
@@ -69,7 +69,7 @@ impl Offer {
                 offered().join(", ")
             ));
         }
-        Ok(Offer {
+        Ok(CryptoPolicy {
             provider: Arc::new(provider),
             versions,
         })
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn aes_128_is_preferred_and_aes_256_is_still_offered() {
-        let suites = &Offer::new(&[], (None, None))
+        let suites = &CryptoPolicy::new(&[], (None, None))
             .unwrap()
             .provider
             .cipher_suites;
@@ -131,17 +131,21 @@ mod tests {
         assert_eq!(name_of(&suites[1]), "TLS13_AES_256_GCM_SHA384");
     }
 
-    fn offer(suites: &[&str], max: Option<TlsVersion>) -> Result<Vec<String>, String> {
+    fn crypto(suites: &[&str], max: Option<TlsVersion>) -> Result<Vec<String>, String> {
         let suites: Vec<_> = suites.iter().map(|suite| (*suite).to_owned()).collect();
-        let offer = Offer::new(&suites, (Some(TlsVersion::V12), max))?;
-        let old = offer.provider.cipher_suites.iter().filter(|s| !is_newer(s));
+        let crypto = CryptoPolicy::new(&suites, (Some(TlsVersion::V12), max))?;
+        let old = crypto
+            .provider
+            .cipher_suites
+            .iter()
+            .filter(|s| !is_newer(s));
         Ok(old.map(name_of).collect())
     }
 
     #[test]
     fn only_what_is_listed_is_offered_under_either_name() {
         assert_eq!(
-            offer(
+            crypto(
                 &[
                     "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
                     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
@@ -154,14 +158,14 @@ mod tests {
                 "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256".to_owned(),
             ])
         );
-        assert_eq!(offer(&[], None).map(|all| all.len()), Ok(6));
+        assert_eq!(crypto(&[], None).map(|all| all.len()), Ok(6));
     }
 
     #[test]
     fn a_list_that_leaves_nothing_is_a_mistake() {
         let bad = ["TLS_RSA_WITH_AES_128_CBC_SHA"];
-        assert_eq!(offer(&bad, None), Ok(vec![]), "TLS 1.3 is left");
-        assert!(offer(&bad, Some(TlsVersion::V12)).is_err());
+        assert_eq!(crypto(&bad, None), Ok(vec![]), "TLS 1.3 is left");
+        assert!(crypto(&bad, Some(TlsVersion::V12)).is_err());
         let bad = bad.map(str::to_owned);
         assert_eq!(not_offered(&bad), ["TLS_RSA_WITH_AES_128_CBC_SHA"]);
         assert!(not_offered(&["TLS_AES_128_GCM_SHA256".to_owned()]).is_empty());

@@ -16,8 +16,8 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::files::{Contents, Kind};
-use super::loaded::{Loaded, Terms};
-use super::suites::Offer;
+use super::loaded::{Loaded, TlsSettings};
+use super::suites::CryptoPolicy;
 use super::verify::Revoked;
 use super::*;
 use crate::listen::{Listener, Security, SocketOptions};
@@ -491,13 +491,13 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
 
 /// Files with random damage must be loaded or refused, never cause a panic.
 #[test]
-fn damaged_files_are_refused_and_never_a_panic() {
+fn corrupt_files_are_refused_and_never_a_panic() {
     let authority = Authority::new("one");
     let (certificate, key) = authority.issue("a", 1, &["a", "127.0.0.1"]);
     let list = authority.revoke(1);
-    let terms = Terms {
+    let settings = TlsSettings {
         role: Role::Members,
-        offer: Offer::new(&[], (None, None)).expect("all"),
+        crypto: CryptoPolicy::new(&[], (None, None)).expect("all"),
         demands_certificate: true,
         anonymous: Anonymous::Nobody,
         common_names: vec!["a".into()],
@@ -518,7 +518,7 @@ fn damaged_files_are_refused_and_never_a_panic() {
             .copied()
             .zip(texts.iter().map(Vec::as_slice))
             .collect();
-        Loaded::new(&terms, &Contents::of(&files))
+        Loaded::new(&settings, &Contents::of(&files))
     };
     let good: Vec<Vec<u8>> = good.iter().map(|text| text.clone().into_bytes()).collect();
     load(&good).expect("good");

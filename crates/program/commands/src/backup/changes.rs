@@ -34,23 +34,23 @@ impl Cluster {
 
 /// The keys at one moment.
 #[derive(Clone, Copy)]
-pub(super) enum Moment<'a> {
+pub(super) enum KeySource<'a> {
     /// At this revision; 0 is the newest.
     Live(&'a Cluster, i64),
     Restored(&'a ReadView),
 }
 
-impl Moment<'_> {
+impl KeySource<'_> {
     async fn range(self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
         Ok(match self {
-            Moment::Live(cluster, revision) => {
+            KeySource::Live(cluster, revision) => {
                 let request = RangeRequest {
                     revision,
                     ..request
                 };
                 cluster.call(&request).await?
             }
-            Moment::Restored(view) => read(view, &request)?,
+            KeySource::Restored(view) => read(view, &request)?,
         })
     }
 
@@ -69,13 +69,13 @@ impl Moment<'_> {
 
 /// The keys of a range, in their order.
 pub(super) struct Pages<'a> {
-    moment: Moment<'a>,
+    moment: KeySource<'a>,
     position: pages::Pages,
     page: VecDeque<KeyValue>,
 }
 
 impl<'a> Pages<'a> {
-    pub(super) fn new(moment: Moment<'a>, range: &RangeRequest) -> Self {
+    pub(super) fn new(moment: KeySource<'a>, range: &RangeRequest) -> Self {
         Pages {
             moment,
             position: pages::Pages::new(range.clone(), PageSize::BULK),

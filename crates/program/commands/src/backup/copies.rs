@@ -9,7 +9,7 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
     if copies.len() == 1 {
         return false;
     }
-    let mut is_damaged = false;
+    let mut is_corrupt = false;
     for (archive, listed) in copies {
         let (copy, own) = match listed {
             Ok(own) => (archive.location(), own),
@@ -18,10 +18,13 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
                 continue;
             }
         };
-        let mut problems = own.lines.values().flat_map(|history| history.problems());
+        let mut problems = own
+            .timelines
+            .values()
+            .flat_map(|history| history.problems());
         match (problems.next(), own.newest(..)) {
             (Some(problem), _) => {
-                is_damaged = true;
+                is_corrupt = true;
                 eprintln!("warning: {copy} is corrupt: {}", problem.what);
             }
             (None, None) => eprintln!(
@@ -36,5 +39,5 @@ pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
             _ => {}
         }
     }
-    is_damaged
+    is_corrupt
 }

@@ -1,6 +1,6 @@
 //! `backup list`: shows what can be restored, from the names of the objects.
 
-use backup::{History, Line, Point};
+use backup::{History, Point, Timeline};
 use clap::ArgMatches;
 use cli::flags::Given as _;
 use cli::{CommandError, say};
@@ -62,17 +62,21 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
             ));
         }
     };
-    let (source, wanted) = (Source::open(given)?, source::line(given));
-    let lines = source.inventory.lines.iter();
-    let lines = lines.filter(|(line, _)| wanted.is_none_or(|number| number == line.number));
-    let is_sound = (lines.clone()).all(|(_, history)| history.problems().is_empty());
+    let (source, wanted) = (Source::open(given)?, source::timeline(given));
+    let timelines = source.inventory.timelines.iter();
+    let timelines =
+        timelines.filter(|(timeline, _)| wanted.is_none_or(|number| number == timeline.number));
+    let is_intact = (timelines.clone()).all(|(_, history)| history.problems().is_empty());
     if is_json {
         say!(
             "{}",
-            with_legacy_keys(json!({ "timelines": lines.map(to_json).collect::<Vec<_>>() }))
+            with_legacy_keys(json!({ "timelines": timelines.map(to_json).collect::<Vec<_>>() }))
         );
     } else {
-        say!("{}", lines.map(to_text).collect::<Vec<_>>().join("\n\n"));
+        say!(
+            "{}",
+            timelines.map(to_text).collect::<Vec<_>>().join("\n\n")
+        );
     }
     if source.inventory.omitted.count > 0 {
         eprintln!(
@@ -81,7 +85,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
             source.inventory.omitted.count
         );
     }
-    match is_sound && !source.has_damaged_copy {
+    match is_intact && !source.has_corrupt_copy {
         true => Ok(()),
         false => Err(
             "the backups are corrupt; the listed points can still be restored"
@@ -95,11 +99,11 @@ fn is_encrypted(history: &History) -> bool {
     history.objects.keys().any(|object| object.is_encrypted)
 }
 
-fn to_text((line, history): (&Line, &History)) -> String {
+fn to_text((timeline, history): (&Timeline, &History)) -> String {
     let mut rows = vec![format!(
         "timeline {} of cluster {:x}: {} in {} objects{}",
-        line.number,
-        line.cluster_id,
+        timeline.number,
+        timeline.cluster_id,
         size(history.bytes()),
         history.objects.len(),
         match (
@@ -122,17 +126,17 @@ fn to_text((line, history): (&Line, &History)) -> String {
     if spans.is_empty() {
         rows.push("  nothing can be restored: there is no complete full backup".to_owned());
     }
-    if let Some(base) = history.bases().last() {
+    if let Some(full_backup) = history.full_backups().last() {
         rows.push(format!(
             "  full backup   {}, {} keys",
-            base.at.text(&show),
-            base.keys
+            full_backup.at.text(&show),
+            full_backup.keys
         ));
     }
-    let proof = history.proof().map(|(_, time_ms)| show(time_ms));
+    let restore_test = history.restore_test().map(|(_, time_ms)| show(time_ms));
     rows.push(format!(
         "  restore test  {}",
-        proof.as_deref().unwrap_or("none")
+        restore_test.as_deref().unwrap_or("none")
     ));
     rows.extend(history.jumps().iter().map(|jump| {
         let (after, to) = (jump.after.text(&show), show(jump.to_ms));
@@ -151,7 +155,7 @@ fn to_text((line, history): (&Line, &History)) -> String {
     rows.join("\n")
 }
 
-fn to_json((line, history): (&Line, &History)) -> Value {
+fn to_json((timeline, history): (&Timeline, &History)) -> Value {
     let time = |ms| go::rfc3339::micros(std::time::Duration::from_millis(ms)).to_string();
     let point =
         |at: Point| json!({ "time": time(at.time_ms), "revision": at.revision, "index": at.index });
@@ -159,14 +163,14 @@ fn to_json((line, history): (&Line, &History)) -> Value {
     let spans = spans.map(|span| json!({ "from": point(span.from), "to": point(span.to) }));
     let problems = history.problems().into_iter();
     with_legacy_keys(json!({
-        "timeline": line.number,
-        "cluster": format!("{:x}", line.cluster_id),
+        "timeline": timeline.number,
+        "cluster": format!("{:x}", timeline.cluster_id),
         "bytes": history.bytes(),
         "objects": history.objects.len(),
         "encrypted": is_encrypted(history),
         "spans": spans.collect::<Vec<_>>(),
-        "fullBackups": history.bases().iter().map(|base| point(base.at)).collect::<Vec<_>>(),
-        "lastRestoreTest": history.proof().map(|(_, time_ms)| time(time_ms)),
+        "fullBackups": history.full_backups().iter().map(|full_backup| point(full_backup.at)).collect::<Vec<_>>(),
+        "lastRestoreTest": history.restore_test().map(|(_, time_ms)| time(time_ms)),
         "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
         "stale": history.is_stale(),
         "corruption": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
@@ -188,11 +192,11 @@ mod tests {
 
     #[test]
     fn json_has_the_current_and_the_legacy_keys() {
-        let line = Line {
+        let timeline = Timeline {
             number: 3,
             cluster_id: 1,
         };
-        let item = to_json((&line, &History::default()));
+        let item = to_json((&timeline, &History::default()));
         for (current, legacy, value) in [
             ("timeline", "line", json!(3)),
             ("fullBackups", "bases", json!([])),

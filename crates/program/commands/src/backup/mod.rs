@@ -15,7 +15,7 @@ mod verify;
 
 use clap::{Arg, ArgAction, ArgMatches};
 use cli::CommandError;
-use cli::command_line::Line;
+use cli::command_line::CommandLine;
 use cli::flags::{repeated, switch, text, unsigned};
 
 use crate::table::{Action, Connection, Invocation, Row};
@@ -101,7 +101,7 @@ fn point_flags() -> Vec<Arg> {
 }
 
 /// Reports each single-valued flag that has several different values.
-fn check_repeated_flags(line: &Line) -> Result<(), CommandError> {
+fn check_repeated_flags(line: &CommandLine) -> Result<(), CommandError> {
     let flags = line.command().get_arguments();
     for flag in flags.filter(|flag| !matches!(flag.get_action(), ArgAction::Append)) {
         let name = flag.get_id().as_str();

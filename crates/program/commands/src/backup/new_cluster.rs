@@ -1,29 +1,29 @@
 //! The identity of a restored cluster. Its members are restored apart, and must arrive at the same one.
 
-use backup::{Inventory, Line, Point, Restored};
+use backup::{Inventory, Point, Restored, Timeline};
 use state::membership::Member;
 
 use super::bump::Bump;
 
 /// The new cluster.
-pub(super) struct Founding {
+pub(super) struct NewCluster {
     pub(super) members: Vec<Member>,
     pub(super) own: u64,
     pub(super) bump: Bump,
 }
 
 /// The flags that give the same cluster, whatever is uploaded later.
-pub(super) fn flags(line: Line, at: Point, bump: u64) -> String {
+pub(super) fn flags(timeline: Timeline, at: Point, bump: u64) -> String {
     format!(
         "--line {} --index {} --bump-revision {bump}",
-        line.number, at.index
+        timeline.number, at.index
     )
 }
 
-impl Founding {
-    pub(super) fn cluster_id(&self, line: Line, at: Point, bump: u64) -> u64 {
+impl NewCluster {
+    pub(super) fn cluster_id(&self, timeline: Timeline, at: Point, bump: u64) -> u64 {
         let ids = self.members.iter().map(|member| member.id);
-        line.heir(&ids.chain([at.index, bump]).collect::<Vec<_>>())
+        timeline.restored_cluster_id(&ids.chain([at.index, bump]).collect::<Vec<_>>())
     }
 
     /// Refuses to guess when the other members have started already. Their line changes the newest point
@@ -31,10 +31,10 @@ impl Founding {
     pub(super) fn refuse_late(
         &self,
         inventory: &Inventory,
-        line: Line,
+        timeline: Timeline,
         restored: &Restored,
     ) -> Result<(), String> {
-        let Some((number, flags)) = self.earlier(inventory, line, restored) else {
+        let Some((number, flags)) = self.earlier(inventory, timeline, restored) else {
             return Ok(());
         };
         let bump = self.bump.at(restored.at.revision);
@@ -49,14 +49,14 @@ impl Founding {
     fn earlier(
         &self,
         inventory: &Inventory,
-        line: Line,
+        timeline: Timeline,
         restored: &Restored,
     ) -> Option<(u32, String)> {
         let (Bump::Beyond(_, step), [_, _, ..]) = (self.bump, &self.members[..]) else {
             return None;
         };
-        let (newest, history) = inventory.lines.last_key_value()?;
-        let (origin, at) = if line == *newest {
+        let (newest, history) = inventory.timelines.last_key_value()?;
+        let (origin, at) = if timeline == *newest {
             let view = restored.view();
             let has_run = !view
                 .members()
@@ -64,9 +64,9 @@ impl Founding {
                 .get(&self.own)?
                 .client_urls
                 .is_empty();
-            inventory.newest(..line).filter(|_| !has_run)?
+            inventory.newest(..timeline).filter(|_| !has_run)?
         } else {
-            (line, restored.at)
+            (timeline, restored.at)
         };
         let ahead = history.tip()?.revision.checked_sub(at.revision)?;
         let bump = u64::try_from(ahead).ok()? / step * step;

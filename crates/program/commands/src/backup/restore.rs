@@ -4,19 +4,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use backup::{Plan, Target};
+use backup::{Plan, TargetPoint};
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch, text, unsigned};
 use cli::{CommandError, say};
 use ctl::initial_cluster;
-use ctl::restore::{FOUNDING_TERM, fill_log, refuse_used};
+use ctl::restore::{BOOTSTRAP_TERM, fill_log, refuse_used};
 use state::membership::{Member, id_to_hex};
 use storage::datadir::{DataDir, Layout, Permissions, State};
 use storage::disk::OsDisk;
 use storage::wal::{self, Identity};
 
 use super::bump::Bump;
-use super::new_cluster::{Founding, flags};
+use super::new_cluster::{NewCluster, flags};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::table::{Action, Connection, Row};
@@ -128,7 +128,10 @@ fn target(given: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, CommandErro
 
 fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let path = |flag| target(given, flag);
-    let (wish, bump) = (source::wish(given)?, given.unsigned("bump-revision"));
+    let (restore_target, bump) = (
+        source::restore_target(given)?,
+        given.unsigned("bump-revision"),
+    );
     if bump > BUMP_MAX {
         return Err(CommandError::bad_args(format!(
             "--bump-revision must be at most {BUMP_MAX}"
@@ -153,9 +156,9 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
             ));
         }
     }
-    let mut source = Source::open_for(given, wish)?;
+    let mut source = Source::open_for(given, restore_target)?;
     source.allows_unverified = given.is_on("allow-unverified");
-    let plan = source.plan(wish)?;
+    let plan = source.plan(restore_target)?;
     let bump = match is_given(given, "bump-revision") {
         true => Bump::Exactly(bump),
         false => Bump::Beyond(source.inventory.revision_max(), bump),
@@ -167,11 +170,11 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
             &source,
             &plan,
             layout,
-            &Founding { members, own, bump },
+            &NewCluster { members, own, bump },
         )?),
         (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, bump)?),
         _ => {
-            let word = if wish.target == Target::Newest {
+            let word = if restore_target.target == TargetPoint::Newest {
                 "point:  "
             } else {
                 "at most:"
@@ -183,7 +186,12 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
 }
 
-fn create(source: &Source, plan: &Plan, layout: Layout, founding: &Founding) -> Result<(), String> {
+fn create(
+    source: &Source,
+    plan: &Plan,
+    layout: Layout,
+    new_cluster: &NewCluster,
+) -> Result<(), String> {
     let dir = layout.data_dir().to_owned();
     let data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn);
     let mut data_dir = data_dir.map_err(|fault| fault.to_string())?;
@@ -193,12 +201,12 @@ fn create(source: &Source, plan: &Plan, layout: Layout, founding: &Founding) -> 
     for warning in data_dir.warnings() {
         eprintln!("warning: {warning}");
     }
-    let filled = fill(source, plan, &mut data_dir, founding);
+    let filled = fill(source, plan, &mut data_dir, new_cluster);
     let (flags, cluster_id) = filled.map_err(|why| match data_dir.abandon() {
         Ok(()) => format!("{why}\nNothing was written to {}.", dir.display()),
         Err(left) => format!("{why}\nand it could not be cleaned up: {left}"),
     })?;
-    advise(&dir, founding, cluster_id, &flags);
+    advise(&dir, new_cluster, cluster_id, &flags);
     Ok(())
 }
 
@@ -207,34 +215,34 @@ fn fill(
     source: &Source,
     plan: &Plan,
     data_dir: &mut DataDir,
-    founding: &Founding,
+    new_cluster: &NewCluster,
 ) -> Result<(String, u64), String> {
-    let Founding { members, own, bump } = founding;
+    let NewCluster { members, own, bump } = new_cluster;
     let store = data_dir.begin_restore().map_err(|fault| local(&fault))?;
     let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
     let (at, bump) = (restored.at, bump.at(restored.at.revision));
-    founding.refuse_late(&source.inventory, plan.line, &restored)?;
+    new_cluster.refuse_late(&source.inventory, plan.timeline, &restored)?;
     if restored.view().members().witness().is_some() {
         eprintln!("warning: {}", ctl::restore::WITNESS_DROPPED);
     }
     let identity = Identity {
-        cluster_id: founding.cluster_id(plan.line, at, bump),
+        cluster_id: new_cluster.cluster_id(plan.timeline, at, bump),
         member_id: *own,
     };
     let created = data_dir.create(identity, wal::Options::default(), |wal, _| {
-        restored.found(members, FOUNDING_TERM, bump)?;
+        restored.found(members, BOOTSTRAP_TERM, bump)?;
         fill_log(wal, members)
     });
     created.map_err(|fault| local(&fault))?;
     super::bump::say(at.revision, bump);
-    Ok((flags(plan.line, at, bump), identity.cluster_id))
+    Ok((flags(plan.timeline, at, bump), identity.cluster_id))
 }
 
-fn advise(dir: &Path, founding: &Founding, cluster_id: u64, flags: &str) {
-    let own = founding
+fn advise(dir: &Path, new_cluster: &NewCluster, cluster_id: u64, flags: &str) {
+    let own = new_cluster
         .members
         .iter()
-        .find(|member| member.id == founding.own);
+        .find(|member| member.id == new_cluster.own);
     let (own, dir) = (own.expect("it is one of them"), dir.display());
     say!(
         "Restored {dir}: member {} ({}) of the new cluster {}. Start it with this name and directory.",
@@ -242,7 +250,7 @@ fn advise(dir: &Path, founding: &Founding, cluster_id: u64, flags: &str) {
         own.peer_urls().join(","),
         id_to_hex(cluster_id)
     );
-    if founding.members.len() > 1 {
+    if new_cluster.members.len() > 1 {
         say!("The other members need the same point: restore them with {flags}.");
     }
     if rustix::process::geteuid().is_root() {

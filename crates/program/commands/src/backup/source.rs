@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use archive::{Access, Archive, Identity, Location};
 use backup::{
-    Failure, Inventory, Line, Occurrence, Plan, Refusal, Restored, Scope, Site, Store as _, Target,
-    Wish,
+    Failure, Inventory, Occurrence, Plan, Refusal, RestoreContext, RestoreTarget, Restored, Scope,
+    Store as _, TargetPoint, Timeline,
 };
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -27,7 +27,7 @@ pub(crate) struct Source {
     pub(crate) archive: Archive,
     pub(crate) inventory: Inventory,
     /// The names in one copy show damage, which `inventory` may hide.
-    pub(super) has_damaged_copy: bool,
+    pub(super) has_corrupt_copy: bool,
     /// See [`archive::Listing`].
     pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
     has_identity: bool,
@@ -56,25 +56,25 @@ pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
     urls
 }
 
-pub(crate) fn line(given: &ArgMatches) -> Option<u32> {
+pub(crate) fn timeline(given: &ArgMatches) -> Option<u32> {
     is_given(given, "timeline")
         .then(|| u32::try_from(given.unsigned("timeline")).unwrap_or(u32::MAX))
 }
 
 /// The point that the flags name.
-pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
+pub(super) fn restore_target(given: &ArgMatches) -> Result<RestoreTarget, CommandError> {
     let named = ["at", "revision", "index"].map(|flag| is_given(given, flag));
     let target = match named {
-        [false, false, false] => Target::Newest,
+        [false, false, false] => TargetPoint::Newest,
         [true, false, false] => {
             let time = times::read(given.text("at"), &chrono::Local, times::now());
-            Target::Time(time.map_err(|why| CommandError::bad_args(format!("--at: {why}")))?)
+            TargetPoint::Time(time.map_err(|why| CommandError::bad_args(format!("--at: {why}")))?)
         }
         [false, true, false] => match i64::try_from(given.unsigned("revision")) {
-            Ok(revision @ 1..) => Target::Revision(revision),
+            Ok(revision @ 1..) => TargetPoint::Revision(revision),
             _ => return Err(CommandError::bad_args("--revision: revisions start at 1")),
         },
-        [false, false, true] => Target::Index(given.unsigned("index")),
+        [false, false, true] => TargetPoint::Index(given.unsigned("index")),
         _ => {
             return Err(CommandError::bad_args(
                 "give only one of --at, --revision and --index",
@@ -91,9 +91,9 @@ pub(super) fn wish(given: &ArgMatches) -> Result<Wish, CommandError> {
             ));
         }
     };
-    Ok(Wish {
+    Ok(RestoreTarget {
         target,
-        line: line(given),
+        timeline: timeline(given),
         occurrence,
     })
 }
@@ -126,7 +126,7 @@ pub(super) fn local(fault: &Fault) -> String {
 }
 
 fn bytes_of(plan: &Plan) -> u64 {
-    let objects = plan.base.parts.iter().chain(&plan.pieces);
+    let objects = plan.full_backup.parts.iter().chain(&plan.segments);
     objects.map(|object| object.size).sum()
 }
 
@@ -136,7 +136,7 @@ impl Source {
         Ok(Source {
             inventory: archive.listing(Scope::All)?.all,
             archive,
-            has_damaged_copy: false,
+            has_corrupt_copy: false,
             copies: Vec::new(),
             has_identity,
             allows_unverified: false,
@@ -148,14 +148,20 @@ impl Source {
     }
 
     /// Skips the log long before the target, of which an append-only bucket has millions of objects.
-    pub(super) fn open_for(given: &ArgMatches, wish: Wish) -> Result<Source, CommandError> {
+    pub(super) fn open_for(
+        given: &ArgMatches,
+        restore_target: RestoreTarget,
+    ) -> Result<Source, CommandError> {
         if urls(given).len() > 1 {
             return Source::open(given);
         }
-        let source = Source::open_scope(given, Scope::Since(wish.target))?;
+        let source = Source::open_scope(given, Scope::Since(restore_target.target))?;
         let skipped = &source.inventory.omitted.log_before;
-        let is_in_scope = |plan: Plan| skipped.get(&plan.line) <= Some(&plan.base.at.index);
-        if skipped.is_empty() || backup::plan(&source.inventory, wish).is_ok_and(is_in_scope) {
+        let is_in_scope =
+            |plan: Plan| skipped.get(&plan.timeline) <= Some(&plan.full_backup.at.index);
+        if skipped.is_empty()
+            || backup::plan(&source.inventory, restore_target).is_ok_and(is_in_scope)
+        {
             return Ok(source);
         }
         Source::open(given)
@@ -191,28 +197,28 @@ impl Source {
         let has_identity = !identities.is_empty();
         let archive = Archive::reader(copies, &access, identities)?;
         let listing = archive.listing(scope)?;
-        let lines: Vec<_> = listing.all.lines.keys().collect();
-        let are_rivals = |pair: &&[&Line]| pair[0].number == pair[1].number && urls.len() > 1;
-        if let Some(pair) = lines.windows(2).find(are_rivals) {
+        let timelines: Vec<_> = listing.all.timelines.keys().collect();
+        let are_rivals = |pair: &&[&Timeline]| pair[0].number == pair[1].number && urls.len() > 1;
+        if let Some(pair) = timelines.windows(2).find(are_rivals) {
             let (one, other) = (pair[0].cluster_id, pair[1].cluster_id);
             return Err(format!("--from names the backups of two clusters, {one:x} and {other:x}; repeat it only for copies").into());
         }
-        if let Some((line, index)) = listing.all.omitted.horizon {
+        if let Some((timeline, index)) = listing.all.omitted.horizon {
             eprintln!(
                 "warning: the {} objects do not fit in memory; those up to index {index} of timeline {} are ignored. Raise the memory limit to include them",
                 listing.all.count(),
-                line.number
+                timeline.number
             );
         }
         let source = Source {
-            has_damaged_copy: super::copies::compare(&listing),
+            has_corrupt_copy: super::copies::compare(&listing),
             archive,
             inventory: listing.all,
             copies: listing.copies,
             has_identity,
             allows_unverified: false,
         };
-        source.with_line(line(given))
+        source.with_timeline(timeline(given))
     }
 
     /// One of the copies, on its own.
@@ -220,7 +226,7 @@ impl Source {
         Source {
             archive: archive.clone(),
             inventory,
-            has_damaged_copy: false,
+            has_corrupt_copy: false,
             copies: Vec::new(),
             has_identity: self.has_identity,
             allows_unverified: self.allows_unverified,
@@ -228,15 +234,17 @@ impl Source {
     }
 
     /// Checks that it has the line of this number, or any line.
-    pub(super) fn with_line(self, number: Option<u32>) -> Result<Source, CommandError> {
-        let lines = &self.inventory.lines;
+    pub(super) fn with_timeline(self, number: Option<u32>) -> Result<Source, CommandError> {
+        let timelines = &self.inventory.timelines;
         let why = match number {
-            _ if lines.is_empty() && self.archive.location().to_string().contains("v1-line") => {
+            _ if timelines.is_empty()
+                && self.archive.location().to_string().contains("v1-line") =>
+            {
                 "this is the directory of one timeline; specify its parent directory".to_owned()
             }
-            _ if lines.is_empty() => Refusal::Empty(self.inventory.nested).text(&show),
-            Some(number) if !lines.keys().any(|line| line.number == number) => {
-                Refusal::NoLine(number).text(&show)
+            _ if timelines.is_empty() => Refusal::Empty(self.inventory.nested).text(&show),
+            Some(number) if !timelines.keys().any(|timeline| timeline.number == number) => {
+                Refusal::NoTimeline(number).text(&show)
             }
             _ => return Ok(self),
         };
@@ -244,15 +252,15 @@ impl Source {
     }
 
     /// Plans the way to a point, and prints it.
-    pub(super) fn plan(&self, wish: Wish) -> Result<Plan, CommandError> {
-        let plan = backup::plan(&self.inventory, wish).map_err(|why| match why {
-            Refusal::Outside(..) if self.inventory.lines.len() > 1 => {
+    pub(super) fn plan(&self, restore_target: RestoreTarget) -> Result<Plan, CommandError> {
+        let plan = backup::plan(&self.inventory, restore_target).map_err(|why| match why {
+            Refusal::Outside(..) if self.inventory.timelines.len() > 1 => {
                 why.text(&show)
                     + "\nThis applies to one timeline; `quorate backup list` shows the others."
             }
             _ => why.text(&show),
         })?;
-        let history = &self.inventory.lines[&plan.line];
+        let history = &self.inventory.timelines[&plan.timeline];
         let (newest, now) = (history.restorable().unwrap_or(plan.until), times::now());
         if newest.time_ms > now + CLOCKS_MS {
             let (newest, now) = (show(newest.time_ms), show(now));
@@ -260,7 +268,7 @@ impl Source {
                 "warning: the clocks differ: the newest backup is from {newest}, but the local time is {now}"
             );
         }
-        if let Target::Time(time) = wish.target {
+        if let TargetPoint::Time(time) = restore_target.target {
             if time > newest.time_ms.max(now) + CLOCKS_MS {
                 let (time, now, newest) = (show(time), show(now), newest.text(&show));
                 return Err(format!(
@@ -278,11 +286,13 @@ impl Source {
         }
         say!(
             "source:  timeline {} of cluster {:x}",
-            plan.line.number,
-            plan.line.cluster_id
+            plan.timeline.number,
+            plan.timeline.cluster_id
         );
-        let before = self.inventory.newest(..plan.line);
-        if let Some((Line { number, .. }, end)) = before.filter(|_| wish.line.is_none()) {
+        let before = self.inventory.newest(..plan.timeline);
+        if let Some((Timeline { number, .. }, end)) =
+            before.filter(|_| restore_target.timeline.is_none())
+        {
             say!(
                 "         if that is a test cluster, add --line {number}, which ends at {}",
                 end.text(&show)
@@ -290,10 +300,10 @@ impl Source {
         }
         say!(
             "start:   full backup of {}, {} keys",
-            plan.base.at.text(&show),
-            plan.base.keys
+            plan.full_backup.at.text(&show),
+            plan.full_backup.keys
         );
-        let objects = 1 + plan.base.parts.len() + plan.pieces.len();
+        let objects = 1 + plan.full_backup.parts.len() + plan.segments.len();
         say!("to read: {objects} objects, {}", size(bytes_of(&plan)));
         Ok(plan)
     }
@@ -306,31 +316,35 @@ impl Source {
         dir: &Path,
         salt: u32,
     ) -> Result<Restored, String> {
-        let mut site = Site {
+        let mut context = RestoreContext {
             disk,
             dir,
             salt,
             progress: &mut progress("restoring", bytes_of(plan)),
         };
         let mut plan = Cow::Borrowed(plan);
-        let mut restored = backup::restore(&self.archive, &plan, &mut site);
+        let mut restored = backup::restore(&self.archive, &plan, &mut context);
         if matches!(restored, Err(Failure::Broken(_) | Failure::Wrong(_)))
-            && self.inventory.omitted.log_before.contains_key(&plan.line)
+            && self
+                .inventory
+                .omitted
+                .log_before
+                .contains_key(&plan.timeline)
         {
             plan.to_mut().widen(self.archive.list()?);
-            restored = backup::restore(&self.archive, &plan, &mut site);
+            restored = backup::restore(&self.archive, &plan, &mut context);
         }
         if let (Err(Failure::Wrong(problem)), true) = (&restored, self.allows_unverified) {
             eprintln!("warning: the restored data may be wrong: {}", problem.what);
             plan.to_mut().is_checked = false;
-            restored = backup::restore(&self.archive, &plan, &mut site);
+            restored = backup::restore(&self.archive, &plan, &mut context);
         }
         for why in self.archive.bypassed() {
             eprintln!("warning: {why}; another copy was used instead");
         }
         let restored = restored.map_err(|failure| self.explain(&failure))?;
-        for damage in &restored.bypassed {
-            eprintln!("warning: {damage}; other objects were used instead");
+        for corruption in &restored.bypassed {
+            eprintln!("warning: {corruption}; other objects were used instead");
         }
         let keys = restored.view().readable_key_count();
         say!("point:   {}, {keys} keys", restored.at.text(&show));
@@ -360,7 +374,7 @@ impl Source {
                 "the backups are encrypted; specify the secret key file with --identity".to_owned()
             }
             Failure::Store(why) => why.clone(),
-            Failure::Site(fault) => local(fault),
+            Failure::RestoreContext(fault) => local(fault),
         }
     }
 }

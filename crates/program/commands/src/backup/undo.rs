@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backup::{Inventory, Point, Restored, Store as _, Target, Wish};
+use backup::{Inventory, Point, RestoreTarget, Restored, Store as _, TargetPoint};
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, harmless, say};
@@ -24,7 +24,7 @@ use proto::etcdserverpb::{
 use storage::disk::OsDiskUnsynced;
 
 use self::selection::{Selection, Span};
-use super::changes::{Change, Cluster, Moment, Pages, Spool};
+use super::changes::{Change, Cluster, KeySource, Pages, Spool};
 use super::scratch::Scratch;
 use super::source::{self, Source};
 use crate::table::{Action, Connection, Row};
@@ -95,8 +95,8 @@ fn flags() -> Vec<Arg> {
 }
 
 fn run(given: &ArgMatches) -> Result<(), CommandError> {
-    let wish = source::wish(given)?;
-    if wish.target == Target::Newest {
+    let restore_target = source::restore_target(given)?;
+    if restore_target.target == TargetPoint::Newest {
         return Err(CommandError::bad_args(
             "specify the point to revert to with --at or --revision",
         ));
@@ -110,17 +110,17 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let session = Session::new(given)?.without_send_limit();
     let channel = runtime.block_on(session.channel())?;
     let cluster = Cluster { session, channel };
-    let (header, revision) = runtime.block_on(probe(&cluster, given, wish, &range))?;
+    let (header, revision) = runtime.block_on(probe(&cluster, given, restore_target, &range))?;
     let scratch = Scratch::temporary()?;
     let restored = match revision {
         Some(_) => None,
-        None => Some(restore(given, wish, &header, &scratch)?.view()),
+        None => Some(restore(given, restore_target, &header, &scratch)?.view()),
     };
     let past = match &restored {
-        Some(view) => Moment::Restored(view),
-        None => Moment::Live(&cluster, revision.unwrap_or_default()),
+        Some(view) => KeySource::Restored(view),
+        None => KeySource::Live(&cluster, revision.unwrap_or_default()),
     };
-    let spans = runtime.block_on(selection.resolve(past, Moment::Live(&cluster, 0)))?;
+    let spans = runtime.block_on(selection.resolve(past, KeySource::Live(&cluster, 0)))?;
     let mut undo = Undo {
         cluster: &cluster,
         keeps_new: given.is_on("keep-new"),
@@ -166,7 +166,7 @@ fn no_file(why: io::Error) -> String {
 async fn probe(
     cluster: &Cluster,
     given: &ArgMatches,
-    wish: Wish,
+    restore_target: RestoreTarget,
     range: &RangeRequest,
 ) -> Result<(ResponseHeader, Option<i64>), CommandError> {
     let at = |revision| RangeRequest {
@@ -187,8 +187,8 @@ async fn probe(
         now.header.unwrap_or_default(),
         !source::urls(given).is_empty(),
     );
-    let is_own = wish.line.is_none() && !given.is_on("other-cluster");
-    let (Target::Revision(revision), true) = (wish.target, is_own) else {
+    let is_own = restore_target.timeline.is_none() && !given.is_on("other-cluster");
+    let (TargetPoint::Revision(revision), true) = (restore_target.target, is_own) else {
         return Ok((header, None));
     };
     match cluster.call(&at(revision)).await {
@@ -212,7 +212,7 @@ async fn probe(
 
 fn restore(
     given: &ArgMatches,
-    wish: Wish,
+    restore_target: RestoreTarget,
     live: &ResponseHeader,
     scratch: &Scratch,
 ) -> Result<Restored, CommandError> {
@@ -220,20 +220,25 @@ fn restore(
     source.allows_unverified = given.is_on("allow-unverified");
     while !given.is_on("other-cluster") {
         let past = source.inventory.past_of(live.cluster_id);
-        let mut lines = source.inventory.lines.keys().rev();
-        let named = lines.find(|line| wish.line.is_none_or(|number| number == line.number));
-        if let Some(line) = named.filter(|line| {
-            past.lines.is_empty() || wish.line.is_some() && !past.lines.contains_key(line)
+        let mut timelines = source.inventory.timelines.keys().rev();
+        let named = timelines.find(|timeline| {
+            restore_target
+                .timeline
+                .is_none_or(|number| number == timeline.number)
+        });
+        if let Some(timeline) = named.filter(|timeline| {
+            past.timelines.is_empty()
+                || restore_target.timeline.is_some() && !past.timelines.contains_key(timeline)
         }) {
             return Err(format!(
                 "these are the backups of cluster {:x}, but --endpoints points to cluster {:x}. If this is intended, add \
                  --other-cluster",
-                line.cluster_id, live.cluster_id
+                timeline.cluster_id, live.cluster_id
             )
             .into());
         }
         source.inventory = past;
-        let Some(newest) = behind(&source.inventory, wish, live) else {
+        let Some(newest) = behind(&source.inventory, restore_target, live) else {
             break;
         };
         if begun.elapsed() > UPLOAD_MAX {
@@ -249,15 +254,17 @@ fn restore(
         std::thread::sleep(Duration::from_millis(500));
         source.inventory = source.archive.list().map_err(String::from)?;
     }
-    let plan = source.plan(wish)?;
+    let plan = source.plan(restore_target)?;
     Ok(source.restore(&plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?)
 }
 
 /// The newest point, if the cluster has later changes that may be from before the wished time.
-fn behind(past: &Inventory, wish: Wish, live: &ResponseHeader) -> Option<Point> {
+fn behind(past: &Inventory, restore_target: RestoreTarget, live: &ResponseHeader) -> Option<Point> {
     let (_, newest) = past.newest(..)?;
-    let is_later = matches!(wish.target, Target::Time(time_ms) if time_ms >= newest.time_ms);
-    (is_later && wish.line.is_none() && newest.revision < live.revision).then_some(newest)
+    let is_later =
+        matches!(restore_target.target, TargetPoint::Time(time_ms) if time_ms >= newest.time_ms);
+    (is_later && restore_target.timeline.is_none() && newest.revision < live.revision)
+        .then_some(newest)
 }
 
 fn ask(count: u64) -> Result<(), CommandError> {
@@ -308,7 +315,7 @@ impl Undo<'_> {
     /// Shows and keeps the changes, and returns their number. Values are not shown: they may be secrets.
     async fn compare(
         &mut self,
-        past: Moment<'_>,
+        past: KeySource<'_>,
         spans: &[Span],
         spool: &mut Spool,
     ) -> Result<u64, CommandError> {
@@ -316,7 +323,7 @@ impl Undo<'_> {
         let mut counts = [0; 4];
         for range in spans.iter().map(Span::range) {
             let mut past = Pages::new(past, &range);
-            let mut present = Pages::new(Moment::Live(self.cluster, 0), &range);
+            let mut present = Pages::new(KeySource::Live(self.cluster, 0), &range);
             loop {
                 let [then, now] = past.join(&mut present).await?;
                 let (kind, pair) = match (&then, &now) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backup::{Failure, Refusal, Site};
+use backup::{Failure, Refusal, RestoreContext};
 use clap::ArgMatches;
 use cli::{CommandError, say};
 use storage::disk::OsDiskUnsynced;
@@ -39,23 +39,25 @@ recorded from the live data. It needs free space for the data in `$TMPDIR` or `/
 
 fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (all, urls) = (Source::open(given)?, source::urls(given));
-    let (scratch, wanted) = (Scratch::temporary()?, source::line(given));
+    let (scratch, wanted) = (Scratch::temporary()?, source::timeline(given));
     if let [_] = urls[..] {
-        let damaged = "the backups are corrupt; if you have a copy of the repository, add it as a second --from";
-        prove(&all, wanted, &scratch, damaged)?;
+        let corrupt = "the backups are corrupt; if you have a copy of the repository, add it as a second --from";
+        test_restore(&all, wanted, &scratch, corrupt)?;
         say!("The backups are intact.");
         return Ok(());
     }
     // A copy that is behind may lack what another one needs.
-    let (mut failed, mut right, mut is_damaged) = (Vec::new(), None, false);
+    let (mut failed, mut right, mut is_corrupt) = (Vec::new(), None, false);
     for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
         say!("copy {url}");
         let own = listed.clone().map_err(CommandError::from);
-        let copy = own.and_then(|inventory| all.alone(archive, inventory).with_line(wanted));
-        if let Err(why) = copy.and_then(|copy| prove(&copy, wanted, &scratch, "it is corrupt")) {
+        let copy = own.and_then(|inventory| all.alone(archive, inventory).with_timeline(wanted));
+        if let Err(why) =
+            copy.and_then(|copy| test_restore(&copy, wanted, &scratch, "it is corrupt"))
+        {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
-            is_damaged |= listed.is_ok();
+            is_corrupt |= listed.is_ok();
         } else if listed
             .as_ref()
             .is_ok_and(|own| !own.is_behind(&all.inventory))
@@ -69,7 +71,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     let failed = failed.join(" and ");
     if let Some(right) = right {
-        let advice = if is_damaged {
+        let advice = if is_corrupt {
             ", so copy the corrupt or missing objects from there"
         } else {
             ""
@@ -77,7 +79,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         return Err(format!("{failed} failed verification. {right} is intact{advice}").into());
     }
     say!("all copies together");
-    prove(
+    test_restore(
         &all,
         wanted,
         &scratch,
@@ -86,41 +88,45 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     Err(format!("{failed} failed verification. Together the copies are complete, so pass all of them to a restore").into())
 }
 
-/// Prints the findings in one line, or in all. `damaged` is the error for damage.
-fn prove(
+/// Prints the findings in one line, or in all. `corrupt` is the error for damage.
+fn test_restore(
     source: &Source,
     wanted: Option<u32>,
     scratch: &Scratch,
-    damaged: &str,
+    corrupt: &str,
 ) -> Result<(), CommandError> {
     let (mut problems, mut locked) = (0, 0);
     // Numbers of the last line, and of the last one with a base.
-    let (mut last, mut based) = (None, None);
-    for (line, history) in &source.inventory.lines {
-        if wanted.is_some_and(|number| number != line.number) {
+    let (mut last, mut full_backup_stored) = (None, None);
+    for (timeline, history) in &source.inventory.timelines {
+        if wanted.is_some_and(|number| number != timeline.number) {
             continue;
         }
-        say!("timeline {} of cluster {:x}", line.number, line.cluster_id);
-        let mut site = Site {
+        say!(
+            "timeline {} of cluster {:x}",
+            timeline.number,
+            timeline.cluster_id
+        );
+        let mut context = RestoreContext {
             disk: Arc::new(OsDiskUnsynced),
             dir: &scratch.dir,
             salt: 0,
             progress: &mut progress("verifying", history.bytes()),
         };
-        let report = backup::verify(&source.archive, history, 0, &mut site);
+        let report = backup::verify(&source.archive, history, 0, &mut context);
         let report = report.map_err(|failure| source.explain(&failure))?;
-        for base in &report.bases {
-            let (from, hashes) = (base.from.text(&show), base.compared);
-            if let Some(to) = base.to.map(|to| to.text(&show)) {
+        for full_backup in &report.full_backups {
+            let (from, hashes) = (full_backup.from.text(&show), full_backup.compared);
+            if let Some(to) = full_backup.to.map(|to| to.text(&show)) {
                 say!("  intact  from {from}\n          to   {to}; hashes compared: {hashes}");
             }
-            if base.locked > 0 {
+            if full_backup.locked > 0 {
                 say!(
                     "  locked  after {from}; only checksums compared: {}",
-                    base.locked
+                    full_backup.locked
                 );
             }
-            locked += base.locked;
+            locked += full_backup.locked;
         }
         for pair in history.spans().windows(2) {
             let (after, until) = (pair[0].to.text(&show), pair[1].from.text(&show));
@@ -132,17 +138,17 @@ fn prove(
             say!("  CORRUPT {}", problem.text(&show));
         }
         problems += report.problems.len();
-        last = Some(line.number);
-        match report.bases.is_empty() {
+        last = Some(timeline.number);
+        match report.full_backups.is_empty() {
             true => say!("  nothing can be restored: there is no complete full backup"),
-            false => based = last,
+            false => full_backup_stored = last,
         }
     }
-    let mut lines = source.inventory.lines.iter();
-    let newest = lines.rfind(|(line, _)| Some(line.number) == last);
+    let mut timelines = source.inventory.timelines.iter();
+    let newest = timelines.rfind(|(timeline, _)| Some(timeline.number) == last);
     let stale = newest.and_then(|(_, history)| history.restorable().filter(|_| history.is_stale()));
-    let why = match (problems, locked, based == last) {
-        (1.., _, _) => damaged.to_owned(),
+    let why = match (problems, locked, full_backup_stored == last) {
+        (1.., _, _) => corrupt.to_owned(),
         (_, 1.., _) => format!(
             "the checksums match, but {}",
             source.explain(&Failure::Locked)

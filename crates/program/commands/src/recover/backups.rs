@@ -1,7 +1,7 @@
 //! Finds the lost cluster's timeline in the member's backup repository.
 
 use archive::{Access, Archive, Identity, Location};
-use backup::{History, Inventory, Line, Plan, Point, Refusal, Target, Wish};
+use backup::{History, Inventory, Plan, Point, Refusal, RestoreTarget, TargetPoint, Timeline};
 use config::Config;
 use lifecycle::recover::Position;
 use lifecycle::recover::plan::Facts;
@@ -12,7 +12,7 @@ use crate::backup::times::show;
 pub(super) struct Backups {
     pub(super) source: Source,
     /// `None`: the repository has no timeline of this cluster.
-    pub(super) line: Option<Line>,
+    pub(super) timeline: Option<Timeline>,
 }
 
 /// The repository in the member's options.
@@ -52,15 +52,15 @@ impl Backups {
     ) -> Result<Backups, String> {
         let source = Source::list(repository.archive.clone(), repository.has_identity);
         let source = source.map_err(unreadable)?;
-        let line = match number {
+        let timeline = match number {
             Some(number) => Some(numbered(&source.inventory, number, facts)?),
             None => current(&source.inventory, facts.cluster_id())?,
         };
-        Ok(Backups { source, line })
+        Ok(Backups { source, timeline })
     }
 
     pub(super) fn history(&self) -> Option<&History> {
-        self.source.inventory.lines.get(&self.line?)
+        self.source.inventory.timelines.get(&self.timeline?)
     }
 
     /// The newest point that can be restored.
@@ -75,53 +75,59 @@ impl Backups {
 
     /// Plans the restore of [`Backups::newest`], and checks that it can be decrypted.
     pub(super) fn plan(&self) -> Result<Plan, String> {
-        let wish = Wish {
+        let restore_target = RestoreTarget {
             target: self
                 .newest()
-                .map_or(Target::Newest, |end| Target::Index(end.index)),
-            line: self.line.map(|line| line.number),
+                .map_or(TargetPoint::Newest, |end| TargetPoint::Index(end.index)),
+            timeline: self.timeline.map(|timeline| timeline.number),
             occurrence: None,
         };
-        let plan = backup::plan(&self.source.inventory, wish).map_err(|why| why.text(&show))?;
+        let plan =
+            backup::plan(&self.source.inventory, restore_target).map_err(|why| why.text(&show))?;
         backup::try_key(&self.source.archive, &plan).map_err(|why| self.source.explain(&why))?;
         Ok(plan)
     }
 }
 
-fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Line, String> {
-    let line = inventory.lines.keys().find(|line| line.number == number);
-    let line = *line.ok_or_else(|| Refusal::NoLine(number).text(&show))?;
+fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Timeline, String> {
+    let timeline = inventory
+        .timelines
+        .keys()
+        .find(|timeline| timeline.number == number);
+    let timeline = *timeline.ok_or_else(|| Refusal::NoTimeline(number).text(&show))?;
     match facts.cluster_id() {
-        Some(own) if own != line.cluster_id && !facts.ignores_local => Err(format!(
+        Some(own) if own != timeline.cluster_id && !facts.ignores_local => Err(format!(
             "timeline {number} belongs to cluster {:x}, not to {own:x}. To restore it anyway, add \
              --from-backup",
-            line.cluster_id
+            timeline.cluster_id
         )),
-        _ => Ok(line),
+        _ => Ok(timeline),
     }
 }
 
 /// The timeline that the cluster wrote last. Without an ID, that of any cluster.
-fn current(inventory: &Inventory, cluster_id: Option<u64>) -> Result<Option<Line>, String> {
+fn current(inventory: &Inventory, cluster_id: Option<u64>) -> Result<Option<Timeline>, String> {
     let mut own = inventory.clone();
-    (own.lines).retain(|line, _| cluster_id.is_none_or(|id| id == line.cluster_id));
-    let wish = Wish {
-        target: Target::Newest,
-        line: None,
+    (own.timelines).retain(|timeline, _| cluster_id.is_none_or(|id| id == timeline.cluster_id));
+    let restore_target = RestoreTarget {
+        target: TargetPoint::Newest,
+        timeline: None,
         occurrence: None,
     };
-    if let Err(why @ (Refusal::Lines(_) | Refusal::Newer(..))) = backup::plan(&own, wish) {
+    if let Err(why @ (Refusal::AmbiguousTimeline(_) | Refusal::Newer(..))) =
+        backup::plan(&own, restore_target)
+    {
         return Err(why.text(&show));
     }
-    let Some((&line, history)) = own.lines.last_key_value() else {
+    let Some((&timeline, history)) = own.timelines.last_key_value() else {
         return Ok(None);
     };
     let written = |history: &History| history.tip().map(|tip| tip.time_ms);
-    let mut later = inventory.lines.range(line..).skip(1);
-    let successor =
-        later.find(|(other, its)| line.is_replaced_by(**other) || written(its) > written(history));
+    let mut later = inventory.timelines.range(timeline..).skip(1);
+    let successor = later
+        .find(|(other, its)| timeline.is_replaced_by(**other) || written(its) > written(history));
     match successor {
-        None => Ok(Some(line)),
+        None => Ok(Some(timeline)),
         Some((successor, _)) => Err(format!(
             "the backups show that this cluster was already recovered or restored, as cluster {:x}.\n  \
              If that cluster runs, join it: quorate rejoin --set-aside --endpoints=URL\n  \
@@ -132,7 +138,7 @@ fn current(inventory: &Inventory, cluster_id: Option<u64>) -> Result<Option<Line
                 .newest(*successor..)
                 .map_or(*successor, |(last, _)| last)
                 .number,
-            line.number
+            timeline.number
         )),
     }
 }

@@ -3,10 +3,10 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use backup::{Inventory, Line};
+use backup::{Inventory, Timeline};
 use cli::flags::Given as _;
 use cli::{harmless, say};
-use ctl::restore::{FOUNDING_TERM, fill_log};
+use ctl::restore::{BOOTSTRAP_TERM, fill_log};
 use lifecycle::recover::plan::{self, Choice, Facts};
 use state::membership::Member;
 use storage::datadir::{DataDir, Layout};
@@ -30,7 +30,7 @@ pub(super) fn member(
         backups,
         choice,
     } = assessment;
-    let (config, disk): (_, Arc<dyn Disk>) = (&recovery.place.config, Arc::new(OsDisk));
+    let (config, disk): (_, Arc<dyn Disk>) = (&recovery.local_member.config, Arc::new(OsDisk));
     let id = (facts.local.stored()).map_or_else(random, |stored| stored.identity.member_id);
     let listed = facts.members.iter().find(|member| member.id == id);
     let own = [Member {
@@ -61,12 +61,12 @@ pub(super) fn member(
         // The backup may list members that neither the options nor the directory know.
         former = restored.view().members().list();
         let facts = Facts {
-            survey: recovery.peers.survey(config, &former)?,
+            positions: recovery.peers.positions(config, &former)?,
             members: former.clone(),
             ..facts.clone()
         };
         let chosen = plan::choose(&facts, backups.position());
-        chosen.map_err(|why| report::refusal(recovery.place, &facts, &why))?;
+        chosen.map_err(|why| report::refusal(recovery.local_member, &facts, &why))?;
         // The caller handles the witness that the local data names.
         let known = facts.local.stored().and_then(|own| own.witness.as_ref());
         if let Some(found) = restored.view().members().witness()
@@ -78,14 +78,16 @@ pub(super) fn member(
             say!("{}", harmless(&check.losses(restored.at.index)));
         }
         let bump = bump(restored.at.revision);
-        restored.found(&own, FOUNDING_TERM, bump).map_err(explain)?;
+        restored
+            .found(&own, BOOTSTRAP_TERM, bump)
+            .map_err(explain)?;
     } else {
-        former =
-            migrate::refound(&disk, old, &store, &own[0], FOUNDING_TERM, bump).map_err(explain)?;
+        former = migrate::start_new_cluster(&disk, old, &store, &own[0], BOOTSTRAP_TERM, bump)
+            .map_err(explain)?;
     }
-    let line = backups.as_ref().and_then(|backups| backups.line);
+    let timeline = backups.as_ref().and_then(|backups| backups.timeline);
     let identity = Identity {
-        cluster_id: cluster_id(inventory, line, facts.cluster_id().unwrap_or_default())?,
+        cluster_id: cluster_id(inventory, timeline, facts.cluster_id().unwrap_or_default())?,
         member_id: id,
     };
     let created = new.create(identity, wal::Options::default(), |wal, _| {
@@ -98,22 +100,28 @@ pub(super) fn member(
 }
 
 /// An unused ID that lets the new cluster continue in the backup repository of the cluster `old`.
-fn cluster_id(inventory: &Inventory, line: Option<Line>, old: u64) -> Result<u64, String> {
+fn cluster_id(inventory: &Inventory, timeline: Option<Timeline>, old: u64) -> Result<u64, String> {
     let ancestor = || {
         inventory
-            .lines
+            .timelines
             .keys()
             .copied()
-            .rfind(|line| line.is_kin(old))
+            .rfind(|timeline| timeline.is_related_to(old))
     };
-    let line = line.or_else(ancestor).unwrap_or(Line {
+    let timeline = timeline.or_else(ancestor).unwrap_or(Timeline {
         number: 1,
         cluster_id: old,
     });
     let start = random() as u8;
-    let mut ids = (0..=u8::MAX).map(|nonce| line.successor(start.wrapping_add(nonce)));
-    ids.find(|id| *id != old && inventory.lines.keys().all(|line| line.cluster_id != *id))
-        .ok_or_else(|| "this timeline was recovered too often; use `quorate backup restore`".into())
+    let mut ids = (0..=u8::MAX).map(|nonce| timeline.successor(start.wrapping_add(nonce)));
+    ids.find(|id| {
+        *id != old
+            && inventory
+                .timelines
+                .keys()
+                .all(|timeline| timeline.cluster_id != *id)
+    })
+    .ok_or_else(|| "this timeline was recovered too often; use `quorate backup restore`".into())
 }
 
 fn random() -> u64 {

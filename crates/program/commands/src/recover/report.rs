@@ -11,7 +11,7 @@ use state::membership::Member;
 use super::Assessment;
 use super::backups::Backups;
 use crate::backup::times::show;
-use crate::rejoin::local::Place;
+use crate::rejoin::local::LocalMember;
 use crate::rejoin::{dialable, texts};
 
 fn name(member: &Member) -> String {
@@ -40,7 +40,7 @@ pub(super) fn members(config: &Config, facts: &Facts) {
         "Found:\n  {} (this member): {state}",
         harmless(&config.name)
     );
-    for (url, reply) in &facts.survey.0 {
+    for (url, reply) in &facts.positions.0 {
         let state = match reply {
             Reply::Silent(_) if facts.own_urls.contains(url) => continue,
             Reply::Member(reply) if facts.is_own(url, reply) => continue,
@@ -60,11 +60,13 @@ pub(super) fn members(config: &Config, facts: &Facts) {
 }
 
 pub(super) fn backups(config: &Config, backups: Option<&Backups>) {
-    let state = match backups.map(|backups| backups.line.zip(backups.newest())) {
+    let state = match backups.map(|backups| backups.timeline.zip(backups.newest())) {
         None if config.backups.url.is_empty() => "not configured".to_owned(),
         None => "skipped; check with `quorate status` that uploads resume".to_owned(),
         Some(None) => "nothing to restore for this cluster".to_owned(),
-        Some(Some((line, end))) => format!("timeline {} ends at {}", line.number, end.text(&show)),
+        Some(Some((timeline, end))) => {
+            format!("timeline {} ends at {}", timeline.number, end.text(&show))
+        }
     };
     say!("  backups: {state}");
 }
@@ -152,9 +154,9 @@ pub(super) fn plan(
     );
 }
 
-pub(super) fn refusal(place: &Place, facts: &Facts, why: &Refusal) -> String {
+pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) -> String {
     const ANYWAY: &str = "To replace the cluster anyway, stop the other members first";
-    let dir = place.config.data_dir.display();
+    let dir = local_member.config.data_dir.display();
     match why {
         Refusal::QuorumAlive => format!(
             "a quorum is alive: a majority of the voters is running. Check it with `quorate \
@@ -175,10 +177,10 @@ pub(super) fn refusal(place: &Place, facts: &Facts, why: &Refusal) -> String {
         Refusal::StartSuffices => format!(
             "no recovery is needed: starting this member restores the quorum. {} If its data is \
              corrupt, recover on another member, or add --from-backup",
-            place.how_to_start()
+            local_member.how_to_start()
         ),
         Refusal::Replaced(url) => {
-            let replies = facts.survey.clusters().filter(|(at, _)| *at == url);
+            let replies = facts.positions.clusters().filter(|(at, _)| *at == url);
             let members = replies.flat_map(|(_, reply)| &reply.members);
             let urls = members.flat_map(|m| dialable(&m.client_urls, m.peer_urls()));
             format!(
@@ -225,8 +227,8 @@ pub(super) fn steps_in_a_pod(state: Option<String>) {
     }
 }
 
-pub(super) fn next_steps(place: &Place, former: &[Member], uses_dir: bool) {
-    let config = &place.config;
+pub(super) fn next_steps(local_member: &LocalMember, former: &[Member], uses_dir: bool) {
+    let config = &local_member.config;
     if config.bootstrap.auto.is_enabled {
         say!(
             "\nEmpty members join by themselves, if their --initial-cluster or StatefulSet includes \
@@ -247,7 +249,7 @@ pub(super) fn next_steps(place: &Place, former: &[Member], uses_dir: bool) {
     }
     match () {
         () if uses_dir => say!("Add --dir with that member's directory."),
-        () if !place.has_service() => say!("Add that member's flags or configuration file."),
+        () if !local_member.has_service() => say!("Add that member's flags or configuration file."),
         () => {}
     }
     say!("Start each member when its command says so.");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{self, Given as _};
 use client::{Endpoint, Error, TlsOptions};
 use ctl::promotion::{Probe, Promotion};
@@ -74,7 +74,7 @@ impl Arguments {
 
 /// The session that `etcdctl` would have with the flags of [`OF_ETCDCTL`].
 fn session_of(given: &ArgMatches) -> Result<Session, CommandError> {
-    let mut line = Line::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
+    let mut line = CommandLine::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
     for name in OF_ETCDCTL {
         if given.value_source(name) == Some(clap::parser::ValueSource::CommandLine) {
             let value = given.get_raw(name).and_then(Iterator::last);

@@ -24,7 +24,7 @@ use crate::unit::Unit;
 const INTERRUPTED: &str = "interrupted; run this again to resume";
 
 /// The member's configuration, and the user and the service that it runs with.
-pub(crate) struct Place {
+pub(crate) struct LocalMember {
     pub(crate) config: Config,
     /// The service, if the configuration is that of the service.
     unit: Option<Unit>,
@@ -40,20 +40,22 @@ pub(crate) struct Learner<'a> {
     thread: JoinHandle<Result<(), String>>,
 }
 
-/// The flag that [`Place::of`] reads.
+/// The flag that [`LocalMember::of`] reads.
 pub(crate) fn dir_flag() -> clap::Arg {
     cli::flags::text("dir", "read the member's options from DIR/etcd.conf").value_name("DIR")
 }
 
-impl Place {
+impl LocalMember {
     /// The member that `--dir` or the server options of a command line name.
-    pub(crate) fn of(call: &Invocation<'_>) -> Result<Place, CommandError> {
+    pub(crate) fn of(call: &Invocation<'_>) -> Result<LocalMember, CommandError> {
         let is_given = call.given.value_source("dir") == Some(ValueSource::CommandLine);
         let why = match (call.given.text("dir"), call.server_args) {
-            (_, args) if !is_given => return Place::find(args),
+            (_, args) if !is_given => return LocalMember::find(args),
             // An unset shell variable must not select the member of etcd.service.
             ("", _) => "--dir is empty".to_owned(),
-            (dir, []) => return Place::find(&[format!("{}/etcd.conf", dir.trim_end_matches('/'))]),
+            (dir, []) => {
+                return LocalMember::find(&[format!("{}/etcd.conf", dir.trim_end_matches('/'))]);
+            }
             (_, [word, ..]) => format!(
                 "unexpected {word:?}: with --dir, all server options come from DIR/etcd.conf"
             ),
@@ -62,7 +64,7 @@ impl Place {
     }
 
     /// Reads the member's options from `args` and variables, or else from its service's file.
-    pub(crate) fn find(args: &[String]) -> Result<Place, CommandError> {
+    pub(crate) fn find(args: &[String]) -> Result<LocalMember, CommandError> {
         let unit = Unit::find();
         let service = unit.as_ref().map(Unit::options).unwrap_or_default();
         let read = config::read_for_tool(args, &Env::of_this_process(), &service);
@@ -72,12 +74,12 @@ impl Place {
         })?;
         let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
         file.inspect(|file| say!("Using the member's options from {file}."));
-        Ok(Place::enter(config, unit)?)
+        Ok(LocalMember::enter(config, unit)?)
     }
 
     /// Moves to the service's working directory. Root takes the user of the service, or without one
     /// the owner of the data directory.
-    pub(crate) fn enter(config: Config, unit: Option<Unit>) -> Result<Place, String> {
+    pub(crate) fn enter(config: Config, unit: Option<Unit>) -> Result<LocalMember, String> {
         let is_root = rustix::process::geteuid().is_root();
         let mut user = unit.as_ref().and_then(Unit::user).filter(|_| is_root);
         if let Some(unit) = &unit {
@@ -102,7 +104,7 @@ impl Place {
         });
         log.map_err(|why| format!("cannot open the log: {why}"))?
             .install();
-        Ok(Place {
+        Ok(LocalMember {
             config,
             unit,
             user: user.filter(|user| !user.uid.is_root()),

@@ -11,7 +11,7 @@ use config::{Config, Report};
 use futures_util::future::join_all;
 use lifecycle::DryRunDisk;
 use lifecycle::aside::ASIDE;
-use lifecycle::recover::Survey;
+use lifecycle::recover::PeerPositions;
 use member::cluster::bootstrap::old_etcd_among;
 use member::peer::client::RemoteCluster;
 use member::peer::client::{PeerClient, RequestError};
@@ -132,9 +132,13 @@ impl Peers {
     }
 
     /// The replies of `members`, of those in the options, and of those that they list.
-    pub(crate) fn survey(&self, config: &Config, members: &[Member]) -> Result<Survey, String> {
-        let survey = self.run(async |client| Survey::take(client, config, members).await);
-        survey.map_err(|why| format!("cannot ask the other members: {why}"))
+    pub(crate) fn positions(
+        &self,
+        config: &Config,
+        members: &[Member],
+    ) -> Result<PeerPositions, String> {
+        let positions = self.run(async |client| PeerPositions::take(client, config, members).await);
+        positions.map_err(|why| format!("cannot ask the other members: {why}"))
     }
 
     fn run<T>(&self, ask: impl AsyncFnOnce(&PeerClient) -> T) -> io::Result<T> {

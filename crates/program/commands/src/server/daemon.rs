@@ -62,7 +62,7 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
     if matches!(end, End::Requested) {
         tracing::info!(signal = name(), "received signal; shutting down");
     }
-    let remains = running.stop(&end);
+    let stopped_member = running.stop(&end);
     if let End::Restart(why) = end {
         tracing::warn!(reason = why, "restarting the member");
         return None;
@@ -71,7 +71,7 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
         std::thread::sleep(REJOIN_PAUSE);
         return None;
     }
-    remains.leave();
+    stopped_member.leave();
     // After a fault, threads may still hold the sockets.
     signals.control.remove_socket_files();
     Some(match end {

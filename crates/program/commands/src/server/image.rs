@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use config::{Config, IMAGE_USER_VARIABLE, Note};
+use config::{Config, IMAGE_USER_VARIABLE, LogRecord};
 use storage::datadir::Layout;
 use storage::disk::OsDisk;
 
@@ -25,7 +25,7 @@ fn user_id() -> Option<u32> {
 
 /// Selects the member's data and user, and returns the notes to log. Must run while the process
 /// has one thread.
-pub(super) fn prepare(config: &mut Config) -> Result<Vec<Note>, String> {
+pub(super) fn prepare(config: &mut Config) -> Result<Vec<LogRecord>, String> {
     let Some(id) = user_id() else {
         return Ok(Vec::new());
     };

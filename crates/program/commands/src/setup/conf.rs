@@ -7,7 +7,7 @@ use std::time::Duration;
 use ca::{DAY, Dir};
 use config::{Config, Env};
 
-use super::{Address, Site};
+use super::{Address, Installation};
 
 /// Of the generated variables, `--set` may replace only these.
 const REPLACEABLE: [&str; 7] = [
@@ -54,9 +54,9 @@ impl Draft {
     }
 
     /// The configuration that the member would read.
-    pub(crate) fn config(&self, site: &Site) -> Result<Config, String> {
+    pub(crate) fn config(&self, installation: &Installation) -> Result<Config, String> {
         let mut generated = self
-            .settings(site)
+            .settings(installation)
             .into_iter()
             .map(|(_, name, _)| name)
             .chain(["ETCD_CONFIG_FILE"]);
@@ -67,25 +67,25 @@ impl Draft {
                 "--set cannot change {name}; see the other flags of this command"
             ));
         }
-        let text = self.etcd_conf(site);
+        let text = self.etcd_conf(installation);
         let env = Env {
             read_file: &|_| Ok(text.clone().into_bytes()),
             ..Env::without_variables()
         };
-        let config = super::read_config(&site.conf, &env)?;
+        let config = super::read_config(&installation.conf, &env)?;
         match config::MANAGED_CERT_LIFETIMES.contains(&config.managed_cert_lifetime.as_secs()) {
             true => Ok(config),
             false => Err("the certificate lifetime must be between 10s and 3650d".into()),
         }
     }
 
-    pub(super) fn etcd_conf(&self, site: &Site) -> String {
+    pub(super) fn etcd_conf(&self, installation: &Installation) -> String {
         let mut text = "# Options of this member. You may edit this file: it is never regenerated.\n\
             # \"quorate help server\" lists all options, and \"quorate check-config\" checks this file.\n\
             # Restart the member after a change.\n"
             .to_owned();
         let mut extra = self.extra.clone();
-        for (comment, name, value) in self.settings(site) {
+        for (comment, name, value) in self.settings(installation) {
             if !comment.is_empty() {
                 text += &format!("\n# {comment}\n");
             }
@@ -97,8 +97,8 @@ impl Draft {
         text
     }
 
-    pub(super) fn etcdctl_conf(&self, site: &Site) -> String {
-        let admin = site.dir.admin();
+    pub(super) fn etcdctl_conf(&self, installation: &Installation) -> String {
+        let admin = installation.dir.admin();
         let endpoint = match self.address.clients[..] {
             [_, local] => format!("https://{local}"),
             _ => self.address.client_url(),
@@ -114,16 +114,16 @@ impl Draft {
     }
 
     #[rustfmt::skip]
-    fn settings(&self, site: &Site) -> Vec<Setting> {
-        let (address, file) = (&self.address, |name| show(site.dir.file(name)));
+    fn settings(&self, installation: &Installation) -> Vec<Setting> {
+        let (address, file) = (&self.address, |name| show(installation.dir.file(name)));
         let listen: Vec<_> = address.clients.iter().map(|at| format!("https://{at}")).collect();
         let own = [format!("{}={}", self.name, address.peer_url())];
         let state = if self.others.is_empty() { "new" } else { "existing" };
         let lifetime = go::show_elapsed(Duration::from_secs(self.lifetime));
-        let level = if site.is_service() { "info" } else { "warn" };
+        let level = if installation.is_service() { "info" } else { "warn" };
         vec![
             ("This member and its data.", "ETCD_NAME", self.name.clone()),
-            ("", "ETCD_DATA_DIR", show(site.dir.0.join("data"))),
+            ("", "ETCD_DATA_DIR", show(installation.dir.0.join("data"))),
             ("Addresses. At each start, the certificates are updated to cover them.",
                 "ETCD_LISTEN_CLIENT_URLS", listen.join(",")),
             ("", "ETCD_ADVERTISE_CLIENT_URLS", address.client_url()),
@@ -134,7 +134,7 @@ impl Draft {
             ("", "ETCD_INITIAL_CLUSTER_STATE", state.into()),
             ("", "ETCD_INITIAL_CLUSTER_TOKEN", self.cluster_token.clone()),
             ("The member renews the files below after half of this lifetime.",
-                "ETCD_MANAGED_DIR", show(site.dir.0.clone())),
+                "ETCD_MANAGED_DIR", show(installation.dir.0.clone())),
             ("", "ETCD_MANAGED_CERT_LIFETIME", lifetime),
             ("Mutual TLS for clients. \"quorate cert issue\" creates their certificates.",
                 "ETCD_CERT_FILE", file(Dir::SERVER)),

@@ -22,7 +22,7 @@ const DEFAULTS: &str = "etcdctl.conf";
 const USE_DIR: &str = "or pass --dir DIR to run the member in the foreground";
 
 /// Locked against a second `init` or `join`.
-pub(crate) struct Site {
+pub(crate) struct Installation {
     pub(crate) dir: Dir,
     pub(crate) conf: PathBuf,
     unit: Option<Unit>,
@@ -76,9 +76,9 @@ impl State {
     }
 }
 
-impl Site {
+impl Installation {
     /// `dir` is the value of `--dir`, if that was given.
-    pub(crate) fn open(dir: Option<&String>) -> Result<Site, String> {
+    pub(crate) fn open(dir: Option<&String>) -> Result<Installation, String> {
         let unit = dir.is_none().then(service).transpose()?;
         let user = unit.as_ref().and_then(Unit::user);
         if let Some(unit) = &unit {
@@ -113,7 +113,7 @@ impl Site {
         {
             eprintln!("warning: ignoring the variable {name}; use --set, or edit etcd.conf");
         }
-        Ok(Site {
+        Ok(Installation {
             conf: unit
                 .as_ref()
                 .map_or(dir.join("etcd.conf"), |_| SERVICE_CONF.into()),

@@ -11,7 +11,7 @@ use ctl::promotion::Promotion;
 use ctl::quorum::{Listing, Quorum, cause};
 use health::shell_quote;
 
-use super::{Site, Stage, State};
+use super::{Installation, Stage, State};
 use crate::rejoin::steps::Peers;
 use crate::rejoin::texts;
 use crate::runtime::block_on;
@@ -22,36 +22,36 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// With `--dir`, returns only when the member has stopped.
 pub(crate) fn start(
-    site: Site,
+    installation: Installation,
     config: Config,
     state: State,
     allocator: Allocator,
 ) -> Result<(), CommandError> {
-    if state.stage == Stage::Done && !site.has_data(&config)? {
+    if state.stage == Stage::Done && !installation.has_data(&config)? {
         return Err(format!(
             "the data in {} is missing. If the cluster has a quorum, run `quorate rejoin{flag} \
              --endpoints URL` with the client URL of another member. Otherwise run \
              `quorate recover{flag}`",
             config.data_dir.display(),
-            flag = site.flag()
+            flag = installation.flag()
         )
         .into());
     }
-    if site.is_service() {
+    if installation.is_service() {
         systemctl(&["enable", "--quiet"])?;
         // A member is ready only with a quorum, and the wait below says what is missing.
         systemctl(&["start", "--no-block"])?;
         return block_on(async {
             tokio::select! {
-                done = complete(&site, &config, state) => done,
+                done = complete(&installation, &config, state) => done,
                 () = until_failed() => Err("etcd.service has failed; see `journalctl -u etcd`, and \
                     run this command again".to_owned().into()),
             }
         });
     }
     // The lock must outlast the thread.
-    let site = std::sync::Arc::new(site);
-    let (shared, own) = (site.clone(), config.clone());
+    let installation = std::sync::Arc::new(installation);
+    let (shared, own) = (installation.clone(), config.clone());
     let beside = move || cli::end(block_on(complete(&shared, &own, state)));
     let thread = std::thread::Builder::new()
         .name("setup".into())
@@ -82,13 +82,17 @@ async fn until_failed() {
     }
 }
 
-async fn complete(site: &Site, config: &Config, mut state: State) -> Result<(), CommandError> {
+async fn complete(
+    installation: &Installation,
+    config: &Config,
+    mut state: State,
+) -> Result<(), CommandError> {
     let local = admin::local_session(config)?;
     let mut all = local.clone();
     (all.options.endpoints).extend(state.endpoints.iter().map(|url| Endpoint::in_list(url)));
     let mut quorum = Quorum::new(all);
     let urls = texts(&config.urls.advertise_peer);
-    let members = until_listed(&mut quorum, || known_endpoints(site, config))
+    let members = until_listed(&mut quorum, || known_endpoints(installation, config))
         .await
         .members;
     if let Some(own) = members
@@ -108,16 +112,17 @@ async fn complete(site: &Site, config: &Config, mut state: State) -> Result<(), 
             first_token = Some(admin::send(&local, &create).await?);
         }
         state.stage = Stage::Done;
-        site.store(&state)?;
+        installation.store(&state)?;
     }
-    say!("{}", summary(site, config, &listing, first_token));
+    say!("{}", summary(installation, config, &listing, first_token));
     Ok(())
 }
 
 /// The client URLs that this member lists on its peer port. After `quorate rejoin` it may be a
 /// learner, which rejects `MemberList`, in a cluster that has changed since its first join.
-fn known_endpoints(site: &Site, config: &Config) -> Vec<Endpoint> {
-    let lists = site.as_user(|| Ok(Peers::new(config)?.ask(&texts(&config.urls.advertise_peer))));
+fn known_endpoints(installation: &Installation, config: &Config) -> Vec<Endpoint> {
+    let lists =
+        installation.as_user(|| Ok(Peers::new(config)?.ask(&texts(&config.urls.advertise_peer))));
     let members = lists
         .into_iter()
         .flatten()
@@ -143,7 +148,12 @@ async fn until_listed(quorum: &mut Quorum, discover: impl Fn() -> Vec<Endpoint>)
     }
 }
 
-fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String>) -> String {
+fn summary(
+    installation: &Installation,
+    config: &Config,
+    listing: &Listing,
+    token: Option<String>,
+) -> String {
     let voters = listing
         .members
         .iter()
@@ -178,7 +188,7 @@ fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String
             .all(|url| url.is_loopback())
         {
             true => " --dir NEW-DIR --address 127.0.0.2",
-            false if site.is_service() => "",
+            false if installation.is_service() => "",
             false => " --dir NEW-DIR",
         };
         text += &format!(
@@ -188,17 +198,17 @@ fn summary(site: &Site, config: &Config, listing: &Listing, token: Option<String
     }
     text += &format!(
         "Each further member needs a new token:\n  quorate token create{}\n",
-        site.flag()
+        installation.flag()
     );
     text += "To use the cluster:\n";
-    if let Some(path) = site.defaults_to_name() {
+    if let Some(path) = installation.defaults_to_name() {
         text += &format!(
             "  export QUORATE_ETCDCTL_CONF={}\n",
             shell_quote(&path.to_string_lossy())
         );
         // The member's address may have changed since that file was written.
         let url = config.urls.advertise_client[0].to_string();
-        if !site.is_service()
+        if !installation.is_service()
             && !std::fs::read_to_string(path).is_ok_and(|file| file.contains(&url))
         {
             text += &format!("  export ETCDCTL_ENDPOINTS={}\n", shell_quote(&url));

@@ -97,7 +97,7 @@ fn a_changed_file_and_one_without_hash_are_refused_and_leave_nothing() {
 }
 
 #[test]
-fn verify_names_damage() {
+fn verify_names_corruption() {
     let scratch = tempfile::tempdir().expect("a scratch folder");
     let file = scratch.path().join("a.db");
     write_snapshot(&file, &rows());

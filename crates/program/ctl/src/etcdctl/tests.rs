@@ -237,7 +237,7 @@ fn check_types(table: &Command, syntax: Syntax, flags: Flags, leaf: &str) {
                 format!("{command} x {given}"),
                 format!("{early} {command} {late}"),
             ] {
-                let read = Line::read(table.clone(), syntax, &words(&line)).matches();
+                let read = CommandLine::read(table.clone(), syntax, &words(&line)).matches();
                 match (read.map(|given| value(&given, name, kind)), expected) {
                     (Ok(found), Ok(expected)) => assert_eq!(found, *expected, "{line}"),
                     (Err(why), Err(end)) if why.ends_with(end) => {}

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{self, Given as _, parse_duration, parse_int, parse_uint};
 use cli::{CommandError, say, usage};
 use go::{parse_bool, read_duration};
@@ -177,7 +177,7 @@ pub fn table() -> clap::Command {
 
 /// Runs the command named by `args`.
 pub fn run(args: &[OsString]) -> Result<(), CommandError> {
-    let mut line = Line::read(table(), Syntax::Cobra, args);
+    let mut line = CommandLine::read(table(), Syntax::Cobra, args);
     let Some(given) = usage::parse(&mut line, &[])? else {
         return Ok(());
     };
@@ -233,7 +233,7 @@ pub(crate) fn add_to_etcdctl(table: clap::Command) -> clap::Command {
 }
 
 /// Whether a line of `etcdctl` names one of the commands of [`add_to_etcdctl`].
-pub(crate) fn is_named_by(line: &Line) -> bool {
+pub(crate) fn is_named_by(line: &CommandLine) -> bool {
     match line.path()[..] {
         ["snapshot", "restore" | "status"] => true,
         ["defrag"] => line

@@ -19,7 +19,7 @@ use state::membership::{self, ChangeContext, Member};
 use state::{Importer, Params, V2Keys, backup};
 use storage::bolt::Reader;
 use storage::catalog::Catalog;
-use storage::datadir::marker_files::Note;
+use storage::datadir::marker_files::MarkerFile;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::OsDisk;
 use storage::fault::Fault;
@@ -31,7 +31,7 @@ use super::initial_cluster;
 use super::snapshot_file::{SnapshotFile, Stop, feed};
 
 /// Term of the entries a cluster is founded with.
-pub const FOUNDING_TERM: u64 = 1;
+pub const BOOTSTRAP_TERM: u64 = 1;
 
 pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let [path] = flags.file.as_slice() else {
@@ -71,7 +71,7 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     }
     let reader = file.reader()?;
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-    let founding = Founding {
+    let new_cluster = NewCluster {
         identity: Identity {
             cluster_id: membership::cluster_id(&ids),
             member_id: own,
@@ -79,10 +79,10 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
         members,
         bump: flags.bump_revision,
     };
-    let v2_keys = create(layout.clone(), &founding, &reader)?;
+    let v2_keys = create(layout.clone(), &new_cluster, &reader)?;
     say_v2(v2_keys, reader.is_own());
-    for member in &founding.members {
-        say_added(member, founding.identity.cluster_id);
+    for member in &new_cluster.members {
+        say_added(member, new_cluster.identity.cluster_id);
     }
     say("restored snapshot");
     Ok(())
@@ -122,7 +122,7 @@ fn say_added(member: &Member, cluster_id: u64) {
 }
 
 /// The initial state of the new member, besides the rows of the file.
-struct Founding {
+struct NewCluster {
     identity: Identity,
     members: Vec<Member>,
     /// Number to add to the newest revision; all revisions up to there are then compacted. 0
@@ -130,17 +130,25 @@ struct Founding {
     bump: u64,
 }
 
-fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys, CommandError> {
+fn create(
+    layout: Layout,
+    new_cluster: &NewCluster,
+    reader: &Reader,
+) -> Result<V2Keys, CommandError> {
     let mut data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn)?;
     for warning in data_dir.warnings() {
         eprintln!("warn\t{warning}");
     }
     let mut v2_keys = V2Keys::Absent;
     let created = data_dir.begin_restore().and_then(|_| {
-        data_dir.create(founding.identity, wal::Options::default(), |wal, store| {
-            v2_keys = fill_store(store, founding, reader)?;
-            fill_log(wal, &founding.members)
-        })
+        data_dir.create(
+            new_cluster.identity,
+            wal::Options::default(),
+            |wal, store| {
+                v2_keys = fill_store(store, new_cluster, reader)?;
+                fill_log(wal, &new_cluster.members)
+            },
+        )
     });
     if let Err(fault) = created {
         let cleared = data_dir.abandon();
@@ -154,12 +162,12 @@ fn create(layout: Layout, founding: &Founding, reader: &Reader) -> Result<V2Keys
 }
 
 /// Writes the store and its only checkpoint.
-fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Keys, Fault> {
-    let Founding {
+fn fill_store(store: &Path, new_cluster: &NewCluster, reader: &Reader) -> Result<V2Keys, Fault> {
+    let NewCluster {
         identity,
         members,
         bump,
-    } = founding;
+    } = new_cluster;
     let options = SegmentsOptions {
         salt: identity.member_id as u32,
         ..SegmentsOptions::default()
@@ -189,7 +197,7 @@ fn fill_store(store: &Path, founding: &Founding, reader: &Reader) -> Result<V2Ke
     for (bucket, key, value) in state::bump_rows(newest, *bump)? {
         importer.row(bucket, &key, value)?;
     }
-    let v2_keys = importer.refound(members, FOUNDING_TERM)?;
+    let v2_keys = importer.start_new_cluster(members, BOOTSTRAP_TERM)?;
     let (_, mut job) = importer.finish()?;
     job.run(&mut catalog)?;
     Ok(v2_keys)
@@ -200,10 +208,10 @@ pub fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
     let entries: Vec<_> = members
         .iter()
         .zip(1..)
-        .map(|(member, index)| founding_entry(member, index))
+        .map(|(member, index)| bootstrap_entry(member, index))
         .collect();
     let hard_state = raftpb::HardState {
-        term: Some(FOUNDING_TERM),
+        term: Some(BOOTSTRAP_TERM),
         vote: Some(0),
         commit: Some(entries.len() as u64),
     };
@@ -215,7 +223,7 @@ pub fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
     })
 }
 
-fn founding_entry(member: &Member, index: u64) -> raftpb::Entry {
+fn bootstrap_entry(member: &Member, index: u64) -> raftpb::Entry {
     let context = ChangeContext {
         member: member.clone(),
         is_promote: false,
@@ -228,7 +236,7 @@ fn founding_entry(member: &Member, index: u64) -> raftpb::Entry {
     };
     raftpb::Entry {
         r#type: Some(raftpb::EntryType::EntryConfChange as i32),
-        term: Some(FOUNDING_TERM),
+        term: Some(BOOTSTRAP_TERM),
         index: Some(index),
         data: Some(change.encode_to_vec().into()),
     }
@@ -254,7 +262,7 @@ pub fn refuse_used(
         for entry in std::fs::read_dir(data_dir).map_err(|_| refused())? {
             let name = entry.map_err(|_| refused())?.file_name();
             is_unfinished |= name == "member.tmp";
-            let own = ["member.tmp", "lock", Note::Fence.name()];
+            let own = ["member.tmp", "lock", MarkerFile::Fence.name()];
             if !own.iter().chain(ignored).any(|other| name == *other) {
                 return Err(refused());
             }

@@ -10,7 +10,7 @@ use rustix::process::{Gid, geteuid};
 use state::membership::id_to_hex;
 use state::version::Version;
 use storage::datadir::Layout;
-use storage::datadir::conversion::{Owner, Switch};
+use storage::datadir::conversion::{Conversion, Owner};
 use storage::disk::{Disk, OsDisk};
 use storage::human;
 
@@ -31,12 +31,12 @@ pub(super) fn become_owner(layout: &Layout) -> Result<(), String> {
         })
 }
 
-pub fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
+pub fn roll_back(layout: &Layout, target: Version) -> Result<(), CommandError> {
     become_owner(layout)?;
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(OsDisk), layout.data_dir().display());
     let release = format!("etcd {}.{}", target.major, target.minor);
-    let mut switch = Switch::lock(disk.clone(), layout.clone())?;
-    match switch.owner()? {
+    let mut conversion = Conversion::lock(disk.clone(), layout.clone())?;
+    match conversion.owner()? {
         Some(Owner::Quorate) => {}
         Some(Owner::Etcd) => {
             let found = Source::read(&OsDisk, layout)?.and_then(|source| source.version());
@@ -58,7 +58,7 @@ pub fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
         lines.show(|| format!("written {} of {}", human::size(done), human::size(total)));
         Ok(())
     };
-    let done = migrate::back(&disk, layout, &mut switch, target, &mut progress)?;
+    let done = migrate::roll_back(&disk, layout, &mut conversion, target, &mut progress)?;
     say!(
         "{dir} was rolled back to {release}: member {}, revision {}, log up to entry {}.",
         id_to_hex(done.identity.member_id),

@@ -13,7 +13,7 @@ use migrate::Source;
 use state::version::Version;
 use storage::bolt::{Entry, Planner, Reader};
 use storage::datadir::Layout;
-use storage::datadir::conversion::Switch;
+use storage::datadir::conversion::Conversion;
 use storage::disk::{Disk, OsDisk};
 use storage::etcd;
 use storage::fault::Fault;
@@ -32,12 +32,12 @@ pub(crate) fn run(data_dir: &Path, target: &str, force: bool) -> Result<(), Comm
                 format!("version \"{target}\" is not supported; the newest is {newest}").into(),
             );
         }
-        return super::rollback::back(&layout, target);
+        return super::rollback::roll_back(&layout, target);
     }
     let path = etcd::backend_path(&layout.etcds_dir());
     std::fs::metadata(&path).map_err(|why| path_error("stat", &path, &why))?;
     super::rollback::become_owner(&layout)?;
-    let _locked = Switch::lock(Arc::new(OsDisk), layout.clone())?;
+    let _locked = Conversion::lock(Arc::new(OsDisk), layout.clone())?;
     let source = Source::read(&OsDisk, &layout)?;
     let current = source.as_ref().and_then(|source| source.storage_version);
     let (Some(source), Some(current)) = (source, current) else {

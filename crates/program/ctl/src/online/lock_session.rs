@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use cli::CommandError;
-use client::concurrency::{Lost, Waiter};
+use client::concurrency::{WaitError, Waiter};
 use client::lease::KeepAlive;
 use client::{Channel, Error};
 use proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse};
@@ -61,8 +61,8 @@ pub(super) async fn wait(
     let outcome = tokio::select! {
         outcome = place.wait(&channel) => match outcome {
             Ok(()) => return Ok(()),
-            Err(Lost::Expired) => Err(CommandError::from(expired.to_owned())),
-            Err(Lost::Failed(why)) => Err(why.into()),
+            Err(WaitError::Expired) => Err(CommandError::from(expired.to_owned())),
+            Err(WaitError::Failed(why)) => Err(why.into()),
         },
         () = kept => Err(CommandError::from(expired.to_owned())),
         () = signals.next() => Err(CommandError::from("context canceled".to_owned())),

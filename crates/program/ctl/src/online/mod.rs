@@ -36,7 +36,7 @@ pub(crate) mod variables;
 mod watch;
 
 use clap::{ArgMatches, Command};
-use cli::command_line::Line;
+use cli::command_line::CommandLine;
 use cli::flags::Given as _;
 use cli::usage::Groups;
 use cli::{CommandError, say, show, usage};
@@ -132,9 +132,9 @@ pub fn whole_table() -> Command {
 }
 
 /// Runs the command of a line that was read against [`table`].
-pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
+pub(crate) fn run(mut line: CommandLine) -> Result<(), CommandError> {
     let is_local = matches!(line.path()[..], ["completion" | "options" | "version"]);
-    let runs = line.mistake.is_none() && !line.wants_help && !line.command().has_subcommands();
+    let runs = line.usage_error.is_none() && !line.wants_help && !line.command().has_subcommands();
     if runs && !is_local {
         for warning in variables::apply(&mut line, std::env::vars_os())? {
             eprintln!("warning: {warning}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
-use cli::command_line::Line;
+use cli::command_line::CommandLine;
 use cli::flags::{self, Given as _, Kind};
 use cli::{CommandError, EXIT_BAD_CONNECTION, terminal};
 use client::http1::Http;
@@ -100,7 +100,7 @@ pub fn flags() -> Vec<Arg> {
 
 /// Adds the [`flags`] that the defaults files of `etcdctl` and `variables` set to a command line.
 pub fn apply_environment(
-    line: &mut Line,
+    line: &mut CommandLine,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(), CommandError> {
     Defaults::read()?.apply(line);

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io::BufRead;
 
 use clap::{ArgMatches, Command};
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{Given as _, rest, switch};
 use cli::{CommandError, say};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -141,7 +141,7 @@ fn operation(line: &str) -> Result<RequestOp, CommandError> {
     }
     let table = Command::new("txn").subcommands([put::command(), get::command(), del::command()]);
     let invalid = || CommandError::bad_input(format!("invalid txn request: {line}"));
-    let mut read = Line::read(table, Syntax::Cobra, &words);
+    let mut read = CommandLine::read(table, Syntax::Cobra, &words);
     let given = read.matches().ok().filter(|_| !read.wants_help);
     let given = given.ok_or_else(invalid)?;
     let request = match given.subcommand() {

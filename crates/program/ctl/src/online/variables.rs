@@ -5,7 +5,7 @@
 use std::ffi::{OsStr, OsString};
 
 use cli::CommandError;
-use cli::command_line::Line;
+use cli::command_line::CommandLine;
 use cli::flags::Kind;
 
 const PREFIX: &str = "ETCDCTL_";
@@ -27,7 +27,7 @@ pub fn name_of(flag: &str) -> String {
 /// A flag has another value than its variable; etcd refuses equal values too. Or a list cannot be
 /// read: with the default endpoints the command would reach another cluster.
 pub(super) fn apply(
-    line: &mut Line,
+    line: &mut CommandLine,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<String>, CommandError> {
     let mut warnings = Vec::new();
@@ -51,7 +51,7 @@ pub(super) fn apply(
 
 /// Sets one flag. Returns a warning if the value is not of the flag's type.
 fn set(
-    line: &mut Line,
+    line: &mut CommandLine,
     flag: String,
     kind: Kind,
     value: OsString,
@@ -90,7 +90,7 @@ mod tests {
     /// The values of a flag with its variable set, and the number of warnings.
     fn applied(words: &str, flag: &str, value: &str) -> Result<(Vec<OsString>, usize), String> {
         let words: Vec<_> = words.split(' ').map(OsString::from).collect();
-        let mut line = Line::read(super::super::table(), Syntax::Cobra, &words);
+        let mut line = CommandLine::read(super::super::table(), Syntax::Cobra, &words);
         let variables = [(name_of(flag).into(), value.into())];
         let warnings = apply(&mut line, variables.into_iter()).map_err(|why| why.text)?;
         let values = line.values(flag).into_iter().map(OsStr::to_owned);

@@ -5,7 +5,7 @@ use std::io::BufRead as _;
 use std::sync::Arc;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use cli::command_line::{Line, Syntax};
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{Given as _, number, rest, switch};
 use cli::{CommandError, EXIT_INTERRUPTED, say};
 use client::Channel;
@@ -235,7 +235,7 @@ async fn interactive(session: &Session, variables: &FromVariables) -> Result<(),
                 eprintln!("Invalid command {line} (command type or key is not provided)");
             }
             Some("watch") => {
-                let given = Line::read(command(), Syntax::Cobra, &words[1..]).matches();
+                let given = CommandLine::read(command(), Syntax::Cobra, &words[1..]).matches();
                 let given = given.map_err(CommandError::bad_args)?;
                 match self::wanted(&given, variables) {
                     Ok(wanted) => {

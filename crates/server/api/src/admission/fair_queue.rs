@@ -55,11 +55,11 @@ trait Queue: Default {
 
 struct Waiting {
     weight: usize,
-    turn: oneshot::Sender<Turn>,
+    turn: oneshot::Sender<QueuePermit>,
 }
 
 /// Permission to go on. The next call passes when this is dropped.
-pub(crate) struct Turn {
+pub(crate) struct QueuePermit {
     turns: Rc<FairQueue>,
     weight: usize,
 }
@@ -79,7 +79,7 @@ impl FairQueue {
         self: &Rc<Self>,
         weight: usize,
         client: impl FnOnce() -> ClientId,
-    ) -> Option<Turn> {
+    ) -> Option<QueuePermit> {
         match self.pass(weight) {
             None => self.queue(weight, client())?.await.ok(),
             turn => turn,
@@ -92,19 +92,19 @@ impl FairQueue {
     }
 
     /// A turn, if the call need not wait for it.
-    pub(crate) fn pass(self: &Rc<Self>, weight: usize) -> Option<Turn> {
+    pub(crate) fn pass(self: &Rc<Self>, weight: usize) -> Option<QueuePermit> {
         let mut state = self.state.borrow_mut();
         let is_free = state.waiting.len() == 0 && state.weight < self.weight_max;
         is_free.then(|| {
             state.weight += weight;
-            Turn {
+            QueuePermit {
                 turns: self.clone(),
                 weight,
             }
         })
     }
 
-    fn queue(&self, weight: usize, client: ClientId) -> Option<oneshot::Receiver<Turn>> {
+    fn queue(&self, weight: usize, client: ClientId) -> Option<oneshot::Receiver<QueuePermit>> {
         let State {
             since_search,
             waiting,
@@ -144,7 +144,7 @@ impl FairQueue {
             }
             state.weight += next.weight;
             drop(state);
-            let turn = Turn {
+            let turn = QueuePermit {
                 turns: self.clone(),
                 weight: next.weight,
             };
@@ -223,7 +223,7 @@ impl Queue for VecDeque<Waiting> {
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueuePermit {
     fn drop(&mut self) {
         self.turns.state.borrow_mut().weight -= self.weight;
         self.turns.pass_on();
@@ -238,9 +238,9 @@ mod tests {
 
     use super::*;
 
-    type Taking = Pin<Box<dyn Future<Output = Option<Turn>>>>;
+    type Taking = Pin<Box<dyn Future<Output = Option<QueuePermit>>>>;
 
-    fn poll(taking: &mut Taking) -> Option<Option<Turn>> {
+    fn poll(taking: &mut Taking) -> Option<Option<QueuePermit>> {
         match taking
             .as_mut()
             .poll(&mut Context::from_waker(Waker::noop()))

@@ -188,8 +188,8 @@ impl Limits {
     fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
         let memory = &member.settings().memory;
         let stored = member.view.load().v2().memory_bytes();
-        let under_way = self.writes.weight() as u64 * self.write_bytes * self.threads;
-        let needed = stored + V2_COPIES * (bytes + under_way);
+        let in_flight = self.writes.weight() as u64 * self.write_bytes * self.threads;
+        let needed = stored + V2_COPIES * (bytes + in_flight);
         // Small writes may go beyond the share. So they can push large values out of the history.
         let whole_history = V2_COPIES * v2::HISTORY_MAX * bytes;
         let checkpoint = needed.min(whole_history).min(memory.share(4, 128 << 20));

@@ -180,7 +180,7 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
         }
         Cost::Write(_) | Cost::V2Write(_) | Cost::Tables(_) | Cost::LongRange => {
             let (queue, weight) = limits.queue_for(cost);
-            queue.pass(weight).map(Held::Turn)
+            queue.pass(weight).map(Held::QueuePermit)
         }
         Cost::Response {
             bytes: ..=FREE_BYTES_BEHIND,

@@ -7,9 +7,9 @@ use member::Error;
 use member::calls::fair_budget::Reservation;
 use transport::Caller;
 
-use super::fair_queue::Turn;
+use super::fair_queue::QueuePermit;
 use super::{Client, refusals};
-use crate::message::Hold;
+use crate::message::MemoryGuard;
 
 /// Permission for one [`super::Cost`]. Dropping it lets others go on.
 #[must_use]
@@ -18,7 +18,7 @@ pub(crate) struct Permit(pub(super) Held);
 pub(super) enum Held {
     Nothing,
     Request(Request),
-    Turn(#[expect(dead_code, reason = "only dropped")] Turn),
+    QueuePermit(#[expect(dead_code, reason = "only dropped")] QueuePermit),
     Memory(Reservation),
 }
 
@@ -52,7 +52,7 @@ impl Permit {
     ) -> Result<T, Error> {
         let work = pin!(work);
         let outcome = match self.0 {
-            Held::Turn(_) | Held::Request(Request { is_long: true, .. }) => {
+            Held::QueuePermit(_) | Held::Request(Request { is_long: true, .. }) => {
                 client.caller().unpaused(work).await
             }
             _ => work.await,
@@ -70,10 +70,10 @@ impl Permit {
     }
 
     /// Keeps the memory of a response counted until it is sent.
-    pub(crate) fn into_hold(self) -> Hold {
+    pub(crate) fn into_hold(self) -> MemoryGuard {
         match self.0 {
-            Held::Memory(part) => Hold::of(Some(part)),
-            _ => Hold::default(),
+            Held::Memory(part) => MemoryGuard::of(Some(part)),
+            _ => MemoryGuard::default(),
         }
     }
 

@@ -47,7 +47,7 @@ async fn for_turn(client: &impl Client, cost: Cost) -> Option<Held> {
             .unpaused(pin!(queue.take(weight, || client.id())))
             .await?;
         if !caller.is_behind() {
-            return Some(Held::Turn(turn));
+            return Some(Held::QueuePermit(turn));
         }
     }
 }

@@ -22,15 +22,15 @@ use crate::message::{Encoded, Requests, Response, Responses};
 const ARRIVAL: Duration = Duration::from_secs(1);
 
 /// The messages of a client, while they arrive.
-pub(crate) struct Arriving {
+pub(crate) struct IncomingMessages {
     messages: Messages,
     /// Ready when the message that has begun must give way. Most are there at once, and need none.
     gives_way: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
-impl Arriving {
-    pub(crate) fn new(messages: Messages) -> Arriving {
-        Arriving {
+impl IncomingMessages {
+    pub(crate) fn new(messages: Messages) -> IncomingMessages {
+        IncomingMessages {
             messages,
             gives_way: None,
         }

@@ -21,7 +21,7 @@ use transport::{Caller, Incoming};
 use crate::call::Call;
 use crate::invoke;
 use crate::shard::Shard;
-use messages::Arriving;
+use messages::IncomingMessages;
 
 /// Answers a gRPC call, valid or not.
 pub(crate) async fn serve(
@@ -69,14 +69,14 @@ fn begin(
     caller: Rc<Caller>,
     head: &Parts,
     body: Incoming,
-) -> Result<(Call, Arriving), Box<Response<Body>>> {
+) -> Result<(Call, IncomingMessages), Box<Response<Body>>> {
     let path = head.uri.path();
     let method = methods::find(path).ok_or_else(|| Box::new(refuse(unknown(path))))?;
     let metadata = Metadata::read(&head.headers).map_err(|status| Box::new(refuse(status)))?;
     let bytes_max = shard.member.limits.message_bytes_max();
     let messages = Messages::new(body, bytes_max, metadata.encoding);
     let call = Call::new(shard, caller, method, metadata).traced(&head.headers);
-    Ok((call, Arriving::new(messages)))
+    Ok((call, IncomingMessages::new(messages)))
 }
 
 /// Builds a response whose messages have the encoding of the request.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::Response;
 use member::Error;
-use member::audit::{Api, Line};
+use member::audit::{Api, AuditEntry};
 use proto::methods::Method;
 use transport::grpc::body::Body;
 
@@ -20,7 +20,7 @@ use crate::observe::audit;
 pub(super) async fn audited<'a>(
     exchange: Exchange<'a>,
     api: Api,
-    respond: impl AsyncFnOnce(Exchange<'a>, &mut Option<Line>) -> Result<Response<Body>, Error>,
+    respond: impl AsyncFnOnce(Exchange<'a>, &mut Option<AuditEntry>) -> Result<Response<Body>, Error>,
 ) -> Response<Body> {
     let (client, method) = (exchange.client, exchange.request.method());
     let mut line = audit::begin_http(&client.shard, &client.caller, api, method, exchange.path);
@@ -38,7 +38,7 @@ pub(super) async fn authorize(
     exchange: Exchange<'_>,
     method: Method,
     bytes_max: usize,
-    line: &mut Option<Line>,
+    line: &mut Option<AuditEntry>,
 ) -> Result<(Call, Bytes), Error> {
     let (client, metadata) = (exchange.client, v3::metadata(exchange.request.headers())?);
     let call = Call::new(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, Response, StatusCode, header};
 use member::Error;
-use member::metrics::GivenUp;
+use member::metrics::CancelGuard;
 use proto::etcdserverpb::{AlarmType, RangeRequest};
 use transport::grpc::body::Body;
 
@@ -17,7 +17,7 @@ use crate::shard::Shard;
 pub(crate) async fn health(client: &Anonymous, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
     let timeout = client.shard.member.settings().request_timeout;
-    let given_up = GivenUp::new(|| client.shard.member.metrics.health_failures.inc());
+    let cancel_guard = CancelGuard::new(|| client.shard.member.metrics.health_failures.inc());
     let outcome = match alarm(&client.shard, query) {
         Some(reason) => Err(reason),
         None if !serializable && !client.shard.member.raft.has_leader() => {
@@ -27,7 +27,7 @@ pub(crate) async fn health(client: &Anonymous, query: &Query) -> Response<Body> 
             .await
             .map_err(|why| format!("RANGE ERROR:{why}")),
     };
-    given_up.disarm();
+    cancel_guard.disarm();
     match outcome {
         Ok(()) => {
             client.shard.member.metrics.health_success.inc();
@@ -107,9 +107,9 @@ pub(crate) async fn check(client: &Anonymous, path: &str, query: &Query) -> Resp
             continue;
         }
         let metrics = &client.shard.member.metrics;
-        let given_up = GivenUp::new(|| metrics.checked(kind, name, false));
+        let cancel_guard = CancelGuard::new(|| metrics.checked(kind, name, false));
         let outcome = run(client, name).await;
-        given_up.disarm();
+        cancel_guard.disarm();
         metrics.checked(kind, name, outcome.is_ok());
         match outcome {
             Ok(()) => lines += &format!("[+]{name} ok\n"),

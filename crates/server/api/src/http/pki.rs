@@ -3,7 +3,7 @@
 use ca::protocol::{Command, REQUEST_BYTES_MAX};
 use http::Response;
 use member::Error;
-use member::audit::{Api, Line};
+use member::audit::{Api, AuditEntry};
 use member::cluster::managed::commands;
 use proto::error::Code;
 use proto::methods::Method;
@@ -21,7 +21,10 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     admin::audited(exchange, Api::Pki, respond).await
 }
 
-async fn respond(exchange: Exchange<'_>, line: &mut Option<Line>) -> Result<Response<Body>, Error> {
+async fn respond(
+    exchange: Exchange<'_>,
+    line: &mut Option<AuditEntry>,
+) -> Result<Response<Body>, Error> {
     let (client, request) = (exchange.client, exchange.request);
     let member = &client.shard.member;
     let Some(managed) = &member.settings().managed else {

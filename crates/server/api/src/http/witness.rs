@@ -2,7 +2,7 @@
 
 use http::Response;
 use member::Error;
-use member::audit::{Api, Line};
+use member::audit::{Api, AuditEntry};
 use member::cluster::witnessing;
 use proto::error::Code;
 use proto::methods::Method;
@@ -21,7 +21,10 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     admin::audited(exchange, Api::Witness, respond).await
 }
 
-async fn respond(exchange: Exchange<'_>, line: &mut Option<Line>) -> Result<Response<Body>, Error> {
+async fn respond(
+    exchange: Exchange<'_>,
+    line: &mut Option<AuditEntry>,
+) -> Result<Response<Body>, Error> {
     if exchange.request.method() != http::Method::POST {
         return Ok(wrong_method("POST"));
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use member::Error;
-use member::audit::{Api, Line};
+use member::audit::{Api, AuditEntry};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::etcdserverpb as pb;
@@ -47,7 +47,7 @@ pub(crate) fn begin(call: &Call, message: Option<&Bytes>) {
     if call.is_inner || !is_audited(call.method) || call.audit_line.borrow().is_some() {
         return;
     }
-    let mut line = Line::new(audit, Api::Rpc(call.method), &call.caller);
+    let mut line = AuditEntry::new(audit, Api::Rpc(call.method), &call.caller);
     push_user(&mut line, call);
     if let Some(message) = message
         && push_request(&mut line, call.method, message).is_none()
@@ -88,7 +88,7 @@ pub(crate) fn watcher(call: &Call, request: &pb::WatchCreateRequest, refusal: Op
     let Some(audit) = call.shard.audit.as_ref().filter(|_| !call.is_inner) else {
         return;
     };
-    let mut line = Line::new(audit, Api::Rpc(call.method), &call.caller);
+    let mut line = AuditEntry::new(audit, Api::Rpc(call.method), &call.caller);
     push_user(&mut line, call);
     push_range(&mut line, &request.key, &request.range_end);
     line.number("start_revision", request.start_revision);
@@ -106,15 +106,15 @@ pub(crate) fn begin_http(
     api: Api,
     verb: &http::Method,
     path: &[u8],
-) -> Option<Line> {
-    let mut line = Line::new(shard.audit.as_ref()?, api, caller);
+) -> Option<AuditEntry> {
+    let mut line = AuditEntry::new(shard.audit.as_ref()?, api, caller);
     line.text("verb", verb.as_str());
     line.bytes("path", path);
     Some(line)
 }
 
 /// Adds the user who makes the call, if a token or a certificate names one.
-pub(crate) fn push_user(line: &mut Line, call: &Call) {
+pub(crate) fn push_user(line: &mut AuditEntry, call: &Call) {
     if call.token().is_none() && call.caller.remote.certificate.is_none() {
         return;
     }
@@ -124,7 +124,7 @@ pub(crate) fn push_user(line: &mut Line, call: &Call) {
     }
 }
 
-fn push_range(line: &mut Line, key: &[u8], range_end: &[u8]) {
+fn push_range(line: &mut AuditEntry, key: &[u8], range_end: &[u8]) {
     line.bytes("key", key);
     if !range_end.is_empty() {
         line.bytes("range_end", range_end);
@@ -134,7 +134,7 @@ fn push_range(line: &mut Line, key: &[u8], range_end: &[u8]) {
 /// Adds what a request is about. `None`: it can't be decoded, and so will be refused.
 ///
 /// Methods are listed, and so are their fields, because a new one may contain a secret.
-fn push_request(line: &mut Line, method: Method, message: &Bytes) -> Option<()> {
+fn push_request(line: &mut AuditEntry, method: Method, message: &Bytes) -> Option<()> {
     match method {
         Method::Range | Method::RangeStream => {
             let ([key, range_end], revision) = scan(message, [1, 2], 4)?;
@@ -151,7 +151,7 @@ fn push_request(line: &mut Line, method: Method, message: &Bytes) -> Option<()> 
     Some(())
 }
 
-fn push_other(line: &mut Line, method: Method, message: Bytes) -> Option<()> {
+fn push_other(line: &mut AuditEntry, method: Method, message: Bytes) -> Option<()> {
     match method {
         Method::DeleteRange => {
             let request = pb::DeleteRangeRequest::decode(message).ok()?;
@@ -242,7 +242,7 @@ fn scan<const N: usize>(
     Some(found)
 }
 
-fn push_txn(line: &mut Line, txn: &pb::TxnRequest) {
+fn push_txn(line: &mut AuditEntry, txn: &pb::TxnRequest) {
     for compare in &txn.compare {
         line.object("compare", |line| {
             push_range(line, &compare.key, &compare.range_end);
@@ -266,7 +266,7 @@ fn push_txn(line: &mut Line, txn: &pb::TxnRequest) {
 }
 
 /// Adds the fields of requests about members, users and roles.
-fn push_administration(line: &mut Line, method: Method, message: Bytes) -> Option<()> {
+fn push_administration(line: &mut AuditEntry, method: Method, message: Bytes) -> Option<()> {
     match method {
         Method::MemberAdd => {
             let request = pb::MemberAddRequest::decode(message).ok()?;

@@ -18,7 +18,7 @@ use transport::Caller;
 use super::spans;
 use super::stats;
 use crate::call::{Call, Work};
-use crate::message::Pieces;
+use crate::message::ChunkStream;
 
 /// Records one call. If it is dropped before [`CallRecorder::end`], the client has cancelled the call.
 pub(crate) struct CallRecorder<C: Deref<Target = Call>> {
@@ -78,7 +78,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     }
 
     /// Logs a large answer if it takes too long to send.
-    pub(crate) fn sending(&self, mut pieces: Pieces) -> Pieces {
+    pub(crate) fn sending(&self, mut pieces: ChunkStream) -> ChunkStream {
         let now = Instant::now();
         let mut sending = Sending {
             caller: self.call.caller.clone(),

@@ -26,7 +26,7 @@ use crate::shard::{Shard, refused};
 
 /// Keepalives of one stream that may wait for their answers. Further requests stay in the
 /// connection's buffer.
-const UNDER_WAY_MAX: usize = 128;
+const IN_FLIGHT_MAX: usize = 128;
 /// Size at which collected answers are sent.
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -35,7 +35,7 @@ pub(crate) fn keep_alive(call: Rc<Call>, requests: Requests) -> Responses {
     Box::pin(KeepAlives {
         call,
         requests,
-        under_way: VecDeque::new(),
+        in_flight: VecDeque::new(),
         is_over: false,
         failed: None,
     })
@@ -44,14 +44,14 @@ pub(crate) fn keep_alive(call: Rc<Call>, requests: Requests) -> Responses {
 struct KeepAlives {
     call: Rc<Call>,
     requests: Requests,
-    under_way: VecDeque<UnderWay>,
+    in_flight: VecDeque<PendingRenewal>,
     /// Whether the client has closed its direction.
     is_over: bool,
     /// Error that ends the stream after the answers before it are sent.
     failed: Option<Error>,
 }
 
-struct UnderWay {
+struct PendingRenewal {
     id: i64,
     /// Made before the renewal, so that its revision may be too old, but never too new.
     header: Option<pb::ResponseHeader>,
@@ -141,9 +141,9 @@ impl KeepAlives {
         }
     }
 
-    /// Reads the client's requests while fewer than [`UNDER_WAY_MAX`] are waiting.
+    /// Reads the client's requests while fewer than [`IN_FLIGHT_MAX`] are waiting.
     fn poll_questions(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
-        while !self.is_over && self.under_way.len() < UNDER_WAY_MAX {
+        while !self.is_over && self.in_flight.len() < IN_FLIGHT_MAX {
             let Poll::Ready(message) = self.requests.as_mut().poll_next(cx)? else {
                 break;
             };
@@ -163,7 +163,7 @@ impl KeepAlives {
             let permit = admit_now(&*self.call, Cost::Request)?;
             let renewal = Renewal::begin(&self.call.shard, &permit, id);
             let renewal = renewal.map_err(|why| self.noted(why))?;
-            self.under_way.push_back(UnderWay {
+            self.in_flight.push_back(PendingRenewal {
                 id,
                 header,
                 renewal,
@@ -178,11 +178,11 @@ impl KeepAlives {
         let mut answers = Encoder::default();
         while self.failed.is_none()
             && answers.len() < PIECE_BYTES
-            && let Some(front) = self.under_way.front_mut()
+            && let Some(front) = self.in_flight.front_mut()
             && let Poll::Ready(answer) = front.renewal.poll(self.call.member(), front.id, cx)
         {
-            let UnderWay { id, header, .. } =
-                self.under_way.pop_front().expect("the front was just seen");
+            let PendingRenewal { id, header, .. } =
+                self.in_flight.pop_front().expect("the front was just seen");
             match answer {
                 Ok(ttl) => answers.push(&pb::LeaseKeepAliveResponse { header, id, ttl }, &[]),
                 Err(status) => self.failed = Some(self.noted(status)),
@@ -206,10 +206,10 @@ impl Stream for KeepAlives {
             return Poll::Ready(Some(Ok(answers.finish())));
         }
         if let Some(status) = self.failed.take() {
-            self.under_way.clear();
+            self.in_flight.clear();
             return Poll::Ready(Some(Err(status)));
         }
-        if self.is_over && self.under_way.is_empty() {
+        if self.is_over && self.in_flight.is_empty() {
             return Poll::Ready(None);
         }
         Poll::Pending

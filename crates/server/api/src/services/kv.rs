@@ -1,7 +1,7 @@
 //! Answers the methods of `etcdserverpb.KV` that write.
 
 use member::Error;
-use member::metrics::GivenUp;
+use member::metrics::CancelGuard;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use state::{Deferred, Response, quota, validate};
@@ -40,9 +40,9 @@ async fn write(
 ) -> Result<message::Response, Error> {
     admission::quota::check(call, bytes).await?;
     // etcd would have proposed the write by now.
-    let given_up = GivenUp::new(|| call.shard.metrics.proposals_failed.inc());
+    let cancel_guard = CancelGuard::new(|| call.shard.metrics.proposals_failed.inc());
     let permit = admit(call, Cost::Write(bytes)).await;
-    given_up.disarm();
+    cancel_guard.disarm();
     let applied = {
         let mut entry = pb::InternalRaftRequest::default();
         fill(&mut entry);

@@ -16,11 +16,11 @@ use member::{Error, Member};
 use prost::Message as _;
 use proto::error::Code;
 use proto::etcdserverpb::WatchResponse;
-use replica::watch::Unread;
+use replica::watch::DeferredEvents;
 use state::ReadError;
 
 use super::lazy_response::check_length;
-use crate::message::{Encoded, Encoder, Hold, Responses};
+use crate::message::{Encoded, Encoder, MemoryGuard, Responses};
 
 /// Ends the stream as `Unavailable`, so that clients of etcd resume their watchers. They then get
 /// the revision without previous versions, or learn that it is compacted.
@@ -31,8 +31,8 @@ const OVERTAKEN: &str = "quorate: a compaction interrupted a large watch respons
 pub(super) fn respond(
     member: Arc<Member>,
     head: WatchResponse,
-    unread: Unread,
-    hold: Hold,
+    unread: DeferredEvents,
+    hold: MemoryGuard,
 ) -> Responses {
     let response = LargeEvents {
         member,
@@ -53,10 +53,10 @@ pub(super) fn respond(
 struct LargeEvents {
     member: Arc<Member>,
     head: WatchResponse,
-    unread: Unread,
+    unread: DeferredEvents,
     /// Whether the first part of a message has left.
     has_begun: bool,
-    hold: Hold,
+    hold: MemoryGuard,
 }
 
 impl LargeEvents {
@@ -70,7 +70,7 @@ impl LargeEvents {
             self.head.fragment = !self.unread.is_empty();
             return Ok(Encoder::default().finish_with(&self.head, events));
         }
-        if self.unread.len() > Unread::MEMORY_BYTES_MAX {
+        if self.unread.len() > DeferredEvents::MEMORY_BYTES_MAX {
             check_length(self.head.encoded_len() + self.unread.len())?;
             self.has_begun = true;
             return Ok(Encoded::first_part(&self.head, self.unread.len()));

@@ -14,13 +14,13 @@ use futures_util::stream;
 use member::Error;
 use member::Member;
 use proto::error;
-use state::{ReadView, Unread};
+use state::{RangeCursor, ReadView};
 use tokio::task::JoinHandle;
 
 use super::lazy_response::{self, LazyResponse, Part};
 use crate::admission::Permit;
 use crate::call::Call;
-use crate::message::{Encoded, Hold, Pieces, Response};
+use crate::message::{ChunkStream, Encoded, MemoryGuard, Response};
 
 /// Bytes read at once. They take about as long as a few small calls.
 const PIECE_BYTES: usize = 256 << 10;
@@ -63,7 +63,7 @@ fn take_ready(parts: &mut VecDeque<Part>, to: &mut BytesMut) {
 struct LargeRange {
     rest: Rc<RefCell<Rest>>,
     letting_go: JoinHandle<()>,
-    hold: Hold,
+    hold: MemoryGuard,
 }
 
 /// The parts that are not sent yet, and where they are read.
@@ -77,7 +77,7 @@ struct Rest {
 }
 
 impl LargeRange {
-    fn new(call: &Call, view: Arc<ReadView>, parts: VecDeque<Part>, hold: Hold) -> Self {
+    fn new(call: &Call, view: Arc<ReadView>, parts: VecDeque<Part>, hold: MemoryGuard) -> Self {
         let rest = Rc::new(RefCell::new(Rest {
             member: call.member().clone(),
             view: Some(view),
@@ -100,7 +100,7 @@ impl LargeRange {
     }
 
     /// Makes the pieces while the client reads.
-    fn pieces(self) -> Pieces {
+    fn pieces(self) -> ChunkStream {
         Box::pin(stream::unfold(self, async |range| {
             // Lets the thread look for requests on other connections, whatever else is ready.
             tokio::task::yield_now().await;
@@ -116,7 +116,7 @@ impl Rest {
     fn let_go(&mut self) {
         self.view = None;
         let keeps_files =
-            |part: &Part| matches!(part, Part::Unread(unread, _) if unread.keeps_files());
+            |part: &Part| matches!(part, Part::RangeCursor(cursor, _) if cursor.keeps_files());
         if !std::mem::take(&mut self.has_moved) && self.parts.iter().any(keeps_files) {
             self.parts.clear();
             self.is_given_up = true;
@@ -130,17 +130,17 @@ impl Rest {
         }
         Some(match self.parts.pop_front()? {
             Part::Ready(data) => Ok(data),
-            Part::Unread(unread, number) => self.read_on(unread, number),
+            Part::RangeCursor(cursor, number) => self.read_on(cursor, number),
         })
     }
 
     /// Reads a piece, and keeps the rest for the next one.
-    fn read_on(&mut self, mut unread: Unread, number: u32) -> Result<Bytes, Error> {
+    fn read_on(&mut self, mut cursor: RangeCursor, number: u32) -> Result<Bytes, Error> {
         let view = self.view.clone();
         let view = view.unwrap_or_else(|| self.member.view.load_full());
-        let kvs = view.read_on(&mut unread, PIECE_BYTES);
-        if !unread.is_empty() {
-            self.parts.push_front(Part::Unread(unread, number));
+        let kvs = view.read_on(&mut cursor, PIECE_BYTES);
+        if !cursor.is_empty() {
+            self.parts.push_front(Part::RangeCursor(cursor, number));
         }
         let mut data = BytesMut::new();
         lazy_response::put_pairs(number, &kvs?, &mut data);
@@ -171,7 +171,7 @@ mod tests {
     use crate::call::tests::call;
 
     /// The answer to a deletion of ten large pairs.
-    fn deletion() -> Pieces {
+    fn deletion() -> ChunkStream {
         let mut requests = vec![pb::InternalRaftRequest::default(); 11];
         for (key, request) in (b'a'..).zip(&mut requests[..10]) {
             request.put = Some(pb::PutRequest {

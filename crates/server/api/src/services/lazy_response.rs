@@ -12,7 +12,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
-use state::{Deferred, RangeResult, ReadView, Unread};
+use state::{Deferred, RangeCursor, RangeResult, ReadView};
 
 use crate::message::Encoded;
 
@@ -55,7 +55,7 @@ pub(crate) struct LazyResponse {
 pub(crate) enum Part {
     Ready(Bytes),
     /// At least one pair, and the number of their field.
-    Unread(Unread, u32),
+    RangeCursor(RangeCursor, u32),
 }
 
 impl LazyResponse {
@@ -63,7 +63,7 @@ impl LazyResponse {
     pub(crate) fn bytes(&self) -> usize {
         let lists = self.parts.iter().map(|part| match part {
             Part::Ready(_) => 0,
-            Part::Unread(unread, _) => unread.list_bytes(),
+            Part::RangeCursor(cursor, _) => cursor.list_bytes(),
         });
         self.length.min(STREAMED_BYTES) + lists.sum::<usize>()
     }
@@ -119,11 +119,11 @@ impl<'a> ResponseEncoder<'a> {
         &mut self,
         header: Option<pb::ResponseHeader>,
         result: &RangeResult,
-        unread: Unread,
+        cursor: RangeCursor,
     ) -> Result<LazyResponse, Error> {
         let fields = RangeFields::of(header, result);
         let mut draft = LazyResponse::of(&fields.head);
-        self.add_pairs(&mut draft, KVS, &result.kvs, unread)?;
+        self.add_pairs(&mut draft, KVS, &result.kvs, cursor)?;
         draft.push(fields.tail.encode_to_vec().into());
         Ok(draft)
     }
@@ -142,8 +142,8 @@ impl<'a> ResponseEncoder<'a> {
         });
         draft.reads = u64::from(branch.compared) + branch.ranges.len() as u64;
         for range in branch.ranges {
-            let (result, unread) = self.view.range_head(range, self.bytes_left)?;
-            draft.append(self.range_in_txn(&result, unread)?.into_field(RESPONSES));
+            let (result, cursor) = self.view.range_head(range, self.bytes_left)?;
+            draft.append(self.range_in_txn(&result, cursor)?.into_field(RESPONSES));
             check_length(draft.length)?;
         }
         Ok(draft)
@@ -161,8 +161,8 @@ impl<'a> ResponseEncoder<'a> {
             let operation = match operation.response {
                 Some(Response::ResponseRange(_)) => match deferred.take_next() {
                     Some(range) => {
-                        let (result, unread) = range.head(self.bytes_left)?;
-                        self.range_in_txn(&result, unread)?
+                        let (result, cursor) = range.head(self.bytes_left)?;
+                        self.range_in_txn(&result, cursor)?
                     }
                     None => LazyResponse::of(&operation),
                 },
@@ -209,8 +209,8 @@ impl<'a> ResponseEncoder<'a> {
         deferred: &mut Deferred,
     ) -> Result<LazyResponse, Error> {
         if let Some(range) = deferred.take_next() {
-            let (result, unread) = range.head(self.bytes_left)?;
-            self.add_pairs(&mut draft, number, &result.kvs, unread)?;
+            let (result, cursor) = range.head(self.bytes_left)?;
+            self.add_pairs(&mut draft, number, &result.kvs, cursor)?;
         }
         Ok(draft)
     }
@@ -219,13 +219,13 @@ impl<'a> ResponseEncoder<'a> {
     fn range_in_txn(
         &mut self,
         result: &RangeResult,
-        unread: Unread,
+        cursor: RangeCursor,
     ) -> Result<LazyResponse, Error> {
         let header = pb::ResponseHeader {
             revision: result.revision,
             ..Default::default()
         };
-        let range = self.range(Some(header), result, unread)?;
+        let range = self.range(Some(header), result, cursor)?;
         Ok(range.into_field(RESPONSE_RANGE))
     }
 
@@ -234,27 +234,27 @@ impl<'a> ResponseEncoder<'a> {
         draft: &mut LazyResponse,
         number: u32,
         read: &[Bytes],
-        unread: Unread,
+        cursor: RangeCursor,
     ) -> Result<(), Error> {
         let mut fields = BytesMut::new();
         put_pairs(number, read, &mut fields);
         self.bytes_left = self.bytes_left.saturating_sub(fields.len());
         draft.pairs += read.len();
         draft.push(fields.freeze());
-        if unread.is_empty() {
+        if cursor.is_empty() {
             return Ok(());
         }
-        if self.list_bytes_left == 0 && unread.list_bytes() > 0 {
+        if self.list_bytes_left == 0 && cursor.list_bytes() > 0 {
             let why =
                 "quorate: the response has too many large sorted ranges; request them separately";
             return Err(Error::new(Code::ResourceExhausted, why));
         }
-        self.list_bytes_left = self.list_bytes_left.saturating_sub(unread.list_bytes());
-        let measured = self.view.measure(&unread, |length| {
+        self.list_bytes_left = self.list_bytes_left.saturating_sub(cursor.list_bytes());
+        let measured = self.view.measure(&cursor, |length| {
             draft.pairs += 1;
             draft.length += field_bytes(length);
         });
-        draft.parts.push_back(Part::Unread(unread, number));
+        draft.parts.push_back(Part::RangeCursor(cursor, number));
         measured.map_err(Error::from)
     }
 }

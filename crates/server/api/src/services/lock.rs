@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use client::Client as _;
-use client::concurrency::{self, Lost, Observer, Waiter};
+use client::concurrency::{self, Observer, WaitError, Waiter};
 use futures_util::StreamExt as _;
 use member::Error;
 use proto::error::{self, Code};
@@ -38,8 +38,8 @@ pub(crate) async fn lock(
     let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
     match waiting.place.wait(&inner).await {
         Ok(()) => {}
-        Err(Lost::Expired) => return Err(unlisted("mutex: session is expired")),
-        Err(Lost::Failed(why)) => return Err(unknown(why)),
+        Err(WaitError::Expired) => return Err(unlisted("mutex: session is expired")),
+        Err(WaitError::Failed(why)) => return Err(unknown(why)),
     }
     let place = waiting.end();
     Ok(lock::LockResponse {
@@ -80,8 +80,8 @@ pub(crate) async fn campaign(
     }
     match waiting.place.wait(&inner).await {
         Ok(()) => {}
-        Err(Lost::Expired) => return Err(not_leader()),
-        Err(Lost::Failed(why)) => return Err(unknown(why)),
+        Err(WaitError::Expired) => return Err(not_leader()),
+        Err(WaitError::Failed(why)) => return Err(unknown(why)),
     }
     waiting.end();
     Ok(election::CampaignResponse {

@@ -17,12 +17,12 @@ use bytes::Bytes;
 use futures_util::Stream;
 use member::Error;
 use proto::etcdserverpb as pb;
-use state::{RangeResult, Unread, validate};
+use state::{RangeCursor, RangeResult, validate};
 
 use super::lazy_response::RangeFields;
 use super::range;
 use crate::call::Call;
-use crate::message::{Encoded, Hold, Requests, Responses};
+use crate::message::{Encoded, MemoryGuard, Requests, Responses};
 
 /// Keys of the first message. Source: upstream `server/etcdserver/v3_server.go`.
 const FIRST_KEYS: usize = 10;
@@ -41,20 +41,20 @@ pub(crate) async fn range_stream(call: Rc<Call>, requests: Requests) -> Result<R
     call.shard.metrics.ranges.inc();
     let keys = range::keys_visited(&view, &request);
     let head = range::read_within_budget(&call, &view, (keys, 0), move |view| {
-        let (result, unread) = view.range_head(&request, MESSAGE_BYTES)?;
+        let (result, cursor) = view.range_head(&request, MESSAGE_BYTES)?;
         // The pairs, and the message that is made of them.
-        let bytes = match unread.is_empty() {
+        let bytes = match cursor.is_empty() {
             true => 2 * result.kvs.iter().map(Bytes::len).sum::<usize>(),
-            false => 2 * MESSAGE_BYTES + unread.list_bytes(),
+            false => 2 * MESSAGE_BYTES + cursor.list_bytes(),
         };
-        Ok((bytes, (result, unread)))
+        Ok((bytes, (result, cursor)))
     });
-    let ((mut last, unread), permit) = head.await?;
+    let ((mut last, cursor), permit) = head.await?;
     Ok(Box::pin(RangeStream {
         call,
         hold: permit.into_hold(),
         pairs: std::mem::take(&mut last.kvs).into_iter(),
-        unread,
+        cursor,
         last,
         keys: FIRST_KEYS,
         is_over: false,
@@ -63,10 +63,10 @@ pub(crate) async fn range_stream(call: Rc<Call>, requests: Requests) -> Result<R
 
 struct RangeStream {
     call: Rc<Call>,
-    hold: Hold,
+    hold: MemoryGuard,
     /// Pairs that were read but not sent yet.
     pairs: std::vec::IntoIter<Bytes>,
-    unread: Unread,
+    cursor: RangeCursor,
     /// The fields that only the last message has.
     last: RangeResult,
     /// Most keys of the next message. The number doubles, as in etcd.
@@ -78,7 +78,7 @@ impl RangeStream {
     fn next(&mut self) -> Result<Encoded, Error> {
         let member = self.call.member();
         if self.pairs.len() == 0 {
-            let pairs = member.view.load().read_on(&mut self.unread, MESSAGE_BYTES);
+            let pairs = member.view.load().read_on(&mut self.cursor, MESSAGE_BYTES);
             self.pairs = pairs?.into_iter();
         }
         let mut bytes = 0;
@@ -94,7 +94,7 @@ impl RangeStream {
             kvs: self.pairs.by_ref().take(count).collect(),
             ..self.last
         };
-        self.is_over = self.pairs.len() == 0 && self.unread.is_empty();
+        self.is_over = self.pairs.len() == 0 && self.cursor.is_empty();
         let mut header = member.header(result.revision);
         if !self.is_over {
             (header, result.more, result.count) = (None, false, 0);

@@ -21,13 +21,13 @@ use member::calls::watching;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use replica::watch::{Message, Refuses};
+use replica::watch::{AccessCheck, Message};
 
 use super::large_events;
 use crate::access;
 use crate::admission::{Cost, Permit, admit_now};
 use crate::call::Call;
-use crate::message::{self, Encoded, Encoder, Hold, Requests, Responses};
+use crate::message::{self, Encoded, Encoder, MemoryGuard, Requests, Responses};
 use crate::observe::audit;
 use crate::observe::spans;
 use crate::observe::stats;
@@ -138,12 +138,12 @@ impl Watch {
             return Err(Error::new(Code::Unavailable, AUTH_WAS_ENABLED));
         };
         let view = Arc::clone(&view);
-        let refuses = move |key: &[u8], range_end: &[u8]| {
+        let access_check = move |key: &[u8], range_end: &[u8]| {
             let auth = view.auth();
             let refused = auth.may_read(user.at(auth), key, range_end).err()?;
             Some(refused.0.long_text().into())
         };
-        self.stream.review(Refuses(Box::new(refuses)));
+        self.stream.review(AccessCheck(Box::new(access_check)));
         Ok(())
     }
 
@@ -206,15 +206,15 @@ impl Watch {
 
     fn poll_responses(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let mut taken = Vec::new();
-        let loan = ready!(self.stream.poll_take(cx, TAKEN_BYTES, &mut taken))?;
+        let credit_guard = ready!(self.stream.poll_take(cx, TAKEN_BYTES, &mut taken))?;
         let begun = Instant::now();
-        self.encode(&taken, Hold::of(loan));
+        self.encode(&taken, MemoryGuard::of(credit_guard));
         self.count(&taken, begun.elapsed());
         Poll::Ready(Ok(()))
     }
 
     /// Small messages are encoded together. Large events are not copied.
-    fn encode(&mut self, messages: &[Message], hold: Hold) {
+    fn encode(&mut self, messages: &[Message], hold: MemoryGuard) {
         let mut encoder = Encoder::default();
         for message in messages {
             if message.canceled {
@@ -248,7 +248,7 @@ impl Watch {
         self.push(encoder, hold);
     }
 
-    fn push(&mut self, encoder: Encoder, hold: Hold) {
+    fn push(&mut self, encoder: Encoder, hold: MemoryGuard) {
         if !encoder.is_empty() {
             // Most streams never have a second one waiting.
             self.ready.reserve_exact(1);

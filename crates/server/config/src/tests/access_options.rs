@@ -1,6 +1,6 @@
 //! Tests that a name without effect stops the start if it would have restricted access.
 
-use super::super::access_options::DOORS;
+use super::super::access_options::ACCESS_OPTIONS;
 use super::super::{Outcome, table};
 use super::{exit, mistakes, read_in, run_in};
 
@@ -236,7 +236,7 @@ fn a_door_that_a_configuration_file_overrides_gets_a_warning() {
 
 #[test]
 fn every_door_is_an_option_that_a_file_can_set() {
-    for name in DOORS {
+    for name in ACCESS_OPTIONS {
         assert!(
             table::find(name).is_some_and(|row| !row.yaml.is_empty()),
             "{name}"

@@ -138,7 +138,7 @@ fn check_config_says_what_a_member_would_say() {
         code == 1 && text.contains("(line 2 of /etc/etcd/etcd.conf, "),
         "{text}"
     );
-    for slip in [
+    for lint in [
         "export ETCD_NAME=a",
         "ETCD_DATA_DIR=\"/d\" # remark",
         "ETCD_INITIAL_CLUSTER_TOKEN=“t”",
@@ -147,7 +147,7 @@ fn check_config_says_what_a_member_would_say() {
         "ETCDNAME=a",
         "etcd_name=a",
     ] {
-        let (code, text) = check(slip);
+        let (code, text) = check(lint);
         assert!(text.contains("line 1 of /etc/etcd/etcd.conf"), "{text}");
         assert!(code == 1 && text.ends_with("not as meant\n"), "{text}");
     }
@@ -228,9 +228,9 @@ fn assert_named(file: &[u8], (line, character): (usize, usize), cause: &str) {
 }
 
 #[test]
-fn a_slip_is_named_with_its_line_and_character() {
+fn a_lint_is_named_with_its_line_and_character() {
     #[rustfmt::skip]
-    let slips = [
+    let lints = [
         ("\n\u{a0}ETCD_DATA_DIR=/x", (2, 1), "the name contains a no-break space (U+00A0)"),
         ("ETCD_DATA_DIR\u{200b}=/x", (1, 14), "an invisible character (U+200B)"),
         ("\u{feff}ETCD_DATA_DIR=/x", (1, 1), "a byte order mark"),
@@ -265,7 +265,7 @@ fn a_slip_is_named_with_its_line_and_character() {
         ("name: a\ndata-dir: /x/${NAME}", (2, 14), "variables are not expanded"),
         ("name: “a”", (1, 7), "a typographic quote"),
     ];
-    for (file, place, cause) in slips {
+    for (file, place, cause) in lints {
         assert_named(file.as_bytes(), place, cause);
     }
     assert_named(b"\nETCD_NAME=a # f\xfcr", (2, 16), "invalid UTF-8");

@@ -43,14 +43,14 @@ pub(super) enum Content {
 #[derive(Debug)]
 pub(super) struct Scalar {
     pub text: String,
-    pub meaning: Meaning,
+    pub meaning: ScalarType,
     /// Position of the first character, if the file has the text letter by letter on one line.
     pub verbatim: Option<Position>,
 }
 
 /// The type of a scalar.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Meaning {
+pub(super) enum ScalarType {
     Null,
     Bool(bool),
     /// Also a number with a point or an exponent whose value is whole: JSON does not tell them apart.
@@ -216,12 +216,12 @@ impl Node {
         }
     }
 
-    pub(crate) fn meaning(&self) -> Option<Meaning> {
+    pub(crate) fn meaning(&self) -> Option<ScalarType> {
         self.scalar().map(|scalar| scalar.meaning)
     }
 
     pub(crate) fn is_null(&self) -> bool {
-        self.meaning() == Some(Meaning::Null)
+        self.meaning() == Some(ScalarType::Null)
     }
 }
 
@@ -233,7 +233,7 @@ fn entries(children: &[Rc<Node>]) -> Result<Vec<Entry>, Invalid> {
         let (place, value) = (pair[0].place, &pair[1]);
         let key = pair[0].scalar();
         let key = key.ok_or_else(|| invalid(place, "invalid map key"))?;
-        if key.meaning != Meaning::Merge {
+        if key.meaning != ScalarType::Merge {
             entries.push(Entry {
                 key: key.text.clone(),
                 place,
@@ -279,17 +279,17 @@ fn scalar(
             let bytes = base64::engine::general_purpose::STANDARD.decode(letters);
             let bytes = bytes.map_err(|_| "!!binary value contains invalid base64 data")?;
             text = String::from_utf8_lossy(&bytes).into_owned();
-            Meaning::Text
+            ScalarType::Text
         }
         Some(tag @ ("null" | "bool" | "int" | "float" | "merge")) => match (tag, resolve(&text)) {
-            ("null", found @ Meaning::Null)
-            | ("bool", found @ Meaning::Bool(_))
-            | ("int" | "float", found @ Meaning::Integer(_))
-            | ("float", found @ Meaning::Text)
+            ("null", found @ ScalarType::Null)
+            | ("bool", found @ ScalarType::Bool(_))
+            | ("int" | "float", found @ ScalarType::Integer(_))
+            | ("float", found @ ScalarType::Text)
             | ("merge", found) => found,
             _ => return Err(format!("cannot decode the value as a !!{tag}")),
         },
-        _ => Meaning::Text,
+        _ => ScalarType::Text,
     };
     let character = start.character + quotes;
     Ok(Scalar {
@@ -300,20 +300,20 @@ fn scalar(
 }
 
 /// The type of a scalar without quotes.
-fn resolve(text: &str) -> Meaning {
+fn resolve(text: &str) -> ScalarType {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => Meaning::Null,
+        "" | "~" | "null" | "Null" | "NULL" => ScalarType::Null,
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-            Meaning::Bool(true)
+            ScalarType::Bool(true)
         }
         "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
-            Meaning::Bool(false)
+            ScalarType::Bool(false)
         }
-        "<<" => Meaning::Merge,
+        "<<" => ScalarType::Merge,
         _ if text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) => {
-            integer(&text.replace('_', "")).map_or(Meaning::Text, Meaning::Integer)
+            integer(&text.replace('_', "")).map_or(ScalarType::Text, ScalarType::Integer)
         }
-        _ => Meaning::Text,
+        _ => ScalarType::Text,
     }
 }
 

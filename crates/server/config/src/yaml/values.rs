@@ -2,7 +2,7 @@
 
 use go::{quote, read_duration};
 
-use super::document::{Content, Meaning, Node};
+use super::document::{Content, Node, ScalarType};
 use crate::finding::{Finding, Position, Source};
 use crate::given::default_of;
 use crate::table::Row;
@@ -16,7 +16,7 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
         Finding::new(row.name, text)
     };
     let number = match node.meaning() {
-        Some(Meaning::Integer(number)) => Some(number),
+        Some(ScalarType::Integer(number)) => Some(number),
         _ => None,
     };
     let signed = number.and_then(|number| i64::try_from(number).ok());
@@ -38,7 +38,7 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
             .or_else(|| row.kind.read(&node.scalar()?.text).ok())
             .ok_or_else(|| wrong("a number of bytes, or a size such as 512MiB")),
         Kind::Duration => match node.scalar() {
-            Some(scalar) if scalar.meaning == Meaning::Text => read_duration(&scalar.text)
+            Some(scalar) if scalar.meaning == ScalarType::Text => read_duration(&scalar.text)
                 .map(Value::Duration)
                 .map_err(|why| refused(row, &scalar.text, format!("{}: {why}", row.yaml))),
             _ => signed
@@ -164,14 +164,14 @@ pub(super) fn source(path: &str, key: &str, row: &Row, node: &Node) -> Source {
             "variables are not expanded in this file; write the value itself".to_owned(),
         )
     });
-    let slip = value_diagnostics::strange_character(&text)
+    let lint = value_diagnostics::strange_character(&text)
         .or(variable)
         .filter(|_| !row.secret);
     Source {
         path: path.to_owned(),
         name: key.to_owned(),
         start: node.place,
-        slip: slip.map(|(at, cause)| (places[at], cause)),
+        lint: lint.map(|(at, cause)| (places[at], cause)),
         text,
         places,
     }

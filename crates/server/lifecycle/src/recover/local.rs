@@ -7,8 +7,8 @@ use migrate::Source;
 use replica::boot::{members_with, witnesses_with};
 use state::membership::{Member, Witness};
 use storage::catalog::Catalog;
-use storage::datadir::conversion::{self, Owner, Switch};
-use storage::datadir::marker_files::Note;
+use storage::datadir::conversion::{self, Conversion, Owner};
+use storage::datadir::marker_files::MarkerFile;
 use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::fault::Fault;
@@ -78,7 +78,7 @@ impl Local {
 
 fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
     if conversion::is_interrupted(&OsDisk, layout)? {
-        Switch::lock(Arc::new(OsDisk), layout.clone())?;
+        Conversion::lock(Arc::new(OsDisk), layout.clone())?;
     }
     if layout.is_etcds(&OsDisk).unwrap_or(false) {
         return Ok(Source::read(&OsDisk, layout)?.map(|source| Stored {
@@ -122,7 +122,7 @@ fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
         witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),
         last: Position { term, index },
         committed,
-        is_disputed: Note::Disputed.path(&layout.member_dir()).exists(),
+        is_disputed: MarkerFile::Disputed.path(&layout.member_dir()).exists(),
     }))
 }
 
@@ -135,12 +135,12 @@ pub fn migrate_from_etcd(config: &Config) -> Result<(), Fault> {
     if !layout.is_etcds(&*disk).unwrap_or(false) {
         return Ok(());
     }
-    let mut switch = Switch::lock(disk.clone(), layout.clone())?;
-    if switch.owner()? == Some(Owner::Etcd)
+    let mut conversion = Conversion::lock(disk.clone(), layout.clone())?;
+    if conversion.owner()? == Some(Owner::Etcd)
         && let Some(source) = Source::read(&*disk, &layout)?
     {
         let (options, progress) = (wal::Options::default(), &mut |_, _| Ok(()));
-        migrate::take_over(&disk, &layout, &mut switch, &source, options, progress)?;
+        migrate::migrate_in_place(&disk, &layout, &mut conversion, &source, options, progress)?;
     }
     Ok(())
 }

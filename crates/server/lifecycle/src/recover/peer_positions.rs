@@ -26,26 +26,28 @@ pub enum Reply {
 
 /// The reply at each peer URL.
 #[derive(Clone, Debug, Default)]
-pub struct Survey(pub BTreeMap<String, Reply>);
+pub struct PeerPositions(pub BTreeMap<String, Reply>);
 
-impl Survey {
+impl PeerPositions {
     /// Asks at the URLs of `members` and of the options, and then at those in the replies.
-    pub async fn take(client: &PeerClient, config: &Config, members: &[Member]) -> Survey {
+    pub async fn take(client: &PeerClient, config: &Config, members: &[Member]) -> PeerPositions {
         let configured = config.bootstrap.initial_cluster.values().flatten();
         let configured = configured.chain(&config.urls.advertise_peer);
         let mut urls: BTreeSet<_> = configured.map(ToString::to_string).collect();
         urls.extend(members.iter().flat_map(Member::peer_urls).cloned());
-        let mut survey = Survey::default();
+        let mut positions = PeerPositions::default();
         for _ in 0..2 {
             let asked = urls.iter().take(URLS_MAX);
             let replies = join_all(asked.map(|url| client.members(url, TIMEOUT))).await;
             let replies = replies.into_iter().map(classify);
-            survey.0.extend(urls.into_iter().zip(replies));
-            let listed = survey.clusters().flat_map(|(_, cluster)| &cluster.members);
+            positions.0.extend(urls.into_iter().zip(replies));
+            let listed = positions
+                .clusters()
+                .flat_map(|(_, cluster)| &cluster.members);
             urls = listed.flat_map(Member::peer_urls).cloned().collect();
-            urls.retain(|url| !survey.0.contains_key(url));
+            urls.retain(|url| !positions.0.contains_key(url));
         }
-        survey
+        positions
     }
 
     /// The replies of members, with their URLs.

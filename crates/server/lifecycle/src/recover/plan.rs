@@ -1,10 +1,10 @@
 //! Selects the data to recover from: a pure function of the directory, the peers and the backups.
 
-use backup::Line;
+use backup::Timeline;
 use member::peer::client::RemoteCluster;
 use state::membership::Member;
 
-use super::{Local, Position, Reply, Survey};
+use super::{Local, PeerPositions, Position, Reply};
 use crate::startup::Presence;
 
 /// Everything that the choice depends on, apart from the backups.
@@ -16,7 +16,7 @@ pub struct Facts {
     pub own_urls: Vec<String>,
     /// The stored members, or else those of the options or of a backup.
     pub members: Vec<Member>,
-    pub survey: Survey,
+    pub positions: PeerPositions,
     /// `--from-backup`.
     pub ignores_local: bool,
 }
@@ -51,7 +51,7 @@ impl Facts {
     /// The cluster of the local data, or else that of a survivor.
     pub fn cluster_id(&self) -> Option<u64> {
         let stored = self.local.stored().map(|own| own.identity.cluster_id);
-        stored.or_else(|| Some(self.survey.clusters().next()?.1.id))
+        stored.or_else(|| Some(self.positions.clusters().next()?.1.id))
     }
 
     /// Whether a reply comes from the process that uses this data directory.
@@ -64,7 +64,7 @@ impl Facts {
 
     fn replies(&self) -> impl Iterator<Item = (&String, &RemoteCluster)> + Clone {
         let id = self.cluster_id();
-        (self.survey.clusters()).filter(move |(_, reply)| Some(reply.id) == id)
+        (self.positions.clusters()).filter(move |(_, reply)| Some(reply.id) == id)
     }
 
     /// The other members of this cluster that respond.
@@ -81,7 +81,7 @@ impl Facts {
 
     /// Whether the member responds where the others dial it.
     fn responds(&self, member: &Member) -> bool {
-        (self.cluster_id()).is_some_and(|id| self.survey.responds(id, member.peer_urls()))
+        (self.cluster_id()).is_some_and(|id| self.positions.responds(id, member.peer_urls()))
     }
 
     /// Whether the member responds at any address.
@@ -102,11 +102,15 @@ impl Facts {
         if has_quorum(&|member| self.responds(member)) {
             return Err(Refusal::QuorumAlive);
         }
-        let rejects = |m: &Member| self.survey.of(m).any(|r| matches!(r, Reply::Rejected(_)));
+        let rejects = |m: &Member| {
+            self.positions
+                .of(m)
+                .any(|r| matches!(r, Reply::Rejected(_)))
+        };
         if has_quorum(&|member| self.responds(member) || rejects(member)) {
             return Err(Refusal::QuorumPossible);
         }
-        for (url, reply) in self.survey.clusters() {
+        for (url, reply) in self.positions.clusters() {
             let has_leader = reply.log.is_some_and(|log| log.has_leader);
             if Some(reply.id) == self.cluster_id() {
                 if has_leader {
@@ -119,10 +123,10 @@ impl Facts {
                 let mut old = self.lists().flatten();
                 old.any(|old| old.id == new.id || old.name == new.name)
             };
-            let responds = |member: &Member| self.survey.responds(reply.id, member.peer_urls());
+            let responds = |member: &Member| self.positions.responds(reply.id, member.peer_urls());
             let works = has_leader || presence(&reply.members, &responds).is_quorum(0);
-            let is_predecessor =
-                self.cluster_id().is_some_and(Line::is_successor) && !Line::is_successor(reply.id);
+            let is_predecessor = self.cluster_id().is_some_and(Timeline::is_successor)
+                && !Timeline::is_successor(reply.id);
             if works && !is_predecessor && reply.members.iter().any(is_known) {
                 return Err(Refusal::Replaced(url.clone()));
             }
@@ -285,7 +289,7 @@ mod tests {
             local,
             is_running: own.contains("runs"),
             own_urls: vec![if own.contains("moved") { "new1" } else { "u1" }.into()],
-            survey: Survey(replies.collect()),
+            positions: PeerPositions(replies.collect()),
             members,
             ignores_local: own.contains("ignored"),
         }
@@ -295,7 +299,7 @@ mod tests {
     fn a_recovered_member_is_not_sent_back_to_the_cluster_that_it_replaced() {
         let mut facts = facts(3, "2/9", "2 5/50 led, 3 5/50 led");
         if let Local::Member(stored) = &mut facts.local {
-            stored.identity.cluster_id = Line {
+            stored.identity.cluster_id = Timeline {
                 number: 1,
                 cluster_id: 7,
             }

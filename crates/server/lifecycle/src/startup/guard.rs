@@ -17,7 +17,7 @@ use super::decision::{
     Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
 };
 use super::marker_files::Fence;
-use super::peer_probe::{self, Survey};
+use super::peer_probe::{self, PeerProbe};
 
 /// Time between two questions to the other members.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -207,8 +207,8 @@ impl Guard {
         }
         self.former = others.cloned().collect();
         self.facts.replies.former_has_other_id = cluster.id != me.cluster_id;
-        let survey = Survey::take(client, listed, urls).await;
-        Some(survey.presence(&cluster.members, listed)).filter(|_| member.raft.reads_are_local())
+        let probe = PeerProbe::take(client, listed, urls).await;
+        Some(probe.presence(&cluster.members, listed)).filter(|_| member.raft.reads_are_local())
     }
 
     fn refuse(&self, why: Refusal, member: &Member, config: &Config) -> String {

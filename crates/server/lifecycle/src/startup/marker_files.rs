@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use config::Config;
 use state::membership::{id_from_hex, id_to_hex};
 use storage::datadir::Layout;
-use storage::datadir::marker_files::Note;
+use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 use transport::url::show_list;
 
@@ -36,9 +36,9 @@ fn fence_dir(config: &Config) -> PathBuf {
 impl Fence {
     pub(crate) fn read(config: &Config) -> Option<Fence> {
         let dir = fence_dir(config);
-        let path = Note::Fence.path(&dir);
+        let path = MarkerFile::Fence.path(&dir);
         // A directory that can't be read is reported when it is opened.
-        let text = match Note::Fence.read(&OsDisk, &dir) {
+        let text = match MarkerFile::Fence.read(&OsDisk, &dir) {
             Err(why) if path.exists() => format!("\n\nit can't be read: {why}."),
             read => read.ok()??,
         };
@@ -62,7 +62,7 @@ impl Fence {
     pub(crate) fn write(config: &Config, member: u64, finding: &str) {
         let finding = finding.trim_end_matches('.');
         let text = format!("{VERSION}\n{}\n{finding}.\n", id_to_hex(member));
-        if let Err(why) = Note::Fence.write(&OsDisk, &fence_dir(config), &text) {
+        if let Err(why) = MarkerFile::Fence.write(&OsDisk, &fence_dir(config), &text) {
             tracing::error!(error = %why, "cannot record that this member must not start again");
         }
     }
@@ -72,9 +72,13 @@ impl Fence {
         [config.data_dir.clone(), fence_dir(config)]
             .iter()
             .try_for_each(|dir| {
-                let failed =
-                    |why| format!("cannot remove {}: {why}", Note::Fence.path(dir).display());
-                Note::Fence.remove(&OsDisk, dir).map_err(failed)
+                let failed = |why| {
+                    format!(
+                        "cannot remove {}: {why}",
+                        MarkerFile::Fence.path(dir).display()
+                    )
+                };
+                MarkerFile::Fence.remove(&OsDisk, dir).map_err(failed)
             })
     }
 }
@@ -99,7 +103,7 @@ pub(super) fn force(config: &Config) -> Force {
     if !config.force_new_cluster {
         return Force::Off;
     }
-    let last = Note::Forced.read(&OsDisk, &crate::member_dir(config));
+    let last = MarkerFile::Forced.read(&OsDisk, &crate::member_dir(config));
     let last = last.ok().flatten().unwrap_or_default();
     let mut lines = last.lines();
     let [is_known, has_same_urls, is_same_boot, is_in_place] =
@@ -117,8 +121,8 @@ pub(super) fn force(config: &Config) -> Force {
 pub(super) fn record_force(config: &Config) {
     let dir = crate::member_dir(config);
     let recorded = match config.force_new_cluster {
-        true => Note::Forced.write(&OsDisk, &dir, &(forced_now(config).join("\n") + "\n")),
-        false => Note::Forced.remove(&OsDisk, &dir),
+        true => MarkerFile::Forced.write(&OsDisk, &dir, &(forced_now(config).join("\n") + "\n")),
+        false => MarkerFile::Forced.remove(&OsDisk, &dir),
     };
     if let Err(why) = recorded {
         tracing::warn!(error = %why, "cannot record the use of --force-new-cluster");

@@ -28,7 +28,7 @@ use replica::boot::{self, Booted};
 use replica::{MemberId, lost_log};
 use state::ReadView;
 use state::membership::{Member, id_to_hex};
-use storage::datadir::marker_files::Note;
+use storage::datadir::marker_files::MarkerFile;
 use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::Disk;
 use storage::fault::Fault;
@@ -48,7 +48,7 @@ use decision::{
 };
 pub(super) use guard::Guard;
 pub(super) use marker_files::Fence;
-use peer_probe::Survey;
+use peer_probe::PeerProbe;
 
 /// Time between two surveys for a leftover `--force-new-cluster`.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -94,7 +94,7 @@ fn stored(booted: &Booted, me: Identity, is_fenced: bool) -> Directory {
         is_fenced,
         is_sole_voter: voters.map(|voter| voter.id).eq([me.member_id]) && booted.witness.is_none(),
         has_witness: booted.witness.is_some(),
-        has_history: booted.committed.1 > lost_log::FOUNDING_TERM,
+        has_history: booted.committed.1 > lost_log::BOOTSTRAP_TERM,
         is_empty: booted.members.len() == 1 && is_empty(&booted.apply.published().view),
     })
 }
@@ -244,10 +244,10 @@ impl Starter<'_> {
                 Err(fault) => return Err(fault.clone().into()),
             };
             match (decide(facts), &opened) {
-                (Decision::Repair, Err(damage)) => {
+                (Decision::Repair, Err(corruption)) => {
                     facts.replies.repair_failed = true;
-                    if opener.copy_store(damage)? {
-                        repaired.push(damage.clone());
+                    if opener.copy_store(corruption)? {
+                        repaired.push(corruption.clone());
                         opened = opener.open(&mut repaired)?;
                     }
                 }
@@ -348,9 +348,10 @@ impl Starter<'_> {
             if is_repeated {
                 tokio::time::sleep(PAUSE).await;
             }
-            let survey = Survey::take(client, me, peer_probe::other_urls(members.iter(), me)).await;
-            let presence = survey.best_presence(members, me);
-            let lists = survey.lists.iter().flatten().chain(members);
+            let probe =
+                PeerProbe::take(client, me, peer_probe::other_urls(members.iter(), me)).await;
+            let presence = probe.best_presence(members, me);
+            let lists = probe.lists.iter().flatten().chain(members);
             let own: Vec<_> = lists.filter(|member| member.id == me.member_id).collect();
             let is_copy = presence.present > 0 && self.is_copy(me, &own).await;
             Presence {
@@ -398,7 +399,9 @@ fn log_ignored(config: &Config, facts: &Facts) {
         _ if has_witness => format!(
             "the other member may be serving alone with the witness. To replace the cluster \
              anyway, stop that member, delete {}, and restart this one with the flag",
-            Note::Forced.path(&crate::member_dir(config)).display()
+            MarkerFile::Forced
+                .path(&crate::member_dir(config))
+                .display()
         ),
         (_, Some(presence)) if presence.is_quorum(1) => {
             "the cluster has a quorum. To replace it anyway, stop the other members first. \
@@ -408,7 +411,9 @@ fn log_ignored(config: &Config, facts: &Facts) {
         (_, Some(_)) => format!(
             "it was set at the last start too, and the other members may be booting or behind a \
              network partition. If they are lost, delete {} and restart this member with the flag",
-            Note::Forced.path(&crate::member_dir(config)).display()
+            MarkerFile::Forced
+                .path(&crate::member_dir(config))
+                .display()
         ),
     };
     tracing::warn!("ignoring --force-new-cluster; remove it from the options. Reason: {why}");

@@ -20,7 +20,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The members of this cluster that respond.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct PeerProbe {
     /// Peer URLs at which a member has responded, also one that is starting.
     present: BTreeSet<String>,
     /// Peer URLs whose host has refused the connection.
@@ -29,34 +29,32 @@ pub(super) struct Survey {
     pub lists: Vec<Vec<Member>>,
 }
 
-impl Survey {
+impl PeerProbe {
     /// Asks at `urls`, and then the further members that are listed there. They may have been added
     /// while this one was down.
-    pub(super) async fn take(client: &PeerClient, me: Identity, urls: Vec<String>) -> Survey {
-        let (mut survey, mut asked) = (Survey::default(), BTreeSet::new());
+    pub(super) async fn take(client: &PeerClient, me: Identity, urls: Vec<String>) -> PeerProbe {
+        let (mut probe, mut asked) = (PeerProbe::default(), BTreeSet::new());
         let mut urls = urls;
         for _ in 0..2 {
             urls.retain(|url| asked.insert(url.clone()));
             let replies = join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await;
             for (url, reply) in urls.into_iter().zip(replies) {
                 match reply {
-                    Ok(cluster) if cluster.id == me.cluster_id => {
-                        survey.lists.push(cluster.members)
-                    }
+                    Ok(cluster) if cluster.id == me.cluster_id => probe.lists.push(cluster.members),
                     Err(why) if why.is_starting(me.cluster_id) => {}
                     Err(RequestError::Http(Dial(why)))
                         if why.kind() == ErrorKind::ConnectionRefused =>
                     {
-                        survey.closed.insert(url);
+                        probe.closed.insert(url);
                         continue;
                     }
                     _ => continue,
                 }
-                survey.present.insert(url);
+                probe.present.insert(url);
             }
-            urls = other_urls(survey.lists.iter().flatten(), me);
+            urls = other_urls(probe.lists.iter().flatten(), me);
         }
-        survey
+        probe
     }
 
     /// The presence of the voters in `list`.

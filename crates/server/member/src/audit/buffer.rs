@@ -13,17 +13,17 @@ const TEXTS_MAX: usize = 32 << 10;
 
 /// Calls of one thread, in the order of their ends.
 #[derive(Default)]
-pub(crate) struct Notes {
+pub(crate) struct AuditBuffer {
     /// Calls before these that have no line.
     pub dropped: u64,
-    notes: Vec<Note>,
+    records: Vec<AuditRecord>,
     /// The texts of the notes, one after the other.
     texts: Vec<u8>,
 }
 
 /// One call.
 #[derive(Clone, Copy)]
-pub(crate) struct Note {
+pub(crate) struct AuditRecord {
     /// The end of the call, in microseconds since 1970.
     pub time: u64,
     pub api: Api,
@@ -58,17 +58,17 @@ impl Api {
     }
 }
 
-impl Notes {
+impl AuditBuffer {
     pub(crate) fn len(&self) -> usize {
-        self.notes.len()
+        self.records.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.notes.is_empty()
+        self.records.is_empty()
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.notes.len() >= NOTES_MAX || self.texts.len() >= TEXTS_MAX
+        self.records.len() >= NOTES_MAX || self.texts.len() >= TEXTS_MAX
     }
 
     /// Adds a call. `client` is `None` if it is the one of the call before.
@@ -86,7 +86,7 @@ impl Notes {
         }
         let client = self.texts.len() - begin;
         self.texts.extend_from_slice(fields);
-        self.notes.push(Note {
+        self.records.push(AuditRecord {
             time,
             api,
             is_ok,
@@ -97,20 +97,20 @@ impl Notes {
 
     pub(crate) fn clear(&mut self) {
         self.dropped = 0;
-        self.notes.clear();
+        self.records.clear();
         self.texts.clear();
     }
 
     /// The notes with the texts about the client and the other fields.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Note, &[u8], &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&AuditRecord, &[u8], &[u8])> {
         let (mut client, mut texts) = (&[][..], &self.texts[..]);
-        self.notes.iter().map(move |note| {
-            if note.client > 0 {
-                (client, texts) = texts.split_at(note.client.into());
+        self.records.iter().map(move |record| {
+            if record.client > 0 {
+                (client, texts) = texts.split_at(record.client.into());
             }
             let fields;
-            (fields, texts) = texts.split_at(note.fields as usize);
-            (note, client, fields)
+            (fields, texts) = texts.split_at(record.fields as usize);
+            (record, client, fields)
         })
     }
 }

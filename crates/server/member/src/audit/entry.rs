@@ -18,7 +18,7 @@ const LINE_BYTES: usize = 320;
 
 /// A line of the audit log, which is complete when the call has ended. If it is dropped before, the
 /// client has gone, and the outcome is unknown to it.
-pub struct Line {
+pub struct AuditEntry {
     batch: Rc<Batch>,
     caller: Rc<Caller>,
     api: Api,
@@ -28,13 +28,13 @@ pub struct Line {
     is_done: bool,
 }
 
-impl Line {
+impl AuditEntry {
     /// Begins the line of a call.
     pub fn new(batch: &Rc<Batch>, api: Api, caller: &Rc<Caller>) -> Self {
         // There is no spare memory while other calls wait. Growing step by step would be slow.
         let mut fields = batch.spare.take();
         fields.reserve(LINE_BYTES / 2);
-        Line {
+        AuditEntry {
             batch: batch.clone(),
             caller: caller.clone(),
             api,
@@ -83,8 +83,8 @@ impl Line {
         }
     }
 
-    /// Adds an array of objects. `write` adds them with [`Line::object`].
-    pub fn array(&mut self, name: &str, write: impl FnOnce(&mut Line)) {
+    /// Adds an array of objects. `write` adds them with [`AuditEntry::object`].
+    pub fn array(&mut self, name: &str, write: impl FnOnce(&mut AuditEntry)) {
         push_name(&mut self.fields, name, "");
         self.fields.push(b'[');
         write(self);
@@ -93,7 +93,7 @@ impl Line {
 
     /// Adds an object with the field `op` to an array. If the line is too long, the array says so
     /// instead.
-    pub fn object(&mut self, op: &str, write: impl FnOnce(&mut Line)) {
+    pub fn object(&mut self, op: &str, write: impl FnOnce(&mut AuditEntry)) {
         const AND_MORE: &[u8] = b",{\"op\":\"more\"}";
         if self.fields.len() > OPERATIONS_MAX {
             if !self.fields.ends_with(AND_MORE) {
@@ -134,7 +134,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for AuditEntry {
     fn drop(&mut self) {
         if !self.is_done {
             self.finish("Canceled", Instant::now());

@@ -1,7 +1,7 @@
 //! The audit log: one JSON line for each call of a client that reads or changes data, or that
 //! administers the cluster.
 //!
-//! The thread that answers a call notes what it is about ([`Line`]). Such [`Notes`] gather in the
+//! The thread that answers a call notes what it is about ([`AuditEntry`]). Such [`AuditBuffer`] gather in the
 //! thread's [`Batch`], which goes to the [`Writer`], a thread of its own, so no call waits for the
 //! file. At most [`BATCHES_MAX`] batches wait for that. If the file does not take them, calls go on
 //! without a line: such lines are counted, and the log itself says how many are missing and where.
@@ -25,8 +25,8 @@ use transport::Caller;
 use transport::metrics::Counter;
 
 pub use buffer::Api;
-use buffer::Notes;
-pub use entry::Line;
+use buffer::AuditBuffer;
+pub use entry::AuditEntry;
 use file::Destination;
 use writer::Writer;
 
@@ -45,14 +45,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct AuditLog {
     messages: Sender<Message>,
     /// Empty memory for batches.
-    spare: Receiver<Notes>,
+    spare: Receiver<AuditBuffer>,
     /// Lines that were not written: the file was too slow, or writing failed.
     pub dropped: Arc<Counter>,
     writer: Option<JoinHandle<()>>,
 }
 
 enum Message {
-    Notes(Notes),
+    AuditBuffer(AuditBuffer),
     /// No more lines come. Asks to say when all are written.
     Close(Sender<()>),
 }
@@ -115,7 +115,7 @@ impl Drop for AuditLog {
 /// Notes of one thread that answers clients.
 pub struct Batch {
     log: Arc<AuditLog>,
-    notes: RefCell<Notes>,
+    records: RefCell<AuditBuffer>,
     /// The client of the last note.
     client: RefCell<Option<Rc<Caller>>>,
     /// Notified of the first note.
@@ -139,7 +139,7 @@ impl Batch {
     pub fn new(log: Arc<AuditLog>) -> Rc<Self> {
         Rc::new(Batch {
             log,
-            notes: RefCell::default(),
+            records: RefCell::default(),
             client: RefCell::default(),
             begun: Notify::new(),
             spare: Cell::default(),
@@ -168,18 +168,18 @@ impl Batch {
     /// Passes the notes to the writer.
     fn pass_on(&self) {
         let dropped = self.dropped.take();
-        if dropped == 0 && self.notes.borrow().is_empty() {
+        if dropped == 0 && self.records.borrow().is_empty() {
             return;
         }
         let next = self.log.spare.try_recv().unwrap_or_default();
-        let mut notes = self.notes.replace(next);
+        let mut records = self.records.replace(next);
         self.client.take();
-        notes.dropped = dropped;
-        if let Err(refused) = self.log.messages.try_send(Message::Notes(notes)) {
-            let Message::Notes(notes) = refused.into_inner() else {
+        records.dropped = dropped;
+        if let Err(refused) = self.log.messages.try_send(Message::AuditBuffer(records)) {
+            let Message::AuditBuffer(records) = refused.into_inner() else {
                 return;
             };
-            let lost = notes.len() as u64;
+            let lost = records.len() as u64;
             self.log.dropped.add(lost);
             self.dropped.set(dropped + lost);
             // The line about them does not wait for the next call.
@@ -187,21 +187,21 @@ impl Batch {
         }
     }
 
-    /// Adds a call that ended `now`. See [`buffer::Note`] for the others.
+    /// Adds a call that ended `now`. See [`buffer::AuditRecord`] for the others.
     fn push(&self, now: Instant, api: Api, is_ok: bool, caller: &Rc<Caller>, fields: &[u8]) {
         let time = self.time(now);
-        let mut notes = self.notes.borrow_mut();
-        if notes.is_empty() {
+        let mut records = self.records.borrow_mut();
+        if records.is_empty() {
             self.begun.notify_one();
         }
         let mut client = self.client.borrow_mut();
         let is_last = client.as_ref().is_some_and(|last| Rc::ptr_eq(last, caller));
-        notes.push(time, api, is_ok, (!is_last).then_some(&**caller), fields);
+        records.push(time, api, is_ok, (!is_last).then_some(&**caller), fields);
         if !is_last {
             *client = Some(caller.clone());
         }
-        if notes.is_complete() {
-            drop((notes, client));
+        if records.is_complete() {
+            drop((records, client));
             self.pass_on();
         }
     }
@@ -238,7 +238,7 @@ mod tests {
     use super::buffer::NOTES_MAX;
     use super::entry::{OPERATIONS_MAX, TEXT_MAX};
     use super::file::FOLLOW;
-    use super::writer::{Lines, STAMP};
+    use super::writer::{LineWriter, STAMP};
     use super::*;
 
     const PUT: Api = Api::Rpc(Method::Put);
@@ -258,11 +258,11 @@ mod tests {
 
     fn text((batch, writer): &(Rc<Batch>, Writer)) -> String {
         batch.pass_on();
-        let Ok(Message::Notes(notes)) = writer.messages.try_recv() else {
+        let Ok(Message::AuditBuffer(records)) = writer.messages.try_recv() else {
             panic!("no notes");
         };
-        let mut lines = Lines::new(Destination::Stderr, writer.dropped.clone());
-        lines.push(&notes);
+        let mut lines = LineWriter::new(Destination::Stderr, writer.dropped.clone());
+        lines.push(&records);
         lines.text()
     }
 
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn whatever_clients_send_a_line_is_short_and_json() {
         let batch = batch();
-        let mut line = Line::new(&batch.0, PUT, &caller("10.0.200.1:2379"));
+        let mut line = AuditEntry::new(&batch.0, PUT, &caller("10.0.200.1:2379"));
         line.bytes("key", b"a\"\\\n\x00\xc3\xa9");
         line.bytes("range_end", b"\xff\x01");
         line.bytes("name", "\u{e9}".repeat(TEXT_MAX).as_bytes());
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn a_call_whose_client_has_gone_has_a_line() {
         let batch = batch();
-        drop(Line::new(&batch.0, PUT, &caller("10.0.200.1:2379")));
+        drop(AuditEntry::new(&batch.0, PUT, &caller("10.0.200.1:2379")));
         let expected = json!({
             "method": "/etcdserverpb.KV/Put",
             "remote": "10.0.200.1:2379",
@@ -323,7 +323,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
         let log = &batch.log;
-        let call = || Line::new(&batch, PUT, &caller).end("OK", Instant::now());
+        let call = || AuditEntry::new(&batch, PUT, &caller).end("OK", Instant::now());
         let room = BATCHES_MAX * NOTES_MAX;
         (0..room + 3).for_each(|_| call());
         batch.pass_on();
@@ -353,7 +353,7 @@ mod tests {
     fn few_lines_wait_together_while_the_file_is_slow() {
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
         for _ in 0..BATCHES_MAX {
-            Line::new(&batch, PUT, &caller).end("OK", Instant::now());
+            AuditEntry::new(&batch, PUT, &caller).end("OK", Instant::now());
             batch.time_is_up();
         }
         assert_eq!(writer.messages.len(), BATCHES_MAX / 2);
@@ -386,14 +386,14 @@ mod tests {
         std::fs::create_dir(folder.path().join("a")).expect("a folder");
         let destination = Destination::open(&Output::File(path.clone())).expect("a file");
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
-        let mut lines = Lines::new(destination, writer.dropped.clone());
+        let mut lines = LineWriter::new(destination, writer.dropped.clone());
         let mut write = |calls| {
             for _ in 0..calls {
-                Line::new(&batch, PUT, &caller).end("OK", Instant::now());
+                AuditEntry::new(&batch, PUT, &caller).end("OK", Instant::now());
             }
             batch.pass_on();
-            if let Ok(Message::Notes(notes)) = writer.messages.try_recv() {
-                lines.push(&notes);
+            if let Ok(Message::AuditBuffer(records)) = writer.messages.try_recv() {
+                lines.push(&records);
             }
             lines.write();
         };
@@ -417,19 +417,19 @@ mod tests {
         let path = folder.path().join("audit");
         let destination = Destination::open(&Output::File(path.clone())).expect("a file");
         let ((batch, writer), caller) = (batch(), caller("10.0.0.1:1"));
-        let mut lines = Lines::new(destination, writer.dropped.clone());
+        let mut lines = LineWriter::new(destination, writer.dropped.clone());
         let mut number = 0;
         for calls in [1, 5_000, 10_000, 3, 7_000] {
             for _ in 0..calls {
-                let mut line = Line::new(&batch, PUT, &caller);
+                let mut line = AuditEntry::new(&batch, PUT, &caller);
                 line.number("lease", number);
                 line.end("OK", Instant::now());
                 number += 1;
             }
             batch.pass_on();
             for message in writer.messages.try_iter() {
-                if let Message::Notes(notes) = message {
-                    lines.push(&notes);
+                if let Message::AuditBuffer(records) = message {
+                    lines.push(&records);
                 }
             }
             lines.write();
@@ -450,7 +450,7 @@ mod tests {
         let batch = batch();
         let (ann, ben) = (caller("10.0.0.1:1"), caller("[::1]:9"));
         for (api, caller) in [(PUT, &ann), (PUT, &ann), (Api::V2, &ann), (Api::V2, &ben)] {
-            Line::new(&batch.0, api, caller).end("200", Instant::now());
+            AuditEntry::new(&batch.0, api, caller).end("200", Instant::now());
         }
         let expected = [
             ("/etcdserverpb.KV/Put", "10.0.0.1:1"),
@@ -462,7 +462,7 @@ mod tests {
             .map(|(method, remote)| json!({"method": method, "remote": remote, "result": "200"}));
         assert_eq!(lines(&batch), expected);
         // The next batch repeats the client.
-        Line::new(&batch.0, PUT, &ben).end("OK", Instant::now());
+        AuditEntry::new(&batch.0, PUT, &ben).end("OK", Instant::now());
         assert_eq!(lines(&batch)[0]["remote"], "[::1]:9");
     }
 
@@ -473,7 +473,7 @@ mod tests {
         batch.0.clock.set(Some(Clock { read: now, time }));
         for after in [0, 749_999, 750_000] {
             let now = now + Duration::from_micros(after);
-            Line::new(&batch.0, PUT, &caller).end("OK", now);
+            AuditEntry::new(&batch.0, PUT, &caller).end("OK", now);
         }
         let text = text(&batch);
         let times: Vec<&str> = text.lines().map(|line| &line[7..7 + STAMP]).collect();

@@ -8,7 +8,7 @@ use logging::timestamp;
 use transport::metrics::Counter;
 
 use super::Message;
-use super::buffer::{Note, Notes};
+use super::buffer::{AuditBuffer, AuditRecord};
 use super::entry::OPERATIONS_MAX;
 use super::file::{BLOCK, Destination};
 
@@ -33,19 +33,19 @@ pub(crate) struct Writer {
     pub dropped: Arc<Counter>,
     pub messages: Receiver<Message>,
     /// Takes back empty memory.
-    pub spare: Sender<Notes>,
+    pub spare: Sender<AuditBuffer>,
 }
 
 impl Writer {
     pub(crate) fn run(self, destination: Destination) {
-        let mut lines = Lines::new(destination, self.dropped);
+        let mut lines = LineWriter::new(destination, self.dropped);
         while let Ok(first) = self.messages.recv() {
             for message in std::iter::once(first).chain(self.messages.try_iter()) {
                 match message {
-                    Message::Notes(mut notes) => {
-                        lines.push(&notes);
-                        notes.clear();
-                        let _ = self.spare.try_send(notes);
+                    Message::AuditBuffer(mut records) => {
+                        lines.push(&records);
+                        records.clear();
+                        let _ = self.spare.try_send(records);
                     }
                     Message::Close(written) => {
                         lines.write();
@@ -61,7 +61,7 @@ impl Writer {
 }
 
 /// Lines on their way to the file.
-pub(crate) struct Lines {
+pub(crate) struct LineWriter {
     destination: Destination,
     dropped: Arc<Counter>,
     text: Vec<u8>,
@@ -79,9 +79,9 @@ pub(crate) struct Lines {
     second: u64,
 }
 
-impl Lines {
+impl LineWriter {
     pub(crate) fn new(destination: Destination, dropped: Arc<Counter>) -> Self {
-        Lines {
+        LineWriter {
             destination,
             dropped,
             text: Vec::new(),
@@ -95,38 +95,38 @@ impl Lines {
     }
 
     /// Adds the lines of a batch, and writes those for which there is no more room.
-    pub(crate) fn push(&mut self, notes: &Notes) {
-        let dropped = notes.dropped + std::mem::take(&mut self.untold);
+    pub(crate) fn push(&mut self, records: &AuditBuffer) {
+        let dropped = records.dropped + std::mem::take(&mut self.untold);
         if dropped > 0 {
             self.told += dropped;
             let now = timestamp(SystemTime::now());
             let missing = format!("{{\"ts\":\"{now}\",\"dropped\":{dropped}}}\n");
             self.text.extend(missing.into_bytes());
         }
-        for (note, client, fields) in notes.iter() {
-            self.line(note, client, fields);
+        for (record, client, fields) in records.iter() {
+            self.line(record, client, fields);
             if self.text.len() >= WRITE_BYTES {
                 self.write();
             }
         }
     }
 
-    fn line(&mut self, note: &Note, client: &[u8], fields: &[u8]) {
-        let second = note.time / 1_000_000;
+    fn line(&mut self, record: &AuditRecord, client: &[u8], fields: &[u8]) {
+        let second = record.time / 1_000_000;
         if second != self.second {
             (self.head, self.second) = (head(second), second);
         }
-        let mut micros = (note.time % 1_000_000) as u32;
+        let mut micros = (record.time % 1_000_000) as u32;
         for digit in self.head[MICROS..][..6].iter_mut().rev() {
             *digit = b'0' + (micros % 10) as u8;
             micros /= 10;
         }
         self.text.extend_from_slice(&self.head);
-        self.text.extend_from_slice(note.api.name().as_bytes());
+        self.text.extend_from_slice(record.api.name().as_bytes());
         self.text.extend_from_slice(b"\",\"remote\":\"");
         self.text.extend_from_slice(client);
         self.text.extend_from_slice(fields);
-        if note.is_ok {
+        if record.is_ok {
             self.text.extend_from_slice(b",\"result\":\"OK\"}\n");
         }
         self.count += 1;

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use archive::{Archive, Location};
-use backup::{Note, Now, Options, Retention, Sizes, Uploader};
+use backup::{Now, Options, Retention, Sizes, Uploader, UploaderEvent};
 use contain::Boundary;
 use proto::raftpb::Entry;
 use state::ReadView;
@@ -29,7 +29,7 @@ pub struct Settings {
     pub interval: Duration,
     pub upload_interval: Duration,
     pub member_dir: PathBuf,
-    pub proves: bool,
+    pub tests_restores: bool,
     pub retention: Retention,
 }
 
@@ -73,13 +73,13 @@ impl Backups {
             recipients: settings.archive.recipients_sum(),
             interval_ms: settings.interval.as_millis() as u64,
             upload_interval_ms: settings.upload_interval.as_millis() as u64,
-            is_directory: matches!(location, Location::Folder(_)),
-            previous_line: timeline_file.read(),
-            proves: settings.proves,
+            is_directory: matches!(location, Location::Directory(_)),
+            previous_timeline: timeline_file.read(),
+            tests_restores: settings.tests_restores,
             retention: settings.retention,
             sizes: Sizes {
                 tail_bytes: share(16, usual.tail_bytes),
-                piece_bytes: share(64, usual.piece_bytes),
+                segment_bytes: share(64, usual.segment_bytes),
                 part_bytes: share(128, usual.part_bytes),
                 ..usual
             },
@@ -168,17 +168,17 @@ impl Backups {
         // The log is the same on all members, so it is uploaded whatever the verdict on this one's data.
         let is_resting = self.is_resting.load(Ordering::Relaxed);
         let term = (raft.is_leader && !is_resting).then_some(raft.term);
-        let notes = self.with(|uploader, now| {
+        let events = self.with(|uploader, now| {
             uploader.lead(term, now);
-            uploader.notes(now)
+            uploader.events(now)
         });
-        for note in notes.iter().flatten() {
-            if let Note::Began(line) | Note::Continued(line) = note {
-                self.timeline_file.write(*line, raft.term);
+        for event in events.iter().flatten() {
+            if let UploaderEvent::Began(timeline) | UploaderEvent::Continued(timeline) = event {
+                self.timeline_file.write(*timeline, raft.term);
             }
-            log_messages::log(note);
+            log_messages::log(event);
         }
-        notes.is_some() || self.lock().is_some()
+        events.is_some() || self.lock().is_some()
     }
 
     /// Waits, for a short time, until the store has all entries.
@@ -216,10 +216,10 @@ impl Backups {
             revision: status.restorable.map(|point| point.revision.to_string()),
             behind_seconds: seconds(status.behind_ms),
             upload_interval_seconds: Some(self.upload_interval.as_secs_f64()),
-            verified_seconds: status.is_proven.then_some(seconds(status.unproven_ms)),
-            error: status.trouble,
+            verified_seconds: status.is_verified.then_some(seconds(status.unverified_ms)),
+            error: status.last_error,
             corruption: status
-                .damage
+                .corruption
                 .map(|problem| problem.text(&log_messages::time)),
         }
     }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use archive::Location;
-use backup::Line;
+use backup::Timeline;
 
 /// Has the URL of the timeline's directory, and on a second line the term.
 pub(super) struct TimelineFile {
@@ -23,16 +23,18 @@ impl TimelineFile {
     }
 
     /// `None` also if the file names another repository.
-    pub(super) fn read(&self) -> Option<(Line, u64)> {
+    pub(super) fn read(&self) -> Option<(Timeline, u64)> {
         let text = String::from_utf8(machine::text_file::read(&self.path).ok()?).ok()?;
-        let (line, term) = text.strip_prefix(&self.repository)?.split_once('\n')?;
-        Line::parse(line).zip(term.trim_end().parse().ok())
+        let (timeline, term) = text.strip_prefix(&self.repository)?.split_once('\n')?;
+        Timeline::parse(timeline).zip(term.trim_end().parse().ok())
     }
 
-    pub(super) fn write(&self, line: Line, term: u64) {
-        if self.read() != Some((line, term))
-            && let Err(error) =
-                std::fs::write(&self.path, format!("{}{line}\n{term}\n", self.repository))
+    pub(super) fn write(&self, timeline: Timeline, term: u64) {
+        if self.read() != Some((timeline, term))
+            && let Err(error) = std::fs::write(
+                &self.path,
+                format!("{}{timeline}\n{term}\n", self.repository),
+            )
         {
             tracing::warn!(path = %self.path.display(), %error, "failed to record the backup timeline");
         }

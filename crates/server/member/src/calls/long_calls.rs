@@ -33,7 +33,7 @@ pub struct LongCalls {
 }
 
 /// Permit for a hash, held until it is computed.
-pub struct HashPlace {
+pub struct HashPermit {
     _turn: OwnedSemaphorePermit,
     _place: OwnedSemaphorePermit,
 }
@@ -58,10 +58,10 @@ impl LongCalls {
     }
 
     /// Takes a permit for a hash, and waits for its turn.
-    pub async fn hash(&self) -> Result<HashPlace, Error> {
+    pub async fn hash(&self) -> Result<HashPermit, Error> {
         let place = take(&self.hashes)?;
         let turn = self.hashing.clone().acquire_owned().await;
-        Ok(HashPlace {
+        Ok(HashPermit {
             _turn: turn.map_err(|_| &error::STOPPED)?,
             _place: place,
         })

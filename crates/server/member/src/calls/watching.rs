@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The hub limits the waiting messages: a stream gets no more than `Limits::stream_messages` and
-//! `Limits::stream_bytes` until it returns credit. Larger messages are a [`Loan`], and earn their
+//! `Limits::stream_bytes` until it returns credit. Larger messages are a [`CreditGuard`], and earn their
 //! credit only when they have left the member. Credit is collected first, because waking a hub for
 //! each message would cost more than the message. It is returned when a quarter of the budget has
 //! collected, otherwise soon by [`Streams::return_credit`]: a hub that is short of memory serves only
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::WatchCreateRequest;
-use replica::watch::{self, Input, Message, Refuses, StreamId};
+use replica::watch::{self, AccessCheck, Input, Message, StreamId};
 use state::ReadView;
 use tokio::sync::Notify;
 use transport::Caller;
@@ -109,9 +109,9 @@ const OWED_FOR: Duration = Duration::from_millis(20);
 const QUEUED_MAX: usize = 32;
 const LENT_MAX: usize = 512;
 
-/// Messages of at least this size together are a [`Loan`]. Smaller ones leave at once, unless earlier
+/// Messages of at least this size together are a [`CreditGuard`]. Smaller ones leave at once, unless earlier
 /// bytes still wait.
-const LOAN_BYTES_MIN: usize = 4 << 10;
+const GUARDED_BYTES_MIN: usize = 4 << 10;
 
 type Repayments = super::mailbox::Mailbox<(StreamId, Owed)>;
 
@@ -249,25 +249,25 @@ impl Streams {
                 self.return_owed();
             }
         };
-        let of_loans = async {
+        let of_guards = async {
             loop {
                 for (stream, owed) in self.repayments.take().await {
                     self.repay(stream, owed);
                 }
             }
         };
-        tokio::join!(in_batches, of_loans);
+        tokio::join!(in_batches, of_guards);
     }
 
-    fn repay(&self, stream: StreamId, loan: Owed) {
+    fn repay(&self, stream: StreamId, credit_guard: Owed) {
         let state = &mut *self.state.borrow_mut();
         if let Some(queue) = state.open.get_mut(&stream) {
             if queue.lent > LENT_MAX {
                 queue.wake();
             }
-            queue.lent -= loan.messages;
+            queue.lent -= credit_guard.messages;
         }
-        self.owe(state, stream, loan);
+        self.owe(state, stream, credit_guard);
     }
 
     /// Collects the credit for messages that have left.
@@ -341,13 +341,13 @@ pub struct Stream {
 }
 
 /// Keeps messages counted against the limits of their hub. Drop it when they have left the member.
-pub struct Loan {
+pub struct CreditGuard {
     repayments: Arc<Repayments>,
     stream: StreamId,
     owed: Owed,
 }
 
-impl Drop for Loan {
+impl Drop for CreditGuard {
     fn drop(&mut self) {
         self.repayments.post([(self.stream, self.owed)]);
     }
@@ -384,10 +384,10 @@ impl Stream {
     }
 
     /// Lets the hub cancel watchers; see [`Input::Review`].
-    pub fn review(&self, refuses: Refuses) {
+    pub fn review(&self, access_check: AccessCheck) {
         self.send(Input::Review {
             stream: self.id,
-            refuses,
+            access_check,
         });
     }
 
@@ -440,7 +440,7 @@ impl Stream {
         cx: &mut Context<'_>,
         bytes_max: usize,
         taken: &mut Vec<Message>,
-    ) -> Poll<Result<Option<Loan>, &'static RpcError>> {
+    ) -> Poll<Result<Option<CreditGuard>, &'static RpcError>> {
         let state = &mut *self.streams.state.borrow_mut();
         let queue = state
             .open
@@ -468,12 +468,12 @@ impl Stream {
         }
         let messages = taken.len();
         let owed = Owed { messages, bytes };
-        if bytes < LOAN_BYTES_MIN && !queue.caller.has_unsent() {
+        if bytes < GUARDED_BYTES_MIN && !queue.caller.has_unsent() {
             self.streams.owe(state, self.id, owed);
             return Poll::Ready(Ok(None));
         }
         queue.lent += messages;
-        Poll::Ready(Ok(Some(Loan {
+        Poll::Ready(Ok(Some(CreditGuard {
             repayments: self.streams.repayments.clone(),
             stream: self.id,
             owed,
@@ -576,15 +576,16 @@ mod tests {
         let (streams, hub) = streams();
         let stream = streams.open(caller());
         let large = Message {
-            events: vec![0; LOAN_BYTES_MIN].into(),
+            events: vec![0; GUARDED_BYTES_MIN].into(),
             ..message(1)
         };
         let size = large.size();
         streams.deliver(vec![(stream.id, Delivery::Message(large))]);
-        let loan = stream.poll_take(&mut Context::from_waker(Waker::noop()), 1, &mut Vec::new());
+        let credit_guard =
+            stream.poll_take(&mut Context::from_waker(Waker::noop()), 1, &mut Vec::new());
         let a_while = || tokio::time::timeout(10 * OWED_FOR, streams.return_credit());
         assert!(a_while().await.is_err() && hub.is_empty());
-        drop(loan);
+        drop(credit_guard);
         assert!(a_while().await.is_err());
         assert_eq!(credit(&hub), (1, size));
     }
@@ -597,7 +598,7 @@ mod tests {
         streams.deliver((0..=LENT_MAX as i64).map(deliver).collect());
         assert!(stream.is_behind());
         let mut cx = Context::from_waker(Waker::noop());
-        let loan = stream.poll_take(&mut cx, usize::MAX, &mut Vec::new());
+        let credit_guard = stream.poll_take(&mut cx, usize::MAX, &mut Vec::new());
         assert!(
             stream.is_behind(),
             "they are only in the connection's buffer"
@@ -609,7 +610,7 @@ mod tests {
                 false => Poll::Ready(()),
             }
         });
-        drop(loan);
+        drop(credit_guard);
         let begun = tokio::time::Instant::now();
         tokio::select! {
             biased;

@@ -16,14 +16,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, V2RenumberRequest};
 use replica::corruption::ANY_MEMBER;
-use replica::digests::{self, Findings, Part, Participant, Standing};
+use replica::digests::{self, Agreement, Findings, Part, Participant};
 use replica::{MemberId, Reply};
 use state::digest::{self, Digest};
 use state::membership::id_to_hex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::corruption::{blame, show};
-use crate::verdict::NoCopy;
+use crate::verdict::CopyRefusal;
 use crate::{Member, Verdict, reads};
 
 /// Interval at which the leader looks whether the v2 index can be settled.
@@ -66,7 +66,7 @@ pub async fn before_serving(member: &Member) {
         verdict => verdict == Verdict::Disputed,
     };
     if member.verdict() == Verdict::Disputed {
-        tracing::error!("not serving clients: {}", NoCopy::Disputed);
+        tracing::error!("not serving clients: {}", CopyRefusal::Disputed);
     }
     if member.view.load().alarms().is_quarantined(member.member_id) {
         tracing::error!(
@@ -126,7 +126,7 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
         }
         member.verdicts.begin();
         if !can_compare(member) {
-            member.verdicts.conclude(Standing::Unknown, 0);
+            member.verdicts.conclude(Agreement::Unknown, 0);
             continue;
         }
         let is_keys_only = is_unsettled(member);
@@ -135,10 +135,10 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
         let is_settled =
             |found: &Findings| found.is_complete && found.renumbering.is_none() && !is_keys_only;
         compared = (found.as_ref())
-            .filter(|(found, _)| is_settled(found) && found.standing != Standing::Unknown)
+            .filter(|(found, _)| is_settled(found) && found.agreement != Agreement::Unknown)
             .map(|(_, mark)| *mark);
         match found {
-            Some((found, _)) if found.standing == Standing::Agrees && !is_keys_only => {
+            Some((found, _)) if found.agreement == Agreement::Agrees && !is_keys_only => {
                 (owed, retry) = (found.renumbering.map(|_| last), POLL);
             }
             // An alarm says the rest.
@@ -208,7 +208,7 @@ impl Comparer<'_> {
     async fn compare(&mut self, is_keys_only: bool) -> Option<(Findings, u64)> {
         let member = self.member;
         let Some((found, mark)) = self.collect(is_keys_only).await else {
-            member.verdicts.conclude(Standing::Unknown, 0);
+            member.verdicts.conclude(Agreement::Unknown, 0);
             return None;
         };
         let mut is_alarmed = true;
@@ -235,17 +235,17 @@ impl Comparer<'_> {
                 is_alarmed &= blame(member, *different).await;
             }
         }
-        if found.standing == Standing::Disputed && !member.verdicts.is_disputed() {
-            tracing::error!(index = mark, "{}", NoCopy::Disputed);
+        if found.agreement == Agreement::Disputed && !member.verdicts.is_disputed() {
+            tracing::error!(index = mark, "{}", CopyRefusal::Disputed);
         }
         // From here on the alarm holds the verdict, so that `alarm disarm` ends it.
-        match found.standing {
-            Standing::Differs if is_alarmed => member.verdicts.forget(),
-            standing => member.verdicts.conclude(standing, mark),
+        match found.agreement {
+            Agreement::Differs if is_alarmed => member.verdicts.forget(),
+            agreement => member.verdicts.conclude(agreement, mark),
         }
         if let Some(request) = found.renumbering {
             renumber(member, request).await;
-        } else if found.is_complete && found.standing == Standing::Agrees {
+        } else if found.is_complete && found.agreement == Agreement::Agrees {
             if found.different.is_empty() && !is_keys_only {
                 let text = "compared v2 keys, users, leases and members on whole cluster";
                 tracing::info!(index = mark, keys = "same", "{text}");
@@ -292,11 +292,11 @@ impl Comparer<'_> {
         (all[0].digest, self.digest_took) = (Some(comparable(own?)), took);
         while let Some((at, digest)) = next {
             all[at].digest = digest.map(comparable);
-            if digests::compare(mark, &all).standing != Standing::Agrees {
+            if digests::compare(mark, &all).agreement != Agreement::Agrees {
                 next = asked.next().await;
                 continue;
             }
-            member.verdicts.conclude(Standing::Agrees, mark);
+            member.verdicts.conclude(Agreement::Agrees, mark);
             next = tokio::select! {
                 biased;
                 next = asked.next() => next,

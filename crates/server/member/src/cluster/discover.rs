@@ -62,12 +62,14 @@ pub(crate) async fn complete(config: &Config) -> Result<Cow<'_, Config>, Bootstr
 }
 
 async fn by_records(config: &Config, domain: &str, name: &str) -> Result<Members, String> {
-    let asking = srv::Asking {
+    let local_member = srv::LocalMember {
         name: &config.name,
         advertised: &config.urls.advertise_peer,
     };
     let failed = |why: String| format!("error setting up initial cluster: {why}");
-    let members = srv::members(domain, name, asking).await.map_err(failed)?;
+    let members = srv::members(domain, name, local_member)
+        .await
+        .map_err(failed)?;
     if members.iter().all(|(name, _)| *name != config.name) {
         let name = &config.name;
         let why = format!("cannot find local etcd member {name:?} in SRV records");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use replica::placement::{Contact, Policy, Rank, Survey, Transfer};
+use replica::placement::{Contact, Observation, Policy, Rank, Transfer};
 use replica::{MemberId, Request};
 use state::membership::{Member as ClusterMember, id_to_hex};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -45,10 +45,10 @@ pub async fn run(member: Arc<Member>) {
         if std::mem::replace(&mut term, current) != current {
             policy.interrupt();
         }
-        match survey(&member, &facts).await {
-            Some(survey) => {
-                if let Some(due) = policy.observe(now(), &survey)
-                    && !transfer(&member, survey.leader, due).await
+        match observe(&member, &facts).await {
+            Some(observation) => {
+                if let Some(due) = policy.observe(now(), &observation)
+                    && !transfer(&member, observation.leader, due).await
                 {
                     policy.transfer_failed(now());
                 }
@@ -77,7 +77,7 @@ fn needs_survey(member: &Member, facts: &Facts) -> bool {
 }
 
 /// Returns `None` if this member may not transfer the leadership now.
-async fn survey(member: &Member, before: &Facts) -> Option<Survey> {
+async fn observe(member: &Member, before: &Facts) -> Option<Observation> {
     let (status, voters) = (member.raft.get(), member.other_voters());
     let (silent, mut responsive): (Vec<_>, Vec<_>) = (voters.iter().cloned())
         .partition(|voter| before.followers.get(&voter.id) == Some(&Contact::Silent));
@@ -110,7 +110,7 @@ async fn survey(member: &Member, before: &Facts) -> Option<Survey> {
         let (reach, priority) = (2 + others.count(), report.priority);
         (*id, Rank { reach, priority })
     });
-    Some(Survey {
+    Some(Observation {
         leader: Rank {
             reach: 1 + voters.len() - lost.count(),
             priority: member.settings().preferences.leader_priority,

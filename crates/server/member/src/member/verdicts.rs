@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use replica::digests::Standing;
-use storage::datadir::marker_files::Note;
+use replica::digests::Agreement;
+use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 use tokio::sync::{Notify, watch};
 
@@ -19,14 +19,14 @@ struct Rounds {
     begun: u64,
     concluded: u64,
     /// The last standing besides `Unknown`, and the raft index at which it was found.
-    found: Option<(Standing, u64)>,
+    found: Option<(Agreement, u64)>,
 }
 
 impl Verdicts {
     /// A dispute outlives the process. A note that can't be read counts as one.
     pub(crate) fn load(member_dir: PathBuf) -> Verdicts {
-        let is_disputed = !matches!(Note::Disputed.read(&OsDisk, &member_dir), Ok(None));
-        let found = is_disputed.then_some((Standing::Disputed, 0));
+        let is_disputed = !matches!(MarkerFile::Disputed.read(&OsDisk, &member_dir), Ok(None));
+        let found = is_disputed.then_some((Agreement::Disputed, 0));
         Verdicts {
             member_dir,
             rounds: watch::Sender::new(Rounds {
@@ -37,7 +37,7 @@ impl Verdicts {
         }
     }
 
-    pub(crate) fn last(&self) -> Option<(Standing, u64)> {
+    pub(crate) fn last(&self) -> Option<(Agreement, u64)> {
         self.rounds.borrow().found
     }
 
@@ -71,26 +71,26 @@ impl Verdicts {
     }
 
     /// Ends the wait for the current comparison. It may conclude again when more members respond.
-    pub(crate) fn conclude(&self, standing: Standing, index: u64) {
-        self.set(match standing {
+    pub(crate) fn conclude(&self, agreement: Agreement, index: u64) {
+        self.set(match agreement {
             // Silence changes no result. The member that has stopped may be the one that is right.
-            Standing::Unknown => self.last(),
-            _ => Some((standing, index)),
+            Agreement::Unknown => self.last(),
+            _ => Some((agreement, index)),
         });
     }
 
     pub(crate) fn is_disputed(&self) -> bool {
-        matches!(self.last(), Some((Standing::Disputed, _)))
+        matches!(self.last(), Some((Agreement::Disputed, _)))
     }
 
     /// Blocks for a sync when a dispute begins or ends.
-    fn set(&self, found: Option<(Standing, u64)>) {
+    fn set(&self, found: Option<(Agreement, u64)>) {
         let was_disputed = self.is_disputed();
         (self.rounds)
             .send_modify(|rounds| (rounds.concluded, rounds.found) = (rounds.begun, found));
         let stored = match (was_disputed, self.is_disputed()) {
-            (false, true) => Note::Disputed.write(&OsDisk, &self.member_dir, "1\n"),
-            (true, false) => Note::Disputed.remove(&OsDisk, &self.member_dir),
+            (false, true) => MarkerFile::Disputed.write(&OsDisk, &self.member_dir, "1\n"),
+            (true, false) => MarkerFile::Disputed.remove(&OsDisk, &self.member_dir),
             _ => Ok(()),
         };
         if let Err(why) = stored {

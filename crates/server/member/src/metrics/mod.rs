@@ -24,7 +24,7 @@ use crate::error::Overload;
 
 pub use calls::{CallMetrics, MethodMetrics};
 pub use heartbeats::Heartbeats;
-pub use requests::{CountedProposal, CountedRange, GivenUp, REQUEST_TYPES, RequestType};
+pub use requests::{CancelGuard, CountedProposal, CountedRange, REQUEST_TYPES, RequestType};
 pub use v2::{Reads, V2Metrics};
 
 /// Time to encode the messages of watch streams.

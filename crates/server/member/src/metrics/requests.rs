@@ -184,12 +184,12 @@ impl Drop for CountedRange<'_> {
     }
 }
 
-/// Runs a function when it is dropped before [`GivenUp::disarm`].
-pub struct GivenUp<F: FnOnce()>(Option<F>);
+/// Runs a function when it is dropped before [`CancelGuard::disarm`].
+pub struct CancelGuard<F: FnOnce()>(Option<F>);
 
-impl<F: FnOnce()> GivenUp<F> {
+impl<F: FnOnce()> CancelGuard<F> {
     pub fn new(count: F) -> Self {
-        GivenUp(Some(count))
+        CancelGuard(Some(count))
     }
 
     pub fn disarm(mut self) {
@@ -197,7 +197,7 @@ impl<F: FnOnce()> GivenUp<F> {
     }
 }
 
-impl<F: FnOnce()> Drop for GivenUp<F> {
+impl<F: FnOnce()> Drop for CancelGuard<F> {
     fn drop(&mut self) {
         if let Some(count) = self.0.take() {
             count();

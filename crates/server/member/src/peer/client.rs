@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header, reque
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use replica::repair::Need;
+use replica::repair::RequiredState;
 use serde_json::{Value, json};
 use state::KvHash;
 use state::digest::Digest;
@@ -21,7 +21,7 @@ use transport::http_client::{self, Client, Connection, Incoming, Limits};
 use transport::url::Url;
 
 pub use super::repair::protocol::CLUSTER_ID;
-use super::repair::protocol::{CONFIRMED_ONLY, Records, SERVER_FROM, Wanted};
+use super::repair::protocol::{CONFIRMED_ONLY, Records, RepairRequest, SERVER_FROM};
 use position::LogReport;
 use proof::{PROOF, Proof, Proofs};
 
@@ -372,7 +372,7 @@ impl PeerClient {
         (from, to): (Revision, Revision),
         timeout: Duration,
     ) -> Result<Records, RequestError> {
-        let head = Request::post(Wanted::Records(from, to).path());
+        let head = Request::post(RepairRequest::Records(from, to).path());
         let (request, _proof) = self.as_member(me, head);
         let response = self.send(url, request, RECORDS_MAX, timeout).await?;
         Records::decode(response.body().clone())
@@ -385,12 +385,12 @@ impl PeerClient {
         &self,
         url: &str,
         me: Identity,
-        need: Need,
+        need: RequiredState,
         confirmed_only: bool,
     ) -> Result<(Connection, Incoming), RequestError> {
         let url = Url::parse(url).map_err(RequestError::Url)?;
         let mut connection = self.http.connect(&url).await?;
-        let head = Request::post(Wanted::Copy(need).path());
+        let head = Request::post(RepairRequest::Copy(need).path());
         let head = head.header(CONFIRMED_ONLY, confirmed_only.to_string());
         let (request, _proof) = self.as_member(me, head);
         let request = request.map(|_| http_body_util::Empty::new());

@@ -90,7 +90,7 @@ impl Times {
 /// Snapshots sent to a peer, or received from it.
 #[derive(Debug)]
 pub struct Transfers {
-    under_way: AtomicU64,
+    in_flight: AtomicU64,
     pub succeeded: Counter,
     pub failed: Counter,
     pub took: Histogram,
@@ -116,7 +116,7 @@ impl Default for PeerMetrics {
 impl Default for Transfers {
     fn default() -> Self {
         Transfers {
-            under_way: AtomicU64::new(0),
+            in_flight: AtomicU64::new(0),
             succeeded: Counter::default(),
             failed: Counter::default(),
             took: Histogram::new(0.1, 10),
@@ -126,22 +126,22 @@ impl Default for Transfers {
 
 impl Transfers {
     /// Counts a transfer as under way until the returned guard is dropped.
-    pub fn begin(&self) -> UnderWay<'_> {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        UnderWay(self)
+    pub fn begin(&self) -> TransferGuard<'_> {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        TransferGuard(self)
     }
 
-    pub fn under_way(&self) -> u64 {
-        self.under_way.load(Ordering::Relaxed)
+    pub fn in_flight(&self) -> u64 {
+        self.in_flight.load(Ordering::Relaxed)
     }
 }
 
 /// Guard of [`Transfers::begin`].
-pub struct UnderWay<'a>(&'a Transfers);
+pub struct TransferGuard<'a>(&'a Transfers);
 
-impl Drop for UnderWay<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -31,7 +31,7 @@ use transport::url::Url;
 use super::client::{PeerClient, UNKNOWN_SENDER, proof};
 use super::handlers;
 use super::rafthttp::{self, Body};
-use super::repair::protocol::{CLUSTER_ID, SERVER_FROM, Wanted};
+use super::repair::protocol::{CLUSTER_ID, RepairRequest, SERVER_FROM};
 use super::repair::serve as repair;
 use super::response::{Rejection, TEXT, refuse, with_type};
 use crate::Member;
@@ -249,7 +249,7 @@ impl Port {
             return Ok(handlers::answer(member, request).await?.map(Body::from));
         }
         let caller = identify(member, request.headers()).await?;
-        match Wanted::parse(path) {
+        match RepairRequest::parse(path) {
             Some(wanted) => repair::answer(member, wanted, caller, method, request.headers()).await,
             None => Ok(handlers::answer_member(member, caller, method, path)
                 .await?

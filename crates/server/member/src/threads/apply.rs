@@ -18,7 +18,7 @@ use storage::fault::Fault;
 use tokio::sync::oneshot;
 
 use super::compaction_log::CompactionLog;
-use super::handle::Answers;
+use super::handle::ResponseBatch;
 use super::{Alarm, HubInput, ReplicaHandle};
 use crate::Member;
 use crate::calls::Mailbox;
@@ -445,7 +445,7 @@ impl Outlets {
     }
 
     fn answer(&self, answers: Vec<Completion>) {
-        let mut sorted = Answers::new(self.mailboxes.len());
+        let mut sorted = ResponseBatch::new(self.mailboxes.len());
         for Completion { ticket, applied } in answers {
             sorted.add(ticket, Ok(Reply::Applied(applied)));
         }

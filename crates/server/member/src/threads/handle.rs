@@ -363,7 +363,7 @@ impl ReplicaDriver {
 
     /// Carries out the effects. Returns the inputs that they led to at once.
     fn perform_all(&mut self) -> Vec<Input> {
-        let mut answers = Answers::new(self.mailboxes.len());
+        let mut answers = ResponseBatch::new(self.mailboxes.len());
         let (mut next_inputs, mut messages) = (Vec::new(), Vec::new());
         let links = &self.member.links;
         let pass = |stage, entry: Option<&Entry>, peer| {
@@ -464,15 +464,15 @@ fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Messag
 }
 
 /// Answers, sorted by the thread that sends them, so that each thread is woken once.
-pub(super) struct Answers {
+pub(super) struct ResponseBatch {
     /// One list for each connection thread. `others` is for internal calls.
     shards: Vec<Vec<(Ticket, calls::Outcome)>>,
     others: Vec<(Ticket, calls::Outcome)>,
 }
 
-impl Answers {
+impl ResponseBatch {
     pub(crate) fn new(shards: usize) -> Self {
-        Answers {
+        ResponseBatch {
             shards: (0..shards).map(|_| Vec::new()).collect(),
             others: Vec::new(),
         }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use storage::disk::{Disk, File, Lock, Open};
 
-/// Writes and syncs of a thread since its last call of [`take_spent`].
+/// Writes and syncs of a thread since its last call of [`take_io_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Spent {
+pub struct IoStats {
     pub written_bytes: u64,
     pub writes: u32,
     pub writing: Duration,
@@ -23,12 +23,12 @@ pub struct Spent {
 }
 
 thread_local! {
-    static SPENT: Cell<Spent> = Cell::default();
+    static IO_STATS: Cell<IoStats> = Cell::default();
 }
 
 /// Writes and syncs of this thread since its last call of this function.
-pub fn take_spent() -> Spent {
-    SPENT.take()
+pub fn take_io_stats() -> IoStats {
+    IO_STATS.take()
 }
 
 /// A disk whose writes and syncs are measured.
@@ -60,11 +60,11 @@ struct MeteredFile {
 }
 
 impl MeteredFile {
-    fn spend(&self, add: impl FnOnce(&mut Spent)) {
+    fn spend(&self, add: impl FnOnce(&mut IoStats)) {
         self.finished.fetch_add(1, Ordering::Relaxed);
-        let mut spent = SPENT.get();
-        add(&mut spent);
-        SPENT.set(spent);
+        let mut io_stats = IO_STATS.get();
+        add(&mut io_stats);
+        IO_STATS.set(io_stats);
     }
 }
 
@@ -123,10 +123,10 @@ impl File for MeteredFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let began = Instant::now();
         let written = self.file.write_at(offset, bytes);
-        self.spend(|spent| {
-            spent.written_bytes += bytes.len() as u64;
-            spent.writes += 1;
-            spent.writing += began.elapsed();
+        self.spend(|io_stats| {
+            io_stats.written_bytes += bytes.len() as u64;
+            io_stats.writes += 1;
+            io_stats.writing += began.elapsed();
         });
         written
     }
@@ -142,9 +142,9 @@ impl File for MeteredFile {
     fn sync(&self) -> io::Result<()> {
         let began = Instant::now();
         let synced = self.file.sync();
-        self.spend(|spent| {
-            spent.syncs += 1;
-            spent.syncing += began.elapsed();
+        self.spend(|io_stats| {
+            io_stats.syncs += 1;
+            io_stats.syncing += began.elapsed();
         });
         synced
     }
@@ -170,12 +170,15 @@ mod tests {
         let beside = file.clone();
         let elsewhere = std::thread::spawn(move || {
             beside.write_at(3, b"defgh").expect("room");
-            take_spent().written_bytes
+            take_io_stats().written_bytes
         });
         assert_eq!(elsewhere.join().expect("no panic"), 5);
-        let spent = take_spent();
-        assert_eq!((spent.written_bytes, spent.writes, spent.syncs), (3, 1, 1));
-        assert_eq!(take_spent(), Spent::default());
+        let io_stats = take_io_stats();
+        assert_eq!(
+            (io_stats.written_bytes, io_stats.writes, io_stats.syncs),
+            (3, 1, 1)
+        );
+        assert_eq!(take_io_stats(), IoStats::default());
         assert_eq!((disk.finished(), disk.has_open_files()), (3, true));
         drop(file);
         assert!(!disk.has_open_files());

@@ -38,7 +38,7 @@ pub(super) enum ScrubInput {
         Sender<Result<Records, RequestError>>,
     ),
     /// A file was marked as damaged.
-    Damaged,
+    Corrupt,
     Stop,
 }
 
@@ -51,12 +51,12 @@ pub(super) struct Peers {
 }
 
 impl Donor for Peers {
-    fn damaged(&self, damage: &Fault) {
+    fn corrupt(&self, corruption: &Fault) {
         if let Some(member) = self.member.upgrade() {
-            log_damage(&member, damage);
+            log_corruption(&member, corruption);
         }
         // Fails only if the member stops.
-        let _ = self.scrub.send(ScrubInput::Damaged);
+        let _ = self.scrub.send(ScrubInput::Corrupt);
     }
 
     fn has_peers(&self) -> bool {
@@ -119,19 +119,19 @@ impl Donor for Peers {
 }
 
 /// Counts and logs the first damage of a file.
-pub(super) fn log_damage(member: &Member, damage: &Fault) {
+pub(super) fn log_corruption(member: &Member, corruption: &Fault) {
     member.metrics.corrupt_files.inc();
     tracing::error!(
-        damage = damage.finding(),
+        damage = corruption.finding(),
         "found a corrupt file; repairing it"
     );
 }
 
 /// Counts and logs a file that was replaced.
-pub fn log_repair(member: &Member, damage: &Fault) {
+pub fn log_repair(member: &Member, corruption: &Fault) {
     member.metrics.repaired_files.inc();
     tracing::warn!(
-        damage = damage.finding(),
+        damage = corruption.finding(),
         "repaired a corrupt file; no data was lost, but check the disk and replace it if \
          this happens again"
     );
@@ -163,7 +163,7 @@ pub(super) fn run(
                     .records(&url, me, revisions, RESPONSE_TIMEOUT);
                 let _ = reply.send(runtime.block_on(asked));
             }
-            Ok(ScrubInput::Damaged) => apply.send(ApplyInput::Wake),
+            Ok(ScrubInput::Corrupt) => apply.send(ApplyInput::Wake),
             Ok(ScrubInput::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {}
         }

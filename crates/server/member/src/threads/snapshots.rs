@@ -3,7 +3,7 @@
 //! [`SnapshotReceiver::take`] writes its rows, and reports to the replica. Only the sending peer
 //! waits for this. A Quorate member sends rows, which are written as they arrive. A member of
 //! etcd sends its backend file, which can be read only when it is complete. The peer port first
-//! collects it in an [`Arrival`].
+//! collects it in an [`IncomingFile`].
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use state::Importer;
 use storage::datadir::Layout;
 use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
-use storage::incoming_file::Arrival;
+use storage::incoming_file::IncomingFile;
 use storage::segments::{FlushJob, Flushed};
 use tokio::sync::oneshot;
 
@@ -27,7 +27,7 @@ use super::{Alarm, ReplicaHandle};
 
 /// Reasons why a snapshot was not taken. The sender gets an error, and its raft sends another one.
 #[derive(Debug, thiserror::Error)]
-pub enum NotTaken {
+pub enum SnapshotError {
     #[error("another snapshot is being installed")]
     Busy,
     #[error("member stopping")]
@@ -38,7 +38,7 @@ pub enum NotTaken {
 }
 
 /// Takes bucket, key and value of a row. Returns `Break` if it wants no more rows.
-pub(crate) type TakeRow<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
+pub(crate) type RowVisitor<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Receives snapshots from other members.
 pub struct SnapshotReceiver {
@@ -75,9 +75,9 @@ impl SnapshotReceiver {
     ///
     /// # Errors
     /// The disk failed, or is full.
-    pub fn arrival(&self) -> Result<Arrival, Fault> {
+    pub fn incoming_file(&self) -> Result<IncomingFile, Fault> {
         let number = self.arrivals.fetch_add(1, Ordering::Relaxed);
-        Arrival::begin(&*self.disk, &self.layout, number)
+        IncomingFile::begin(&*self.disk, &self.layout, number)
     }
 
     /// Stores the snapshot that `message` announces, and passes it to the replica, which installs
@@ -86,13 +86,13 @@ impl SnapshotReceiver {
     /// durable, so don't call it on an async thread.
     ///
     /// # Errors
-    /// [`NotTaken`].
+    /// [`SnapshotError`].
     pub fn take(
         &self,
         message: raftpb::Message,
         has_v2: bool,
-        rows: impl FnOnce(&mut TakeRow<'_>) -> Result<(), Fault>,
-    ) -> Result<(), NotTaken> {
+        rows: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), Fault>,
+    ) -> Result<(), SnapshotError> {
         let _one = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
         let mut incoming = self.begin(message)?;
         if !has_v2 {
@@ -106,15 +106,15 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    fn begin(&self, message: raftpb::Message) -> Result<Incoming, NotTaken> {
+    fn begin(&self, message: raftpb::Message) -> Result<Incoming, SnapshotError> {
         let (reply, answer) = oneshot::channel();
         self.apply
             .send(ApplyInput::Receive(Box::new(message), reply));
         match answer.blocking_recv() {
             Ok(Ok(Some(incoming))) => Ok(incoming),
-            Ok(Ok(None)) => Err(NotTaken::Busy),
+            Ok(Ok(None)) => Err(SnapshotError::Busy),
             Ok(Err(fault)) => Err(self.judge(fault)),
-            Err(_) => Err(NotTaken::Stopping),
+            Err(_) => Err(SnapshotError::Stopping),
         }
     }
 
@@ -123,8 +123,8 @@ impl SnapshotReceiver {
     fn fill(
         &self,
         mut incoming: Incoming,
-        rows: impl FnOnce(&mut TakeRow<'_>) -> Result<(), Fault>,
-    ) -> Result<(Received, raftpb::Message), NotTaken> {
+        rows: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), Fault>,
+    ) -> Result<(Received, raftpb::Message), SnapshotError> {
         let (jobs, inbox) = bounded::<FlushJob>(1);
         let (done, ended) = bounded(1);
         let filled = std::thread::scope(|scope| {
@@ -161,12 +161,12 @@ impl SnapshotReceiver {
             return Err(self.give_up(incoming, fault));
         }
         if self.alarm.is_stopping() {
-            return Err(NotTaken::Stopping);
+            return Err(SnapshotError::Stopping);
         }
         incoming.finish_file().map_err(|fault| self.judge(fault))
     }
 
-    fn give_up(&self, incoming: Incoming, fault: Fault) -> NotTaken {
+    fn give_up(&self, incoming: Incoming, fault: Fault) -> SnapshotError {
         let why = self.judge(fault);
         if let Err(fault) = incoming.abandon() {
             return self.judge(fault);
@@ -176,11 +176,11 @@ impl SnapshotReceiver {
 
     /// Stops this member if the fault is one of our disk, not of the snapshot. A file that can't be
     /// read back counts as one that arrived damaged.
-    fn judge(&self, fault: Fault) -> NotTaken {
+    fn judge(&self, fault: Fault) -> SnapshotError {
         if ends_member(&fault) && fault.kind() != FaultKind::ReadFailed {
             self.alarm.raise(fault.clone());
         }
-        NotTaken::OfferError(fault)
+        SnapshotError::OfferError(fault)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The memory of connections, watch streams and data, and survival under a memory limit.
 
 use super::trial::{Trial, mib};
-use crate::cgroup::MemoryGroup;
+use crate::cgroup::MemoryCgroup;
 use crate::engine::Client;
 use crate::load::messages;
 use crate::row::Goal::{Ratio, Value};
@@ -91,7 +91,7 @@ fn growth_kb(
 
 /// Large puts and a restart in a small cgroup. The kernel may kill the server at any time.
 pub fn limited(trial: &mut Trial) -> Result<()> {
-    let group = MemoryGroup::create(192 << 20)?;
+    let group = MemoryCgroup::create(192 << 20)?;
     // Declared after the group, so it exits before the group is removed.
     let mut server = Server::start(&group.contain(trial.spec), trial.dir)?;
     let mut options = Options {

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_messages_end_the_walk() {
+    fn corrupt_messages_end_the_walk() {
         for bad in [&[0x0a, 0x05, 1][..], &[0x80], &[0x0b], &[0xff; 11]] {
             assert_eq!(Fields(bad).count(), 0, "{bad:02x?}");
         }

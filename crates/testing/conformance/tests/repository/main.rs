@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The crates that each crate may use (normal and build dependencies). Core crates first.
-const ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("go", &[]),
     ("machine", &[]),
     ("protobuf-build", &[]),
@@ -208,9 +208,9 @@ const QUORATE: &[&str] = &[
     "transport",
 ];
 
-/// The modules of `member` from top to bottom. A module names only modules of lower storeys.
+/// The modules of `member` from top to bottom. A module names only modules of lower layers.
 /// Those of `peer` count one by one: the member holds some, and the others use the member.
-const STOREYS: &[&[&str]] = &[
+const MEMBER_LAYERS: &[&[&str]] = &[
     &["peer::thread", "testing"],
     &["peer::server"],
     &["peer::repair::serve", "peer::repair::fetch"],
@@ -297,14 +297,14 @@ const GENERATED: &str = "crates/core/proto/src/generated/";
 const LINES_MAX: usize = 900;
 
 #[test]
-fn crates_depend_only_along_the_allowed_arrows() {
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.iter().copied().collect();
+fn crates_have_only_the_allowed_dependencies() {
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let crates = crates();
     let known: BTreeSet<&str> = allowed.keys().copied().collect();
     let found: BTreeSet<&str> = crates.keys().map(String::as_str).collect();
     assert_eq!(
         found, known,
-        "a crate of the workspace without arrows, or arrows without a crate"
+        "ALLOWED_DEPENDENCIES must list exactly the crates of the workspace"
     );
     let mut wrong = Vec::new();
     for (name, manifest) in &crates {
@@ -320,12 +320,12 @@ fn crates_depend_only_along_the_allowed_arrows() {
     }
     assert!(
         wrong.is_empty(),
-        "arrows that the architecture does not have: {}",
+        "dependencies that the architecture does not allow: {}",
         wrong.join(", ")
     );
 }
 
-/// The module of `member` that a path begins with, as [`STOREYS`] names it.
+/// The module of `member` that a path begins with, as [`MEMBER_LAYERS`] names it.
 fn module_of(path: &str) -> &str {
     let rest = path.strip_prefix("peer::").unwrap_or(path);
     let rest = rest.strip_prefix("repair::").unwrap_or(rest);
@@ -334,8 +334,12 @@ fn module_of(path: &str) -> &str {
 }
 
 #[test]
-fn modules_of_the_member_name_only_lower_storeys() {
-    let storey_of = |module: &str| STOREYS.iter().position(|storey| storey.contains(&module));
+fn modules_of_the_member_name_only_lower_layers() {
+    let layer_of = |module: &str| {
+        MEMBER_LAYERS
+            .iter()
+            .position(|layer| layer.contains(&module))
+    };
     let mut wrong = Vec::new();
     for file in rust_files("crates/server/member/src") {
         let path = file.name.strip_prefix("crates/server/member/src/");
@@ -346,8 +350,8 @@ fn modules_of_the_member_name_only_lower_storeys() {
         if ["lib", "peer", "peer::repair"].contains(&module) || file.is_test() {
             continue;
         }
-        let Some(own) = storey_of(module) else {
-            wrong.push(format!("{module} has no storey"));
+        let Some(own) = layer_of(module) else {
+            wrong.push(format!("{module} has no layer"));
             continue;
         };
         for (number, line) in file.code_lines() {
@@ -362,7 +366,7 @@ fn modules_of_the_member_name_only_lower_storeys() {
                 // `lib.rs` exports the types of `member`.
                 let is_type = named.is_empty() || named.starts_with(char::is_uppercase);
                 let named = if is_type { "member" } else { named };
-                let is_below = storey_of(named).is_some_and(|storey| storey > own);
+                let is_below = layer_of(named).is_some_and(|layer| layer > own);
                 if named != module && !is_below {
                     wrong.push(format!("{}:{number}: {named}", file.name));
                 }

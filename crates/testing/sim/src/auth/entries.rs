@@ -6,34 +6,34 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 
 use super::model::{KEYS, Model};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 const USERS: [&str; 3] = ["root", "u", "v"];
 const ROLES: [&str; 3] = ["root", "p", "q"];
 const LEASES: [i64; 2] = [1, 2];
 
 /// An entry from a random user. Until permissions are enabled, most entries set up users and roles.
-pub fn draw(dice: &mut Dice, model: &Model) -> pb::InternalRaftRequest {
+pub fn draw(rng: &mut SeededRng, model: &Model) -> pb::InternalRaftRequest {
     let mut request = pb::InternalRaftRequest::default();
     let about_keys = if model.enabled { 600 } else { 100 };
-    if dice.chance(about_keys) {
-        keys(dice, &mut request);
+    if rng.chance(about_keys) {
+        keys(rng, &mut request);
     } else {
-        users(dice, model, &mut request);
+        users(rng, model, &mut request);
     }
-    let name = if dice.chance(300) {
+    let name = if rng.chance(300) {
         ""
     } else {
-        *dice.pick(&USERS)
+        *rng.pick(&USERS)
     };
     // Mostly root, because no other user may change users and roles.
     let changes_users = request.put.is_none() && request.txn.is_none();
-    let name = if changes_users && dice.chance(700) {
+    let name = if changes_users && rng.chance(700) {
         "root"
     } else {
         name
     };
-    let is_old = dice.chance(60);
+    let is_old = rng.chance(60);
     request.header = Some(pb::RequestHeader {
         id: 1,
         username: name.to_owned(),
@@ -45,26 +45,26 @@ pub fn draw(dice: &mut Dice, model: &Model) -> pb::InternalRaftRequest {
     request
 }
 
-fn keys(dice: &mut Dice, request: &mut pb::InternalRaftRequest) {
-    let id = *dice.pick(&LEASES);
-    match dice.below(12) {
+fn keys(rng: &mut SeededRng, request: &mut pb::InternalRaftRequest) {
+    let id = *rng.pick(&LEASES);
+    match rng.below(12) {
         0 => request.lease_grant = Some(pb::LeaseGrantRequest { id, ttl: 60 }),
         1 => request.lease_revoke = Some(pb::LeaseRevokeRequest { id }),
-        2 => request.range = Some(range(dice)),
-        3 => request.delete_range = Some(delete(dice)),
-        4..=6 => request.put = Some(put(dice)),
-        _ => request.txn = Some(txn(dice, 2)),
+        2 => request.range = Some(range(rng)),
+        3 => request.delete_range = Some(delete(rng)),
+        4..=6 => request.put = Some(put(rng)),
+        _ => request.txn = Some(txn(rng, 2)),
     }
 }
 
-fn users(dice: &mut Dice, model: &Model, request: &mut pb::InternalRaftRequest) {
-    let name = (*dice.pick(&USERS)).to_owned();
-    let role = (*dice.pick(&ROLES)).to_owned();
+fn users(rng: &mut SeededRng, model: &Model, request: &mut pb::InternalRaftRequest) {
+    let name = (*rng.pick(&USERS)).to_owned();
+    let role = (*rng.pick(&ROLES)).to_owned();
     let is_ready = model
         .users
         .get("root")
         .is_some_and(|roles| roles.contains("root"));
-    match dice.below(if model.enabled { 40 } else { 30 }) {
+    match rng.below(if model.enabled { 40 } else { 30 }) {
         0..=5 => request.auth_user_add = Some(user(name)),
         6..=11 => {
             let user = name;
@@ -72,9 +72,9 @@ fn users(dice: &mut Dice, model: &Model, request: &mut pb::InternalRaftRequest) 
         }
         12..=14 => request.auth_role_add = Some(pb::AuthRoleAddRequest { name: role }),
         15..=21 => {
-            let (key, range_end) = bounds(dice);
+            let (key, range_end) = bounds(rng);
             let perm = Some(authpb::Permission {
-                perm_type: dice.below(3) as i32,
+                perm_type: rng.below(3) as i32,
                 key,
                 range_end,
             });
@@ -82,7 +82,7 @@ fn users(dice: &mut Dice, model: &Model, request: &mut pb::InternalRaftRequest) 
                 Some(pb::AuthRoleGrantPermissionRequest { name: role, perm });
         }
         22 | 23 => {
-            let (key, range_end) = bounds(dice);
+            let (key, range_end) = bounds(rng);
             let revoke = pb::AuthRoleRevokePermissionRequest {
                 role,
                 key,
@@ -95,9 +95,9 @@ fn users(dice: &mut Dice, model: &Model, request: &mut pb::InternalRaftRequest) 
             request.auth_user_revoke_role = Some(pb::AuthUserRevokeRoleRequest { name, role });
         }
         26 => request.auth_role_delete = Some(pb::AuthRoleDeleteRequest { role }),
-        27 if is_ready || dice.chance(100) => request.auth_enable = Some(Default::default()),
+        27 if is_ready || rng.chance(100) => request.auth_enable = Some(Default::default()),
         28 => request.auth_status = Some(Default::default()),
-        29 if dice.chance(200) => request.auth_disable = Some(Default::default()),
+        29 if rng.chance(200) => request.auth_disable = Some(Default::default()),
         30 | 31 => {
             request.authenticate = Some(pb::InternalAuthenticateRequest {
                 name,
@@ -123,25 +123,25 @@ fn user(name: String) -> pb::AuthUserAddRequest {
     }
 }
 
-fn key(dice: &mut Dice) -> Bytes {
-    Bytes::copy_from_slice(&[*dice.pick(&KEYS)])
+fn key(rng: &mut SeededRng) -> Bytes {
+    Bytes::copy_from_slice(&[*rng.pick(&KEYS)])
 }
 
 /// A key, everything from a key on, or a range that does not end before it begins.
-fn bounds(dice: &mut Dice) -> (Bytes, Bytes) {
-    let (first, second) = (key(dice), key(dice));
-    match dice.below(4) {
+fn bounds(rng: &mut SeededRng) -> (Bytes, Bytes) {
+    let (first, second) = (key(rng), key(rng));
+    match rng.below(4) {
         0 | 1 => (first, Bytes::new()),
         2 if first < second => (first, second),
         2 => (first, Bytes::new()),
-        _ if dice.chance(150) => (first, Bytes::from_static(&[0])),
+        _ if rng.chance(150) => (first, Bytes::from_static(&[0])),
         _ if second < first => (second, first),
         _ => (first, Bytes::new()),
     }
 }
 
-fn range(dice: &mut Dice) -> pb::RangeRequest {
-    let (key, range_end) = bounds(dice);
+fn range(rng: &mut SeededRng) -> pb::RangeRequest {
+    let (key, range_end) = bounds(rng);
     pb::RangeRequest {
         key,
         range_end,
@@ -149,33 +149,33 @@ fn range(dice: &mut Dice) -> pb::RangeRequest {
     }
 }
 
-fn delete(dice: &mut Dice) -> pb::DeleteRangeRequest {
-    let (key, range_end) = bounds(dice);
+fn delete(rng: &mut SeededRng) -> pb::DeleteRangeRequest {
+    let (key, range_end) = bounds(rng);
     pb::DeleteRangeRequest {
         key,
         range_end,
-        prev_kv: dice.chance(300),
+        prev_kv: rng.chance(300),
     }
 }
 
-fn put(dice: &mut Dice) -> pb::PutRequest {
+fn put(rng: &mut SeededRng) -> pb::PutRequest {
     pb::PutRequest {
-        key: key(dice),
-        lease: if dice.chance(300) {
-            *dice.pick(&LEASES)
+        key: key(rng),
+        lease: if rng.chance(300) {
+            *rng.pick(&LEASES)
         } else {
             0
         },
-        prev_kv: dice.chance(200),
+        prev_kv: rng.chance(200),
         ..Default::default()
     }
 }
 
 /// The comparison, if there is one, always holds: no key has a negative version.
-fn txn(dice: &mut Dice, depth: u32) -> pb::TxnRequest {
+fn txn(rng: &mut SeededRng, depth: u32) -> pb::TxnRequest {
     let mut txn = pb::TxnRequest::default();
-    if dice.chance(300) {
-        let (key, range_end) = bounds(dice);
+    if rng.chance(300) {
+        let (key, range_end) = bounds(rng);
         txn.compare.push(pb::Compare {
             result: pb::compare::CompareResult::Greater as i32,
             target: pb::compare::CompareTarget::Version as i32,
@@ -184,23 +184,23 @@ fn txn(dice: &mut Dice, depth: u32) -> pb::TxnRequest {
             target_union: Some(pb::compare::TargetUnion::Version(-1)),
         });
     }
-    for _ in 0..dice.between(1, 2) {
-        let op = op(dice, depth);
+    for _ in 0..rng.between(1, 2) {
+        let op = op(rng, depth);
         txn.success.push(op);
     }
-    if dice.chance(200) {
-        let op = op(dice, depth);
+    if rng.chance(200) {
+        let op = op(rng, depth);
         txn.failure.push(op);
     }
     txn
 }
 
-fn op(dice: &mut Dice, depth: u32) -> pb::RequestOp {
-    let request = match dice.below(4) {
-        0 => Request::RequestRange(range(dice)),
-        1 => Request::RequestDeleteRange(delete(dice)),
-        2 if depth > 0 => Request::RequestTxn(txn(dice, depth - 1)),
-        _ => Request::RequestPut(put(dice)),
+fn op(rng: &mut SeededRng, depth: u32) -> pb::RequestOp {
+    let request = match rng.below(4) {
+        0 => Request::RequestRange(range(rng)),
+        1 => Request::RequestDeleteRange(delete(rng)),
+        2 if depth > 0 => Request::RequestTxn(txn(rng, depth - 1)),
+        _ => Request::RequestPut(put(rng)),
     };
     pb::RequestOp {
         request: Some(request),

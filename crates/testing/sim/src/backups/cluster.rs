@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use backup::{
-    Done, Failure, History, Host, Note, Now, Options, Report, Site, Status, Task, Upload, Uploaded,
-    Uploader, Verdict,
+    Done, Failure, History, Host, Now, Options, Report, RestoreContext, Status, Task, Upload,
+    Uploaded, Uploader, UploaderEvent, Verdict,
 };
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
@@ -17,7 +17,7 @@ use storage::disk::{Disk as _, MemDisk};
 use storage::segments::SegmentsOptions;
 
 use super::store::FaultyStore;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The simulated clocks begin in 2027.
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -64,18 +64,21 @@ pub(super) struct Cluster {
     pub(super) leader: usize,
     /// Longest time before a job runs, and again before it returns.
     pub(super) lag_ms: u64,
-    pub(super) notes: Vec<Note>,
-    pub(super) dice: Dice,
+    pub(super) events: Vec<UploaderEvent>,
+    pub(super) rng: SeededRng,
     term: u64,
     state: State,
 }
 
 /// Runs `work` with an empty directory on `disk`.
-pub(super) fn with_site<T>(disk: Arc<MemDisk>, work: impl FnOnce(&mut Site<'_>) -> T) -> T {
+pub(super) fn with_context<T>(
+    disk: Arc<MemDisk>,
+    work: impl FnOnce(&mut RestoreContext<'_>) -> T,
+) -> T {
     let dir = Path::new("restored");
     storage::disk::create_dir_durable(&*disk, dir).expect("an empty disk");
     assert!(disk.list(dir).is_ok_and(|names| names.is_empty()));
-    work(&mut Site {
+    work(&mut RestoreContext {
         disk,
         dir,
         salt: 0,
@@ -83,7 +86,7 @@ pub(super) fn with_site<T>(disk: Arc<MemDisk>, work: impl FnOnce(&mut Site<'_>) 
     })
 }
 
-struct Surroundings<'a> {
+struct BackupHost<'a> {
     store: &'a FaultyStore,
     member_id: u64,
     verdict: Verdict,
@@ -91,7 +94,7 @@ struct Surroundings<'a> {
     must_catch_up: Cell<bool>,
 }
 
-impl Host for Surroundings<'_> {
+impl Host for BackupHost<'_> {
     fn member_id(&self) -> u64 {
         self.member_id
     }
@@ -119,8 +122,9 @@ impl Host for Surroundings<'_> {
     fn keep_readable(&self, _: bool) {}
 
     fn verify(&self, history: &History, first: u64) -> Result<Report, String> {
-        let verify = |site: &mut Site<'_>| backup::verify(self.store, history, first, site);
-        with_site(Arc::new(MemDisk::new()), verify).map_err(|failure| match failure {
+        let verify =
+            |context: &mut RestoreContext<'_>| backup::verify(self.store, history, first, context);
+        with_context(Arc::new(MemDisk::new()), verify).map_err(|failure| match failure {
             Failure::Store(why) => why,
             other => panic!("a proof has failed: {other:?}"),
         })
@@ -146,7 +150,7 @@ impl Cluster {
     }
 
     /// Three members, of which the first leads.
-    pub(super) fn new(options: Options, store: FaultyStore, dice: Dice) -> Cluster {
+    pub(super) fn new(options: Options, store: FaultyStore, rng: SeededRng) -> Cluster {
         let state = empty_state();
         let now_ms = store.now_ms.get().max(EPOCH_MS);
         let mut cluster = Cluster {
@@ -161,8 +165,8 @@ impl Cluster {
             nodes: Vec::new(),
             leader: 0,
             lag_ms: 0,
-            notes: Vec::new(),
-            dice,
+            events: Vec::new(),
+            rng,
             term: 0,
             state,
         };
@@ -180,7 +184,7 @@ impl Cluster {
 
     fn node_at(&mut self, applied: usize, skew_ms: i64) -> Node {
         let options = Options {
-            salt: self.dice.any() as u32,
+            salt: self.rng.any() as u32,
             ..self.options
         };
         Node {
@@ -262,7 +266,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             if !self.nodes[node].is_cut_off {
                 self.nodes[node].leads.take_if(|term| *term < self.term);
-                if self.lag_ms == 0 || self.dice.chance(800) {
+                if self.lag_ms == 0 || self.rng.chance(800) {
                     self.catch_up(node, false);
                 }
             }
@@ -272,10 +276,10 @@ impl Cluster {
 
     fn turn(&mut self, number: usize) {
         let (now, now_ms) = (self.now(self.nodes[number].skew_ms), self.now_ms);
-        let later = now_ms + self.dice.below(self.lag_ms + 1);
+        let later = now_ms + self.rng.below(self.lag_ms + 1);
         let (node, store) = (&mut self.nodes[number], &self.store);
         node.uploader.lead(node.leads, now);
-        let host = Surroundings {
+        let host = BackupHost {
             store,
             member_id: number as u64 + 1,
             verdict: node.verdict,
@@ -308,7 +312,7 @@ impl Cluster {
             }
             waiting => waiting,
         };
-        self.notes.extend(node.uploader.notes(now));
+        self.events.extend(node.uploader.events(now));
         if host.must_catch_up.get() {
             self.catch_up(number, false);
         }

@@ -12,16 +12,19 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use backup::{Inventory, Note, Options, Restored, Retention, Sizes, Store as _, Target, Wish};
+use backup::{
+    Inventory, Options, RestoreTarget, Restored, Retention, Sizes, Store as _, TargetPoint,
+    UploaderEvent,
+};
 use proto::etcdserverpb as pb;
 use state::ReadView;
 use storage::disk::MemDisk;
 
-use crate::rng::Dice;
-use cluster::{Cluster, with_site};
+use crate::rng::SeededRng;
+use cluster::{Cluster, with_context};
 use store::FaultyStore;
 
-/// Number of this concern for [`Dice::new`].
+/// Number of this concern for [`SeededRng::new`].
 const CONCERN: u64 = 0xb0;
 const STEPS: u64 = 700;
 /// The largest difference of a clock.
@@ -32,14 +35,16 @@ const SKEW_MS: u64 = 8_000;
 /// # Errors
 /// The broken rule.
 pub fn run(seed: u64) -> Result<(), String> {
-    let mut dice = Dice::new(seed, CONCERN);
+    let mut rng = SeededRng::new(seed, CONCERN);
     let options = Options {
         is_directory: seed.is_multiple_of(4),
-        ..options(&mut dice)
+        ..options(&mut rng)
     };
-    let quirks = seed.is_multiple_of(2).then(|| Dice::new(seed, CONCERN + 2));
-    let store = FaultyStore::new(Dice::new(seed, CONCERN + 1));
-    let mut cluster = Cluster::new(options, store, dice);
+    let quirks = seed
+        .is_multiple_of(2)
+        .then(|| SeededRng::new(seed, CONCERN + 2));
+    let store = FaultyStore::new(SeededRng::new(seed, CONCERN + 1));
+    let mut cluster = Cluster::new(options, store, rng);
     let outcome = disturb(&mut cluster, quirks).and_then(|()| heal(&mut cluster));
     outcome.map_err(|why| {
         format!(
@@ -49,41 +54,41 @@ pub fn run(seed: u64) -> Result<(), String> {
     })
 }
 
-fn options(dice: &mut Dice) -> Options {
+fn options(rng: &mut SeededRng) -> Options {
     Options {
         cluster_id: 7,
         salt: 0,
         recipients: 0,
-        interval_ms: dice.between(5_000, 60_000),
+        interval_ms: rng.between(5_000, 60_000),
         upload_interval_ms: 800,
         is_directory: false,
-        previous_line: None,
-        proves: dice.chance(700),
+        previous_timeline: None,
+        tests_restores: rng.chance(700),
         retention: Retention {
-            log_ms: dice.between(0, 60_000),
-            days: dice.below(2),
+            log_ms: rng.between(0, 60_000),
+            days: rng.below(2),
             weeks: 0,
         },
         sizes: Sizes {
-            tail_bytes: *dice.pick(&[1 << 10, 4 << 10, 1 << 20]),
-            piece_bytes: *dice.pick(&[300, 4 << 10]),
-            part_bytes: *dice.pick(&[500, 1 << 20]),
-            run_pieces: dice.between(2, 12) as usize,
-            run_bytes: *dice.pick(&[1 << 10, 1 << 20]),
-            base_after_bytes: *dice.pick(&[4 << 10, 1 << 30]),
+            tail_bytes: *rng.pick(&[1 << 10, 4 << 10, 1 << 20]),
+            segment_bytes: *rng.pick(&[300, 4 << 10]),
+            part_bytes: *rng.pick(&[500, 1 << 20]),
+            run_segments: rng.between(2, 12) as usize,
+            run_bytes: *rng.pick(&[1 << 10, 1 << 20]),
+            full_backup_after_bytes: *rng.pick(&[4 << 10, 1 << 30]),
         },
     }
 }
 
-fn request(dice: &mut Dice, revision: i64) -> pb::InternalRaftRequest {
-    let (key, id) = (format!("/{}", dice.below(12)), dice.between(1, 3) as i64);
-    let (value, mut request) = (dice.any().to_string(), pb::InternalRaftRequest::default());
-    match dice.below(16) {
+fn request(rng: &mut SeededRng, revision: i64) -> pb::InternalRaftRequest {
+    let (key, id) = (format!("/{}", rng.below(12)), rng.between(1, 3) as i64);
+    let (value, mut request) = (rng.any().to_string(), pb::InternalRaftRequest::default());
+    match rng.below(16) {
         0 => request.lease_grant = Some(pb::LeaseGrantRequest { id, ttl: 60 }),
         1 => request.lease_revoke = Some(pb::LeaseRevokeRequest { id }),
         2 => {
             request.compaction = Some(pb::CompactionRequest {
-                revision: revision - dice.below(5) as i64,
+                revision: revision - rng.below(5) as i64,
                 physical: false,
             });
         }
@@ -117,44 +122,44 @@ fn request(dice: &mut Dice, revision: i64) -> pb::InternalRaftRequest {
 
 fn write(cluster: &mut Cluster) {
     let revision = cluster.log.last().expect("the empty state").view.revision();
-    let request = request(&mut cluster.dice, revision);
+    let request = request(&mut cluster.rng, revision);
     cluster.commit(&request);
 }
 
 /// Sometimes changes one of the ways in which a working store is imperfect.
-fn vary_store(store: &FaultyStore, dice: &mut Dice) {
-    let is_on = dice.chance(300);
-    match dice.below(200) {
+fn vary_store(store: &FaultyStore, rng: &mut SeededRng) {
+    let is_on = rng.chance(300);
+    match rng.below(200) {
         0 => store.refuses_removals.set(is_on),
         1 => store.throttles_listings.set(is_on),
         2 => store.hangs.set(is_on),
         3 => store
             .capacity_bytes
-            .set(is_on.then(|| store.bytes() + dice.below(2_000))),
+            .set(is_on.then(|| store.bytes() + rng.below(2_000))),
         4 => {
             let objects = store.objects.borrow();
             store
                 .held
                 .borrow_mut()
-                .extend(objects.keys().filter(|_| dice.chance(100)));
+                .extend(objects.keys().filter(|_| rng.chance(100)));
         }
         _ => {}
     }
 }
 
-fn disturb(cluster: &mut Cluster, mut quirks: Option<Dice>) -> Result<(), String> {
-    if let Some(dice) = &mut quirks {
-        cluster.store.listing_lag_ms.set(*dice.pick(&[0, 2_000]));
+fn disturb(cluster: &mut Cluster, mut quirks: Option<SeededRng>) -> Result<(), String> {
+    if let Some(rng) = &mut quirks {
+        cluster.store.listing_lag_ms.set(*rng.pick(&[0, 2_000]));
     }
     let (mut promised, mut is_busy) = (BTreeSet::new(), true);
     for step in 0..STEPS {
-        if let Some(dice) = &mut quirks {
-            vary_store(&cluster.store, dice);
+        if let Some(rng) = &mut quirks {
+            vary_store(&cluster.store, rng);
         }
-        let dice = &mut cluster.dice;
-        let (node, any, elapsed_ms) = (dice.below(3) as usize, dice.any(), dice.between(1, 400));
+        let rng = &mut cluster.rng;
+        let (node, any, elapsed_ms) = (rng.below(3) as usize, rng.any(), rng.between(1, 400));
         let is_leader = node == cluster.leader;
-        match dice.below(250) {
+        match rng.below(250) {
             0..3 => cluster.elect(node),
             3..6 => {
                 cluster.nodes[cluster.leader].is_cut_off = true;
@@ -184,7 +189,7 @@ fn disturb(cluster: &mut Cluster, mut quirks: Option<Dice>) -> Result<(), String
         if step % 100 == 99 {
             let index = promised.iter().nth(any as usize % promised.len().max(1));
             index.map_or(Ok(()), |index| {
-                check_restore(cluster, Target::Index(*index)).map(drop)
+                check_restore(cluster, TargetPoint::Index(*index)).map(drop)
             })?;
         }
     }
@@ -198,7 +203,10 @@ fn inventory(cluster: &Cluster) -> Inventory {
 /// `promised` has the indexes that could be restored, and that retention must still keep.
 fn check_reports(cluster: &Cluster, promised: &mut BTreeSet<u64>) -> Result<(), String> {
     let inventory = inventory(cluster);
-    let spans = inventory.lines.values().flat_map(backup::History::spans);
+    let spans = inventory
+        .timelines
+        .values()
+        .flat_map(backup::History::spans);
     let there: BTreeSet<u64> = spans
         .flat_map(|span| span.from.index..=span.to.index)
         .collect();
@@ -237,10 +245,15 @@ fn rows(view: &ReadView) -> Vec<(&'static str, Vec<u8>, Vec<u8>)> {
     rows
 }
 
-fn restore(cluster: &Cluster, wish: Wish, disk: Arc<MemDisk>) -> Result<Restored, String> {
+fn restore(
+    cluster: &Cluster,
+    restore_target: RestoreTarget,
+    disk: Arc<MemDisk>,
+) -> Result<Restored, String> {
     let time = |time_ms: u64| time_ms.to_string();
-    let plan = backup::plan(&inventory(cluster), wish).map_err(|why| why.text(&time))?;
-    let restore = |store: &FaultyStore| with_site(disk, |site| backup::restore(store, &plan, site));
+    let plan = backup::plan(&inventory(cluster), restore_target).map_err(|why| why.text(&time))?;
+    let restore =
+        |store: &FaultyStore| with_context(disk, |context| backup::restore(store, &plan, context));
     cluster
         .store
         .aside(restore)
@@ -253,15 +266,15 @@ fn restore(cluster: &Cluster, wish: Wish, disk: Arc<MemDisk>) -> Result<Restored
 }
 
 /// Restores a point of the newest line that has it, and compares its rows. Returns its index.
-fn check_restore(cluster: &Cluster, target: Target) -> Result<usize, String> {
+fn check_restore(cluster: &Cluster, target: TargetPoint) -> Result<usize, String> {
     let mut outcome = Err("the store is empty".to_owned());
-    for line in inventory(cluster).lines.keys().rev() {
-        let wish = Wish {
+    for timeline in inventory(cluster).timelines.keys().rev() {
+        let restore_target = RestoreTarget {
             target,
-            line: Some(line.number),
+            timeline: Some(timeline.number),
             occurrence: None,
         };
-        outcome = outcome.or_else(|_| restore(cluster, wish, Arc::new(MemDisk::new())));
+        outcome = outcome.or_else(|_| restore(cluster, restore_target, Arc::new(MemDisk::new())));
     }
     let restored = outcome?;
     let index = restored.at.index as usize;
@@ -285,33 +298,35 @@ fn heal(cluster: &mut Cluster) -> Result<(), String> {
         .for_each(|node| node.is_cut_off = false);
     (0..200).for_each(|_| cluster.step(400));
     let (index, status) = (
-        check_restore(cluster, Target::Newest)?,
+        check_restore(cluster, TargetPoint::Newest)?,
         cluster.status(cluster.leader),
     );
     let newest = &cluster.log.last().expect("the empty state").view;
     if newest.differs_from(&cluster.log[index].view) || status.behind_ms > 0 {
         return Err(format!("the backups stay at the entry {index}: {status:?}"));
     }
-    if let Some(note) = cluster
-        .notes
+    if let Some(event) = cluster
+        .events
         .iter()
-        .find(|note| matches!(note, Note::Damaged(_)))
+        .find(|event| matches!(event, UploaderEvent::Corrupt(_)))
     {
-        return Err(format!("a false alarm: {note:?}"));
+        return Err(format!("a false alarm: {event:?}"));
     }
     let inventory = inventory(cluster);
     let with_data = inventory
-        .lines
+        .timelines
         .values()
-        .filter(|history| !history.bases().is_empty());
+        .filter(|history| !history.full_backups().is_empty());
     let [history] = with_data.collect::<Vec<_>>()[..] else {
         return Err(format!(
             "one history has the lines {:?}",
-            inventory.lines.keys()
+            inventory.timelines.keys()
         ));
     };
-    let verify = |site: &mut backup::Site<'_>| backup::verify(&cluster.store, history, 0, site);
-    match with_site(Arc::new(MemDisk::new()), verify).map(|report| report.problems) {
+    let verify = |context: &mut backup::RestoreContext<'_>| {
+        backup::verify(&cluster.store, history, 0, context)
+    };
+    match with_context(Arc::new(MemDisk::new()), verify).map(|report| report.problems) {
         Ok(problems) if problems.is_empty() => Ok(()),
         problems => Err(format!("the backups are not sound: {problems:?}")),
     }

@@ -7,11 +7,11 @@ use std::ops::Bound;
 
 use backup::StoreErrorKind::{Denied, Full, Retryable};
 use backup::{
-    Contents, Inventory, Kind, Line, Listed, Object, Scope, Store, StoreError, Unreadable,
+    Contents, Inventory, Kind, Listed, Object, Scope, Store, StoreError, Timeline, Unreadable,
 };
 use bytes::Bytes;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Longest time that a request may linger in the network.
 const LINGER_MS: u64 = 40_000;
@@ -48,11 +48,11 @@ pub(super) struct FaultyStore {
     pub(super) objects_max: Cell<usize>,
     /// Writes that take effect at a later time.
     lingering: RefCell<Vec<(u64, Write)>>,
-    dice: RefCell<Dice>,
+    rng: RefCell<SeededRng>,
 }
 
 impl FaultyStore {
-    pub(super) fn new(dice: Dice) -> FaultyStore {
+    pub(super) fn new(rng: SeededRng) -> FaultyStore {
         FaultyStore {
             objects: RefCell::default(),
             now_ms: Cell::default(),
@@ -72,7 +72,7 @@ impl FaultyStore {
             listings: Cell::default(),
             objects_max: Cell::new(usize::MAX),
             lingering: RefCell::default(),
-            dice: dice.into(),
+            rng: rng.into(),
         }
     }
 
@@ -160,7 +160,7 @@ impl FaultyStore {
 
     fn goes_wrong(&self) -> bool {
         let per_mille = self.faults_per_mille.get();
-        per_mille > 0 && self.dice.borrow_mut().chance(per_mille)
+        per_mille > 0 && self.rng.borrow_mut().chance(per_mille)
     }
 
     fn request(&self) -> Result<(), StoreError> {
@@ -174,9 +174,9 @@ impl FaultyStore {
     fn write(&self, write: Write) -> Result<(), StoreError> {
         self.request()?;
         if self.goes_wrong() {
-            let due = self.now_ms.get() + self.dice.borrow_mut().below(LINGER_MS);
+            let due = self.now_ms.get() + self.rng.borrow_mut().below(LINGER_MS);
             self.lingering.borrow_mut().push((due, write.clone()));
-            if self.dice.borrow_mut().chance(500) {
+            if self.rng.borrow_mut().chance(500) {
                 return Err(StoreError::new(Retryable, "the request lags"));
             }
         }
@@ -197,7 +197,7 @@ impl Store for FaultyStore {
         self.listings.set(self.listings.get() + 1);
         let inventory =
             Inventory::collect(self.objects_max.get(), scope, |visit| self.pages(visit))?;
-        let kept = inventory.lines.values().map(|h| h.objects.len()).sum();
+        let kept = inventory.timelines.values().map(|h| h.objects.len()).sum();
         self.inventory_peak.set(self.inventory_peak.get().max(kept));
         Ok(inventory)
     }
@@ -207,13 +207,13 @@ impl Store for FaultyStore {
             self.request().map_err(Unreadable::Store)?;
             let stored = self.objects.borrow().get(&object).cloned();
             let (bytes, _) = stored.ok_or(Unreadable::Missing)?;
-            object.check(&bytes).map_err(Unreadable::Damaged)?;
+            object.check(&bytes).map_err(Unreadable::Corrupt)?;
             Ok(bytes)
         }))
     }
 
-    fn put(&self, line: Line, kind: Kind, content: Bytes) -> Result<Object, StoreError> {
-        let object = Object::of(line, kind, &content, false);
+    fn put(&self, timeline: Timeline, kind: Kind, content: Bytes) -> Result<Object, StoreError> {
+        let object = Object::of(timeline, kind, &content, false);
         if self
             .capacity_bytes
             .get()

@@ -1,6 +1,6 @@
 //! Random seeds, and the failures that other backup tools have had.
 
-use backup::{Kind, Line, Object, Occurrence, Piece, Problem, Refusal};
+use backup::{Kind, LogSegment, Object, Occurrence, Problem, Refusal, Timeline};
 use state::membership::Member;
 use state::{Params, State};
 use storage::catalog::Catalog;
@@ -31,8 +31,8 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
         interval_ms: DAY_MS,
         upload_interval_ms: 800,
         is_directory: false,
-        previous_line: None,
-        proves: true,
+        previous_timeline: None,
+        tests_restores: true,
         retention: Retention {
             log_ms: DAY_MS,
             days: 7,
@@ -40,14 +40,14 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
         },
         sizes: Sizes::default(),
     };
-    let dice = Dice::new(cluster_id + store.requests.get(), CONCERN);
-    let mut cluster = Cluster::new(options, store, dice);
+    let rng = SeededRng::new(cluster_id + store.requests.get(), CONCERN);
+    let mut cluster = Cluster::new(options, store, rng);
     idle(&mut cluster, 3);
     cluster
 }
 
 fn cluster() -> Cluster {
-    cluster_on(FaultyStore::new(Dice::new(0, 0)), 7)
+    cluster_on(FaultyStore::new(SeededRng::new(0, 0)), 7)
 }
 
 fn idle(cluster: &mut Cluster, seconds: u64) {
@@ -69,8 +69,8 @@ fn configure(cluster: &mut Cluster, change: impl FnOnce(&mut Options)) {
     idle(cluster, 3);
 }
 
-fn count_notes(cluster: &Cluster, is_kind: fn(&Note) -> bool) -> usize {
-    cluster.notes.iter().filter(|note| is_kind(note)).count()
+fn count_events(cluster: &Cluster, is_kind: fn(&UploaderEvent) -> bool) -> usize {
+    cluster.events.iter().filter(|event| is_kind(event)).count()
 }
 
 /// Half a minute of writes on each day.
@@ -88,7 +88,7 @@ const KEEP_NOTHING: Retention = Retention {
 };
 
 fn assert_complete(cluster: &Cluster) {
-    let index = check_restore(cluster, Target::Newest).unwrap();
+    let index = check_restore(cluster, TargetPoint::Newest).unwrap();
     assert!(
         !cluster
             .log
@@ -103,34 +103,35 @@ fn objects(cluster: &Cluster) -> Vec<Object> {
     cluster.store.objects.borrow().keys().copied().collect()
 }
 
-fn pieces(cluster: &Cluster) -> Vec<(Object, Piece)> {
-    let pieces = objects(cluster)
+fn segments(cluster: &Cluster) -> Vec<(Object, LogSegment)> {
+    let segments = objects(cluster)
         .into_iter()
         .filter_map(|object| match object.kind {
-            Kind::Log(piece) => Some((object, piece)),
+            Kind::Log(segment) => Some((object, segment)),
             _ => None,
         });
-    pieces.collect()
+    segments.collect()
 }
 
-fn bases(cluster: &Cluster) -> usize {
+fn full_backups(cluster: &Cluster) -> usize {
     inventory(cluster)
-        .lines
+        .timelines
         .values()
-        .map(|history| history.bases().len())
+        .map(|history| history.full_backups().len())
         .sum()
 }
 
-fn wish(target: Target) -> Wish {
-    Wish {
+fn restore_target(target: TargetPoint) -> RestoreTarget {
+    RestoreTarget {
         target,
-        line: None,
+        timeline: None,
         occurrence: None,
     }
 }
 
-fn index_of(cluster: &Cluster, wish: Wish) -> Result<usize, String> {
-    restore(cluster, wish, Arc::new(MemDisk::new())).map(|restored| restored.at.index as usize)
+fn index_of(cluster: &Cluster, restore_target: RestoreTarget) -> Result<usize, String> {
+    restore(cluster, restore_target, Arc::new(MemDisk::new()))
+        .map(|restored| restored.at.index as usize)
 }
 
 #[test]
@@ -143,64 +144,68 @@ fn the_overlap_of_two_leaders_can_be_restored() {
     write(&mut cluster);
     cluster.store.is_gone.set(false);
     work(&mut cluster, 10);
-    let pieces = pieces(&cluster);
+    let segments = segments(&cluster);
     assert!(
-        pieces
+        segments
             .windows(2)
             .any(|pair| pair[1].1.first <= pair[0].1.last.index)
     );
     for index in 1..cluster.log.len() - 3 {
         assert_eq!(
-            check_restore(&cluster, Target::Index(index as u64)),
+            check_restore(&cluster, TargetPoint::Index(index as u64)),
             Ok(index)
         );
     }
-    assert_eq!(bases(&cluster), 1);
+    assert_eq!(full_backups(&cluster), 1);
 }
 
 #[test]
-fn the_name_of_a_base_has_the_revision_of_its_rows() {
+fn the_name_of_a_full_backup_has_the_revision_of_its_rows() {
     let mut cluster = cluster();
     (cluster.options.interval_ms, cluster.lag_ms) = (1_000, 2_000);
     cluster.restart(0, 0);
     work(&mut cluster, 60);
     let inventory = inventory(&cluster);
-    let bases = inventory.lines.values().next().unwrap().bases();
-    assert!(bases.len() > 3);
-    for base in bases {
+    let full_backups = inventory.timelines.values().next().unwrap().full_backups();
+    assert!(full_backups.len() > 3);
+    for full_backup in full_backups {
         let restored = restore(
             &cluster,
-            wish(Target::Index(base.at.index)),
+            restore_target(TargetPoint::Index(full_backup.at.index)),
             Arc::new(MemDisk::new()),
         );
-        assert_eq!(restored.unwrap().view().revision(), base.at.revision);
+        assert_eq!(restored.unwrap().view().revision(), full_backup.at.revision);
     }
 }
 
 /// Damages a piece in the middle, and waits for the next proof.
-fn assert_found_early(damage: impl Fn(&Cluster, Object, Piece), finding: &str) {
+fn assert_found_early(corruption: impl Fn(&Cluster, Object, LogSegment), finding: &str) {
     let mut cluster = cluster();
     work(&mut cluster, 30);
-    let (object, piece) = pieces(&cluster)[10];
-    damage(&cluster, object, piece);
+    let (object, segment) = segments(&cluster)[10];
+    corruption(&cluster, object, segment);
     assert!(
-        index_of(&cluster, wish(Target::Newest))
+        index_of(&cluster, restore_target(TargetPoint::Newest))
             .unwrap_err()
             .contains(finding)
     );
-    assert!(check_restore(&cluster, Target::Index(piece.first - 1)).is_ok());
+    assert!(check_restore(&cluster, TargetPoint::Index(segment.first - 1)).is_ok());
     cluster.step(DAY_MS);
     idle(&mut cluster, 10);
-    let found = cluster.notes.iter().find_map(|note| match note {
-        Note::Damaged(problem) => Some(problem),
+    let found = cluster.events.iter().find_map(|event| match event {
+        UploaderEvent::Corrupt(problem) => Some(problem),
         _ => None,
     });
     assert!(found.unwrap().what.contains(finding), "{found:?}");
-    assert!(found.unwrap().good.unwrap().index <= piece.last.index);
+    assert!(found.unwrap().good.unwrap().index <= segment.last.index);
     work(&mut cluster, 3);
     assert_complete(&cluster);
-    assert_eq!(cluster.status(0).damage, None);
-    let refusal = index_of(&cluster, wish(Target::Index(piece.last.index + 1))).unwrap_err();
+    assert_eq!(cluster.status(0).corruption, None);
+    let refusal = index_of(
+        &cluster,
+        restore_target(TargetPoint::Index(segment.last.index + 1)),
+    )
+    .unwrap_err();
     assert!(refusal.contains(finding), "{refusal}");
 }
 
@@ -226,12 +231,12 @@ fn a_short_or_changed_object_is_found_before_the_day_of_the_restore() {
 
 #[test]
 fn a_log_that_leads_to_another_revision_is_found_before_the_day_of_the_restore() {
-    let rename = |cluster: &Cluster, object: Object, mut piece: Piece| {
+    let rename = |cluster: &Cluster, object: Object, mut segment: LogSegment| {
         let (bytes, _) = cluster.store.objects.borrow_mut().remove(&object).unwrap();
-        piece.last.revision += 1;
+        segment.last.revision += 1;
         cluster
             .store
-            .put(object.line, Kind::Log(piece), bytes)
+            .put(object.timeline, Kind::Log(segment), bytes)
             .unwrap();
     };
     assert_found_early(rename, "restores revision");
@@ -244,7 +249,7 @@ fn two_days() -> Cluster {
     cluster.step(DAY_MS);
     work(&mut cluster, 10);
     idle(&mut cluster, 3);
-    assert_eq!(bases(&cluster), 2);
+    assert_eq!(full_backups(&cluster), 2);
     cluster
 }
 
@@ -253,80 +258,94 @@ fn newest(cluster: &Cluster, is_kind: fn(&Kind) -> bool) -> Object {
     objects.rfind(|object| is_kind(&object.kind)).unwrap()
 }
 
-fn problems_from(cluster: &Cluster, line: Line, first: u64) -> Vec<Problem> {
-    let (history, disk) = (&inventory(cluster).lines[&line], Arc::new(MemDisk::new()));
-    let report = with_site(disk, |site| {
-        backup::verify(&cluster.store, history, first, site)
+fn problems_from(cluster: &Cluster, timeline: Timeline, first: u64) -> Vec<Problem> {
+    let (history, disk) = (
+        &inventory(cluster).timelines[&timeline],
+        Arc::new(MemDisk::new()),
+    );
+    let report = with_context(disk, |context| {
+        backup::verify(&cluster.store, history, first, context)
     });
     report.unwrap().problems
 }
 
 const HEAD_AND_PART: [fn(&Kind) -> bool; 2] = [
-    |kind| matches!(kind, Kind::Base { .. }),
+    |kind| matches!(kind, Kind::FullBackup { .. }),
     |kind| matches!(kind, Kind::Part { .. }),
 ];
 
 #[test]
-fn a_base_that_has_lost_an_object_is_replaced_once() {
+fn a_full_backup_that_has_lost_an_object_is_replaced_once() {
     for is_kind in HEAD_AND_PART {
         let mut cluster = two_days();
         cluster.store.remove(&newest(&cluster, is_kind)).unwrap();
-        assert!(!inventory(&cluster).is_sound());
+        assert!(!inventory(&cluster).is_intact());
         cluster.step(DAY_MS);
         for _ in 0..4 {
             work(&mut cluster, 10);
             cluster.step(HOUR_MS);
         }
         let status = cluster.status(0);
-        assert_eq!((status.damages, status.damage), (1, None));
+        assert_eq!((status.corruptions, status.corruption), (1, None));
         // The log leads on past the damage, but later proofs are not about it.
-        let (line, first) = (status.line.unwrap(), status.base.unwrap().index);
-        assert_eq!(problems_from(&cluster, line, first), []);
+        let (timeline, first) = (status.timeline.unwrap(), status.full_backup.unwrap().index);
+        assert_eq!(problems_from(&cluster, timeline, first), []);
     }
 }
 
 #[test]
-fn verify_goes_on_past_damage_and_names_each_object() {
+fn verify_goes_on_past_corruption_and_names_each_object() {
     let cluster = two_days();
-    let (part, pieces) = (newest(&cluster, HEAD_AND_PART[1]), pieces(&cluster));
-    let ((one, piece), (other, _)) = (pieces[pieces.len() - 4], pieces[pieces.len() - 2]);
+    let (part, segments) = (newest(&cluster, HEAD_AND_PART[1]), segments(&cluster));
+    let ((one, segment), (other, _)) = (segments[segments.len() - 4], segments[segments.len() - 2]);
     for object in [part, one, other] {
         let mut objects = cluster.store.objects.borrow_mut();
         let (bytes, _) = objects.get_mut(&object).unwrap();
         *bytes = vec![0; bytes.len()].into();
     }
-    let problems = problems_from(&cluster, part.line, 0);
+    let problems = problems_from(&cluster, part.timeline, 0);
     assert_eq!(problems.len(), 3, "{problems:?}");
     for (problem, object) in problems.iter().zip([one, part, other]) {
         assert!(
             problem.what.starts_with(&object.to_string()),
             "{problems:?}"
         );
-        assert_eq!(problem.good.unwrap().index, piece.first - 1);
+        assert_eq!(problem.good.unwrap().index, segment.first - 1);
     }
 }
 
 #[test]
-fn a_line_that_has_lost_its_base_is_not_passed_over() {
+fn a_timeline_that_has_lost_its_full_backup_is_not_passed_over() {
     for is_kind in HEAD_AND_PART {
         let mut first = cluster();
         work(&mut first, 10);
-        let (line, before) = (first.status(0).line.unwrap(), first.log[8].time_ms);
-        let mut heir = cluster_on(first.store, line.heir(&[1]));
-        heir.step(HOUR_MS);
-        work(&mut heir, 10);
-        heir.store.remove(&newest(&heir, is_kind)).unwrap();
-        let line_of = |wish| backup::plan(&inventory(&heir), wish).map(|plan| plan.line);
-        for target in [Target::Newest, Target::Time(heir.now_ms)] {
-            let refusal = line_of(wish(target)).unwrap_err();
-            assert!(matches!(refusal, Refusal::Newer(_, Some(_), older) if older == line));
-            let chosen = Wish {
-                line: Some(1),
-                ..wish(target)
+        let (timeline, before) = (first.status(0).timeline.unwrap(), first.log[8].time_ms);
+        let mut restored_cluster_id = cluster_on(first.store, timeline.restored_cluster_id(&[1]));
+        restored_cluster_id.step(HOUR_MS);
+        work(&mut restored_cluster_id, 10);
+        restored_cluster_id
+            .store
+            .remove(&newest(&restored_cluster_id, is_kind))
+            .unwrap();
+        let timeline_of = |restore_target| {
+            backup::plan(&inventory(&restored_cluster_id), restore_target).map(|plan| plan.timeline)
+        };
+        for target in [
+            TargetPoint::Newest,
+            TargetPoint::Time(restored_cluster_id.now_ms),
+        ] {
+            let refusal = timeline_of(restore_target(target)).unwrap_err();
+            assert!(matches!(refusal, Refusal::Newer(_, Some(_), older) if older == timeline));
+            let chosen = RestoreTarget {
+                timeline: Some(1),
+                ..restore_target(target)
             };
-            assert_eq!(line_of(chosen), Ok(line));
+            assert_eq!(timeline_of(chosen), Ok(timeline));
         }
-        assert_eq!(line_of(wish(Target::Time(before))), Ok(line));
+        assert_eq!(
+            timeline_of(restore_target(TargetPoint::Time(before))),
+            Ok(timeline)
+        );
     }
 }
 
@@ -367,9 +386,12 @@ fn restarts_and_new_leaders_upload_nothing_again() {
         cluster.elect((round + round / 3) % 3);
     }
     work(&mut cluster, 5);
-    assert_eq!((bases(&cluster), inventory(&cluster).lines.len()), (1, 1));
+    assert_eq!(
+        (full_backups(&cluster), inventory(&cluster).timelines.len()),
+        (1, 1)
+    );
     assert!(
-        pieces(&cluster)
+        segments(&cluster)
             .windows(2)
             .all(|pair| pair[1].1.first == pair[0].1.last.index + 1)
     );
@@ -388,11 +410,11 @@ fn retention_goes_by_age_whoever_has_uploaded() {
         cluster.step(6 * HOUR_MS);
     }
     let inventory = inventory(&cluster);
-    let history = inventory.lines.values().next().unwrap();
+    let history = inventory.timelines.values().next().unwrap();
     let ages = history
-        .bases()
+        .full_backups()
         .into_iter()
-        .map(|base| (cluster.now_ms - base.at.time_ms) / DAY_MS);
+        .map(|full_backup| (cluster.now_ms - full_backup.at.time_ms) / DAY_MS);
     let ages: Vec<u64> = ages.collect();
     assert!((28..36).contains(&ages[0]) && ages.len() <= 13, "{ages:?}");
     assert!((1..6).all(|day| ages.contains(&day)), "{ages:?}");
@@ -401,60 +423,60 @@ fn retention_goes_by_age_whoever_has_uploaded() {
         "{ages:?}"
     );
     assert!(history.spans().last().unwrap().from.time_ms < cluster.now_ms - DAY_MS);
-    assert!(inventory.is_sound() && objects(&cluster).len() < 150);
-    for base in history.bases() {
-        check_restore(&cluster, Target::Index(base.at.index)).unwrap();
+    assert!(inventory.is_intact() && objects(&cluster).len() < 150);
+    for full_backup in history.full_backups() {
+        check_restore(&cluster, TargetPoint::Index(full_backup.at.index)).unwrap();
     }
 }
 
 #[test]
-fn a_store_that_is_gone_for_long_costs_a_gap_and_a_new_base() {
+fn a_store_that_is_gone_for_long_costs_a_gap_and_a_new_full_backup() {
     let mut cluster = cluster();
     cluster.options.sizes.tail_bytes = 200;
     cluster.restart(0, 0);
     work(&mut cluster, 5);
     cluster.store.is_gone.set(true);
     work(&mut cluster, 100);
-    assert!(cluster.status(0).behind_ms > 95_000 && cluster.status(0).trouble.is_some());
+    assert!(cluster.status(0).behind_ms > 95_000 && cluster.status(0).last_error.is_some());
     cluster.store.is_gone.set(false);
     idle(&mut cluster, 40);
     assert_complete(&cluster);
     assert_eq!(
-        (cluster.status(0).behind_ms, cluster.status(0).trouble),
+        (cluster.status(0).behind_ms, cluster.status(0).last_error),
         (0, None)
     );
     assert!(
         cluster
-            .notes
+            .events
             .iter()
-            .any(|note| matches!(note, Note::Gap(_)))
+            .any(|event| matches!(event, UploaderEvent::Gap(_)))
     );
-    let refusal = index_of(&cluster, wish(Target::Index(50))).unwrap_err();
+    let refusal = index_of(&cluster, restore_target(TargetPoint::Index(50))).unwrap_err();
     assert!(refusal.contains("between two retained points"), "{refusal}");
     assert!(!refusal.contains("corruption"), "{refusal}");
 }
 
 #[test]
-fn another_cluster_writes_nothing_and_an_heir_begins_a_line() {
+fn another_cluster_writes_nothing_and_an_heir_begins_a_timeline() {
     let mut first = cluster();
     work(&mut first, 10);
-    let (before, line) = (objects(&first), first.status(0).line.unwrap());
+    let (before, timeline) = (objects(&first), first.status(0).timeline.unwrap());
     let mut stranger = cluster_on(first.store, 8);
     work(&mut stranger, 10);
     assert!(
         stranger
             .status(0)
-            .trouble
+            .last_error
             .unwrap()
             .contains("backups of cluster 7")
     );
     assert_eq!(objects(&stranger), before);
 
-    let mut heir = cluster_on(stranger.store, line.heir(&[1]));
-    work(&mut heir, 10);
-    assert_eq!(heir.status(0).line.unwrap().number, 2);
-    assert!(objects(&heir).starts_with(&before));
-    assert_complete(&heir);
+    let mut restored_cluster_id = cluster_on(stranger.store, timeline.restored_cluster_id(&[1]));
+    work(&mut restored_cluster_id, 10);
+    assert_eq!(restored_cluster_id.status(0).timeline.unwrap().number, 2);
+    assert!(objects(&restored_cluster_id).starts_with(&before));
+    assert_complete(&restored_cluster_id);
 }
 
 #[test]
@@ -463,7 +485,7 @@ fn a_cluster_that_begins_again_empty_does_not_hide_its_old_data() {
     work(&mut first, 30);
     let mut again = cluster_on(first.store, 7);
     work(&mut again, 3);
-    let refusal = index_of(&again, wish(Target::Newest)).unwrap_err();
+    let refusal = index_of(&again, restore_target(TargetPoint::Newest)).unwrap_err();
     assert!(
         refusal.contains("--line 1") && refusal.contains("--line 2"),
         "{refusal}"
@@ -475,16 +497,25 @@ fn a_time_names_the_entries_up_to_it_or_asks_which_is_meant() {
     let mut cluster = cluster();
     work(&mut cluster, 30);
     let time_ms = cluster.log[20].time_ms + 500;
-    assert_eq!(index_of(&cluster, wish(Target::Time(time_ms))), Ok(20));
-    let early = index_of(&cluster, wish(Target::Time(1))).unwrap_err();
+    assert_eq!(
+        index_of(&cluster, restore_target(TargetPoint::Time(time_ms))),
+        Ok(20)
+    );
+    let early = index_of(&cluster, restore_target(TargetPoint::Time(1))).unwrap_err();
     assert!(early.contains("the oldest is"), "{early}");
 
     cluster.nodes[1].skew_ms = -20_000;
     cluster.elect(1);
     work(&mut cluster, 30);
     let at = |occurrence| {
-        let wish = wish(Target::Time(time_ms));
-        index_of(&cluster, Wish { occurrence, ..wish })
+        let restore_target = restore_target(TargetPoint::Time(time_ms));
+        index_of(
+            &cluster,
+            RestoreTarget {
+                occurrence,
+                ..restore_target
+            },
+        )
     };
     assert!(at(None).unwrap_err().contains("occurs twice"));
     assert_eq!(at(Some(Occurrence::Earlier)), Ok(20));
@@ -498,11 +529,11 @@ fn a_clock_that_leaps_ahead_removes_nothing() {
         cluster.step(DAY_MS);
         work(&mut cluster, 30);
     }
-    let before = bases(&cluster);
+    let before = full_backups(&cluster);
     cluster.nodes[0].skew_ms = 400 * DAY_MS as i64;
     cluster.step(7 * HOUR_MS);
     work(&mut cluster, 60);
-    assert_eq!(bases(&cluster), before);
+    assert_eq!(full_backups(&cluster), before);
 }
 
 #[test]
@@ -515,7 +546,8 @@ fn a_founded_store_opens_with_the_same_keys() {
     }];
     for bump in [0, 1 << 40] {
         let disk = Arc::new(MemDisk::new());
-        let restored = restore(&cluster, wish(Target::Newest), disk.clone()).unwrap();
+        let restored =
+            restore(&cluster, restore_target(TargetPoint::Newest), disk.clone()).unwrap();
         let before = restored.view();
         restored.found(&members, 1, bump).unwrap();
         let (_, stored) = Catalog::open(disk.clone(), "restored").unwrap();
@@ -555,13 +587,13 @@ fn a_founded_store_opens_with_the_same_keys() {
 }
 
 #[test]
-fn other_keys_call_for_a_new_base() {
+fn other_keys_call_for_a_new_full_backup() {
     let mut cluster = cluster();
     for (recipients, expected) in [(0, 1), (5, 2), (5, 2), (6, 3)] {
         cluster.options.recipients = recipients;
         cluster.restart(0, cluster.log.len() - 1);
         idle(&mut cluster, 3);
-        assert_eq!(bases(&cluster), expected);
+        assert_eq!(full_backups(&cluster), expected);
     }
 }
 
@@ -569,11 +601,11 @@ fn other_keys_call_for_a_new_base() {
 fn hashes_show_that_the_end_of_the_log_is_gone() {
     let mut cluster = cluster();
     work(&mut cluster, 30);
-    for (object, _) in pieces(&cluster) {
+    for (object, _) in segments(&cluster) {
         cluster.store.remove(&object).unwrap();
     }
     assert!(
-        index_of(&cluster, wish(Target::Newest))
+        index_of(&cluster, restore_target(TargetPoint::Newest))
             .unwrap_err()
             .contains("are missing")
     );

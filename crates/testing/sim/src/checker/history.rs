@@ -137,12 +137,12 @@ pub enum Outcome {
     /// Granted and remaining seconds; `None`: the lease does not exist.
     LeaseTime { time: Option<(i64, i64)> },
     /// Answer to a request of the v2 API.
-    V2(V2Answer),
+    V2(V2Response),
 }
 
 /// The answer to a request of the v2 API.
 #[derive(Clone, Debug, PartialEq)]
-pub enum V2Answer {
+pub enum V2Response {
     /// The node that was read or changed.
     Event {
         /// Name of the action.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::Request as V2Request;
 
 use super::Findings;
-use super::history::{History, Op, Outcome, Request, V2Answer, V2Change};
+use super::history::{History, Op, Outcome, Request, V2Change, V2Response};
 
 /// Changes that a member remembers for watchers.
 const HISTORY: u64 = 1_000;
@@ -53,16 +53,16 @@ pub(super) fn check(history: &History, findings: &mut Findings) {
     changes.for_each(|change| follow(&mut files, change, findings));
 }
 
-fn store_index(answer: &V2Answer) -> u64 {
+fn store_index(answer: &V2Response) -> u64 {
     match answer {
-        V2Answer::Event { store_index, .. } => *store_index,
-        V2Answer::Error { index, .. } => *index,
+        V2Response::Event { store_index, .. } => *store_index,
+        V2Response::Error { index, .. } => *index,
     }
 }
 
 /// Whether the answer says that the call has changed something.
 fn made_change(op: &Op) -> bool {
-    matches!(&op.outcome, Outcome::V2(V2Answer::Event { action, .. }) if *action != "get")
+    matches!(&op.outcome, Outcome::V2(V2Response::Event { action, .. }) if *action != "get")
 }
 
 /// Every write has a value of its own.
@@ -109,12 +109,12 @@ fn check_watch(
     history: &History,
     number: usize,
     request: &V2Request,
-    answer: &V2Answer,
+    answer: &V2Response,
     findings: &mut Findings,
 ) {
     let since = request.since();
     match answer {
-        V2Answer::Event { index, .. } => {
+        V2Response::Event { index, .. } => {
             let place = history.v2.partition_point(|change| change.index < since);
             let first = history.v2.get(place).map(|change| change.index);
             if since > 0 && first != Some(*index) {
@@ -123,11 +123,11 @@ fn check_watch(
                 findings.add("v2: missed event", why);
             }
         }
-        V2Answer::Error { index, .. } if index.saturating_sub(since) < HISTORY => {
+        V2Response::Error { index, .. } if index.saturating_sub(since) < HISTORY => {
             let why = format!("call {number} waited from {since} on and was refused: {answer:?}");
             findings.add("v2: missed event", why);
         }
-        V2Answer::Error { .. } => {}
+        V2Response::Error { .. } => {}
     }
 }
 
@@ -157,13 +157,13 @@ fn check_answer(op: &Op, made: Option<&V2Change>, files: &Files) -> Result<(), S
     };
     let found = files.get(request.path()).map(|(value, _)| value);
     match answer {
-        V2Answer::Event {
+        V2Response::Event {
             action: "get",
             value,
             ..
         } if value.as_ref() != found => Err(format!("the file has {found:?}")),
-        V2Answer::Event { action: "get", .. } => Ok(()),
-        V2Answer::Event {
+        V2Response::Event { action: "get", .. } => Ok(()),
+        V2Response::Event {
             action, key, value, ..
         } => {
             let made = made.ok_or("there is no such change")?;
@@ -179,14 +179,16 @@ fn check_answer(op: &Op, made: Option<&V2Change>, files: &Files) -> Result<(), S
             }
         }
         // Directories are not in `files`.
-        V2Answer::Error { code: 100, .. } if found.is_some() => Err("it exists".to_owned()),
-        V2Answer::Error { code: 101, .. }
+        V2Response::Error { code: 100, .. } if found.is_some() => Err("it exists".to_owned()),
+        V2Response::Error { code: 101, .. }
             if found.map(|value| &value[..]) == Some(request.prev_value()) =>
         {
             Err("the value was the same".to_owned())
         }
-        V2Answer::Error { code: 105, .. } if found.is_none() => Err("it did not exist".to_owned()),
-        V2Answer::Error { .. } => Ok(()),
+        V2Response::Error { code: 105, .. } if found.is_none() => {
+            Err("it did not exist".to_owned())
+        }
+        V2Response::Error { .. } => Ok(()),
     }
 }
 
@@ -206,7 +208,7 @@ mod tests {
         }
     }
 
-    fn op(call_us: u64, request: V2Request, answer: V2Answer) -> Op {
+    fn op(call_us: u64, request: V2Request, answer: V2Response) -> Op {
         Op {
             call_us,
             return_us: Some(call_us + 10),
@@ -216,8 +218,8 @@ mod tests {
         }
     }
 
-    fn get(value: Option<&'static str>, index: u64) -> V2Answer {
-        V2Answer::Event {
+    fn get(value: Option<&'static str>, index: u64) -> V2Response {
+        V2Response::Event {
             action: "get",
             key: "/1/a".into(),
             value: value.map(Into::into),

@@ -30,12 +30,12 @@ impl World {
             return;
         }
         let disk = machine.disk.clone();
-        let name = self.dice.disk.pick(&files).clone();
+        let name = self.rng.disk.pick(&files).clone();
         let path = Path::new(&name);
         let length = disk.open(path, Open::Read).and_then(|file| file.len());
         let (offset, bit) = (
-            self.dice.disk.below(length.unwrap_or(0)),
-            self.dice.disk.below(8),
+            self.rng.disk.below(length.unwrap_or(0)),
+            self.rng.disk.below(8),
         );
         let rotten = disk.fork();
         if !rotten.flip_bit(path, offset, bit as u8) {
@@ -85,8 +85,8 @@ impl World {
             return false;
         }
         let (Some(before), Some(after)) = (
-            sound_records(&self.machines[member].disk),
-            sound_records(rotten),
+            intact_records(&self.machines[member].disk),
+            intact_records(rotten),
         ) else {
             return false;
         };
@@ -96,14 +96,14 @@ impl World {
             .filter(|other| stays(other.id) && !other.is_lost && !other.is_wiped);
         let others = others.filter(|other| wal::read(&other.disk.fork(), Path::new(WAL)).is_ok());
         let copies: BTreeSet<_> = others
-            .filter_map(|other| sound_records(&other.disk))
+            .filter_map(|other| intact_records(&other.disk))
             .flatten()
             .collect();
         after.len() < before.len() && before.difference(&after).all(|lost| copies.contains(lost))
     }
 
     /// Checks that the scrub has found and repaired all damage in a store.
-    pub(super) fn damage_in_store(&self, member: usize) -> Option<Fault> {
+    pub(super) fn corruption_in_store(&self, member: usize) -> Option<Fault> {
         let machine = &self.machines[member];
         if machine.rotten.is_empty() || self.machines.len() == 1 {
             return None;
@@ -111,10 +111,10 @@ impl World {
         let disk = Arc::new(machine.disk.fork());
         let ends = match Catalog::inspect(&*disk, Path::new(STORE)) {
             Ok(store) => store?.segments,
-            Err(damage) => return Some(damage),
+            Err(corruption) => return Some(corruption),
         };
         segments::verify(disk, Path::new(STORE), &ends, 0, |_| {})
-            .damage
+            .corruption
             .pop()
     }
 
@@ -129,7 +129,7 @@ impl World {
             }
             return is_lost;
         }
-        if machine.rotten.is_empty() || !fault.is_damage() {
+        if machine.rotten.is_empty() || !fault.is_corruption() {
             return false;
         }
         let is_named = |file: &String| {
@@ -164,7 +164,7 @@ impl World {
 }
 
 /// The records that a start on this disk could read. `None` if its store does not open.
-fn sound_records(disk: &MemDisk) -> Option<BTreeSet<Revision>> {
+fn intact_records(disk: &MemDisk) -> Option<BTreeSet<Revision>> {
     let disk = Arc::new(disk.fork());
     disk.faults(|faults| *faults = Default::default());
     let store = Catalog::inspect(&*disk, Path::new(STORE)).ok()??;

@@ -122,9 +122,9 @@ impl World {
         if self.workload.is_over || self.clients[client].op.is_some() {
             return;
         }
-        if self.dice.workload.chance(self.plan.moves) {
+        if self.rng.workload.chance(self.plan.moves) {
             self.clients[client].member =
-                self.dice.workload.below(self.machines.len() as u64) as usize;
+                self.rng.workload.below(self.machines.len() as u64) as usize;
         }
         let request = self.draw_request();
         self.call_now(client, request);
@@ -135,9 +135,9 @@ impl World {
         if self.workload.is_over || self.clients[client].op.is_some() {
             return;
         }
-        if self.dice.listeners.chance(self.plan.moves) {
+        if self.rng.listeners.chance(self.plan.moves) {
             self.clients[client].member =
-                self.dice.listeners.below(self.machines.len() as u64) as usize;
+                self.rng.listeners.below(self.machines.len() as u64) as usize;
         }
         let request = match &self.history.ops[op].request {
             Request::Put(put) => Request::Range(pb::RangeRequest {
@@ -166,7 +166,7 @@ impl World {
             hops: 0,
         });
         self.clients[client].op = Some(op);
-        let delay = self.dice.network.delay(20, 300);
+        let delay = self.rng.network.delay(20, 300);
         self.schedule(delay, Event::Call { member, op });
         self.schedule(TIMEOUT_US, Event::GiveUp { op });
     }
@@ -174,7 +174,7 @@ impl World {
     pub(super) fn schedule_transfer(&mut self) {
         let mean = self.plan.transfer_us;
         if mean > 0 && self.plan.members > 1 {
-            let wait = self.dice.transfers.between(mean / 4, mean * 2);
+            let wait = self.rng.transfers.between(mean / 4, mean * 2);
             self.schedule(wait, Event::Transfer);
         }
     }
@@ -187,7 +187,7 @@ impl World {
         }
         self.schedule_transfer();
         let members = self.machines.len() as u64;
-        let target = MemberId(self.dice.transfers.between(1, members));
+        let target = MemberId(self.rng.transfers.between(1, members));
         let Some(leader) = self.leader() else { return };
         let life = self.life(leader);
         life.ticket_last += 1;
@@ -220,7 +220,7 @@ impl World {
         self.notify_listeners(op);
         if !is_known || self.history.ops[op].outcome == Outcome::Failed {
             self.clients[client].member =
-                self.dice.workload.below(self.machines.len() as u64) as usize;
+                self.rng.workload.below(self.machines.len() as u64) as usize;
         }
         if client >= self.plan.clients {
             return;
@@ -231,7 +231,7 @@ impl World {
         } else {
             (1_000, self.plan.think_us)
         };
-        let think = self.dice.workload.delay(least, typical);
+        let think = self.rng.workload.delay(least, typical);
         self.schedule(think, Event::Next { client });
     }
 
@@ -246,8 +246,8 @@ impl World {
         }
         for client in self.plan.clients..self.clients.len() {
             // Not to all, so that some are free for the next write.
-            if self.dice.listeners.chance(400) {
-                let delay = self.dice.listeners.delay(10, 2_000);
+            if self.rng.listeners.chance(400) {
+                let delay = self.rng.listeners.delay(10, 2_000);
                 self.schedule(delay, Event::Reported { client, op });
             }
         }
@@ -255,20 +255,20 @@ impl World {
 
     fn draw_request(&mut self) -> Request {
         let v2 = self.plan.v2;
-        if v2 > 0 && self.dice.v2.chance(v2) {
+        if v2 > 0 && self.rng.v2.chance(v2) {
             return Request::V2(self.draw_v2());
         }
         let (compactions, leases) = (self.plan.compactions, self.plan.leases);
-        if self.dice.workload.chance(compactions) {
+        if self.rng.workload.chance(compactions) {
             return self.draw_compaction();
         }
-        if self.dice.workload.chance(leases) {
+        if self.rng.workload.chance(leases) {
             return self.draw_lease_call();
         }
-        if self.plan.change_us > 0 && self.dice.workload.chance(40) {
+        if self.plan.change_us > 0 && self.rng.workload.chance(40) {
             return Request::Members;
         }
-        match self.dice.workload.below(100) {
+        match self.rng.workload.below(100) {
             0..40 => Request::Put(self.draw_put()),
             40..52 => Request::Delete(self.draw_delete()),
             52..80 => Request::Range(self.draw_range()),
@@ -279,11 +279,11 @@ impl World {
 
     fn draw_compaction(&mut self) -> Request {
         let (revision, deleted_at) = (self.workload.revision, self.workload.deleted_at);
-        let revision = match self.dice.workload.below(4) {
+        let revision = match self.rng.workload.below(4) {
             0 => revision,
             // A watcher that starts there must still see the deletion (etcd #19179).
             1 | 2 if deleted_at > 0 => deleted_at,
-            _ => revision - self.dice.workload.below(20) as i64,
+            _ => revision - self.rng.workload.below(20) as i64,
         };
         Request::Compact {
             revision: revision.max(1),
@@ -292,16 +292,16 @@ impl World {
 
     fn draw_lease_call(&mut self) -> Request {
         let known = self.workload.leases.clone();
-        if known.is_empty() || self.dice.workload.chance(250) {
+        if known.is_empty() || self.rng.workload.chance(250) {
             self.workload.lease_last += 1;
-            let ttl_s = *self.dice.workload.pick(&[1, 2, 3, 5, 10, 60]);
+            let ttl_s = *self.rng.workload.pick(&[1, 2, 3, 5, 10, 60]);
             return Request::LeaseGrant {
                 id: self.workload.lease_last,
                 ttl_s,
             };
         }
-        let id = *self.dice.workload.pick(&known);
-        match self.dice.workload.below(10) {
+        let id = *self.rng.workload.pick(&known);
+        match self.rng.workload.below(10) {
             0..6 => Request::LeaseKeepAlive { id },
             6..8 => Request::LeaseTimeToLive { id },
             _ => Request::LeaseRevoke { id },
@@ -309,8 +309,8 @@ impl World {
     }
 
     /// A key under one of two prefixes, so that ranges can select by prefix.
-    pub(super) fn key(dice: &mut crate::rng::Dice, keys: u64) -> Bytes {
-        let number = dice.below(keys);
+    pub(super) fn key(rng: &mut crate::rng::SeededRng, keys: u64) -> Bytes {
+        let number = rng.below(keys);
         Bytes::from(format!(
             "{}/{number:02}",
             if number.is_multiple_of(2) { "a" } else { "b" }
@@ -318,17 +318,17 @@ impl World {
     }
 
     fn draw_key(&mut self) -> Bytes {
-        World::key(&mut self.dice.workload, self.plan.keys)
+        World::key(&mut self.rng.workload, self.plan.keys)
     }
 
     /// Key and end: mostly a single key, else a prefix, a range, or everything.
-    pub(super) fn span(dice: &mut crate::rng::Dice, keys: u64) -> (Bytes, Bytes) {
-        match dice.below(10) {
-            0..5 => (World::key(dice, keys), Bytes::new()),
+    pub(super) fn span(rng: &mut crate::rng::SeededRng, keys: u64) -> (Bytes, Bytes) {
+        match rng.below(10) {
+            0..5 => (World::key(rng, keys), Bytes::new()),
             5 | 6 => (Bytes::from_static(b"a/"), Bytes::from_static(b"a0")),
             7 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
             _ => {
-                let (from, to) = (World::key(dice, keys), World::key(dice, keys));
+                let (from, to) = (World::key(rng, keys), World::key(rng, keys));
                 if from < to {
                     (from, to)
                 } else {
@@ -341,46 +341,46 @@ impl World {
     fn draw_put(&mut self) -> pb::PutRequest {
         self.workload.values += 1;
         let number = self.workload.values;
-        let length = self.dice.workload.below(self.plan.value_bytes) as usize;
+        let length = self.rng.workload.below(self.plan.value_bytes) as usize;
         let mut value = format!("v{number}.").into_bytes();
         value.resize(value.len().max(length), b'.');
         let leases = self.workload.leases.clone();
-        let lease = if !leases.is_empty() && self.dice.workload.chance(300) {
-            *self.dice.workload.pick(&leases)
+        let lease = if !leases.is_empty() && self.rng.workload.chance(300) {
+            *self.rng.workload.pick(&leases)
         } else {
             0
         };
         let key = self.draw_key();
-        let ignore_lease = lease == 0 && self.dice.workload.chance(50);
+        let ignore_lease = lease == 0 && self.rng.workload.chance(50);
         pb::PutRequest {
             key,
             value: value.into(),
             lease,
-            prev_kv: self.dice.workload.chance(300),
+            prev_kv: self.rng.workload.chance(300),
             ignore_value: false,
             ignore_lease,
         }
     }
 
     fn draw_delete(&mut self) -> pb::DeleteRangeRequest {
-        let (key, range_end) = if self.dice.workload.chance(200) {
-            World::span(&mut self.dice.workload, self.plan.keys)
+        let (key, range_end) = if self.rng.workload.chance(200) {
+            World::span(&mut self.rng.workload, self.plan.keys)
         } else {
             (self.draw_key(), Bytes::new())
         };
         pb::DeleteRangeRequest {
             key,
             range_end,
-            prev_kv: self.dice.workload.chance(300),
+            prev_kv: self.rng.workload.chance(300),
         }
     }
 
     fn draw_range(&mut self) -> pb::RangeRequest {
-        let (key, range_end) = World::span(&mut self.dice.workload, self.plan.keys);
+        let (key, range_end) = World::span(&mut self.rng.workload, self.plan.keys);
         let newest = self.workload.revision;
-        let dice = &mut self.dice.workload;
-        let revision = if dice.chance(200) {
-            (newest - dice.below(30) as i64 + 3).max(0)
+        let rng = &mut self.rng.workload;
+        let revision = if rng.chance(200) {
+            (newest - rng.below(30) as i64 + 3).max(0)
         } else {
             0
         };
@@ -388,14 +388,14 @@ impl World {
             key,
             range_end,
             revision,
-            serializable: dice.chance(250),
+            serializable: rng.chance(250),
             ..Default::default()
         };
-        if dice.chance(300) {
-            range.limit = dice.between(1, 5) as i64;
+        if rng.chance(300) {
+            range.limit = rng.between(1, 5) as i64;
         }
-        if dice.chance(150) {
-            range.sort_target = dice
+        if rng.chance(150) {
+            range.sort_target = rng
                 .pick(&[
                     SortTarget::Key,
                     SortTarget::Mod,
@@ -403,13 +403,13 @@ impl World {
                     SortTarget::Version,
                 ])
                 .to_owned() as i32;
-            range.sort_order = dice
+            range.sort_order = rng
                 .pick(&[SortOrder::Ascend, SortOrder::Descend])
                 .to_owned() as i32;
         }
-        range.count_only = dice.chance(80);
-        range.keys_only = !range.count_only && dice.chance(80);
-        if dice.chance(50) {
+        range.count_only = rng.chance(80);
+        range.keys_only = !range.count_only && rng.chance(80);
+        if rng.chance(50) {
             range.min_mod_revision = (newest - 10).max(0);
         }
         range
@@ -417,7 +417,7 @@ impl World {
 
     /// Uses distinct keys, because a transaction may change a key only once.
     fn draw_txn(&mut self, depth: u64) -> pb::TxnRequest {
-        let compare = (0..self.dice.workload.below(3))
+        let compare = (0..self.rng.workload.below(3))
             .map(|_| self.draw_compare())
             .collect();
         let mut success = self.draw_ops(depth);
@@ -435,8 +435,8 @@ impl World {
     fn draw_ops(&mut self, depth: u64) -> Vec<pb::RequestOp> {
         let mut taken = Vec::new();
         let mut ops = Vec::new();
-        for _ in 0..self.dice.workload.below(4) {
-            let request = match self.dice.workload.below(10) {
+        for _ in 0..self.rng.workload.below(4) {
+            let request = match self.rng.workload.below(10) {
                 0..5 => {
                     let put = self.draw_put();
                     if taken.contains(&put.key) {
@@ -475,8 +475,8 @@ impl World {
     }
 
     fn draw_read_txn(&mut self) -> pb::TxnRequest {
-        let serializable = self.dice.workload.chance(300);
-        let compare = (0..self.dice.workload.below(2))
+        let serializable = self.rng.workload.chance(300);
+        let compare = (0..self.rng.workload.below(2))
             .map(|_| self.draw_compare())
             .collect();
         let mut ranges = |count| -> Vec<pb::RequestOp> {
@@ -498,8 +498,8 @@ impl World {
     fn draw_compare(&mut self) -> pb::Compare {
         let key = self.draw_key();
         let (modified, version) = self.workload.known.get(&key).copied().unwrap_or_default();
-        let dice = &mut self.dice.workload;
-        let (target, value) = match dice.below(5) {
+        let rng = &mut self.rng.workload;
+        let (target, value) = match rng.below(5) {
             0 | 1 => (CompareTarget::Mod, TargetUnion::ModRevision(modified)),
             2 => (CompareTarget::Version, TargetUnion::Version(version)),
             3 => (CompareTarget::Create, TargetUnion::CreateRevision(modified)),
@@ -508,14 +508,14 @@ impl World {
                 TargetUnion::Value(Bytes::from_static(b"v")),
             ),
         };
-        let result = *dice.pick(&[
+        let result = *rng.pick(&[
             CompareResult::Equal,
             CompareResult::Equal,
             CompareResult::Greater,
             CompareResult::Less,
             CompareResult::NotEqual,
         ]);
-        let range_end = if dice.chance(100) {
+        let range_end = if rng.chance(100) {
             Bytes::from_static(b"\0")
         } else {
             Bytes::new()

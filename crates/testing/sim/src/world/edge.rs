@@ -164,7 +164,7 @@ impl World {
             return self.answer(member, op, Outcome::Failed);
         }
         let delay = self
-            .dice
+            .rng
             .network
             .delay(self.plan.network.least_us, self.plan.network.typical_us);
         self.schedule(delay, Event::Call { member: to, op });
@@ -173,7 +173,7 @@ impl World {
     /// Sends an answer to the client.
     pub(super) fn answer(&mut self, member: usize, op: usize, outcome: Outcome) {
         self.note(member, "answer", op as u64, 0);
-        let delay = self.dice.network.delay(20, 300);
+        let delay = self.rng.network.delay(20, 300);
         self.schedule(delay, Event::Return { op, outcome });
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use storage::disk::{Disk as _, MemDisk};
 
 use super::machine::{Life, Work};
-use super::{Event, Mend, Moment, World};
+use super::{Event, Heal, Moment, World};
 use crate::checker::history::Outcome;
 use crate::plan::RATE;
 
@@ -80,13 +80,13 @@ enum Fault {
 impl World {
     pub(super) fn schedule_fault(&mut self) {
         let gap = self.plan.fault_gap_us;
-        let wait = self.dice.faults.between(gap / 4, gap * 2);
+        let wait = self.rng.faults.between(gap / 4, gap * 2);
         self.schedule(wait, Event::Fault);
     }
 
     pub(super) fn draw_clock(&mut self, member: usize) {
         let rate = if self.plan.faults.drift && self.is_safety_phase {
-            self.dice.clock.between(*RATE.start(), *RATE.end())
+            self.rng.clock.between(*RATE.start(), *RATE.end())
         } else {
             1000
         };
@@ -124,7 +124,7 @@ impl World {
         if kinds.is_empty() {
             return;
         }
-        let fault = *self.dice.faults.pick(&kinds);
+        let fault = *self.rng.faults.pick(&kinds);
         let member = self.choose_member();
         match fault {
             Fault::Crash => self.end_soon(member, Moment::PowerCut),
@@ -137,7 +137,7 @@ impl World {
             Fault::SlowDisk => {
                 self.links.count("slow disk");
                 self.machines[member].slow_until_us =
-                    self.now_us + self.dice.faults.between(500_000, 8_000_000);
+                    self.now_us + self.rng.faults.between(500_000, 8_000_000);
             }
             Fault::Drift => self.draw_clock(member),
             Fault::BitRot => self.rot(member),
@@ -155,8 +155,8 @@ impl World {
             .iter()
             .position(|m| m.life.as_ref().is_some_and(|life| life.status.is_leader));
         match leader {
-            Some(leader) if self.dice.faults.chance(400) => leader,
-            _ => self.dice.faults.below(self.machines.len() as u64) as usize,
+            Some(leader) if self.rng.faults.chance(400) => leader,
+            _ => self.rng.faults.below(self.machines.len() as u64) as usize,
         }
     }
 
@@ -164,7 +164,7 @@ impl World {
     /// seldom hit.
     fn end_soon(&mut self, member: usize, how: Moment) {
         let work = *self
-            .dice
+            .rng
             .faults
             .pick(&[None, None, Some(Work::Log), Some(Work::Store)]);
         match work {
@@ -182,20 +182,20 @@ impl World {
         self.note(member, "power cut", 0, 0);
         self.work_in_part(member);
         self.cut_power(member);
-        let down = self.dice.faults.delay(50_000, 2_000_000);
-        self.schedule(down, Event::Mend(Mend::Restart(member)));
+        let down = self.rng.faults.delay(50_000, 2_000_000);
+        self.schedule(down, Event::Heal(Heal::Restart(member)));
     }
 
     /// Several members lose power at the same moment, perhaps all.
     fn blackout(&mut self) {
         self.links.count("blackout");
         for member in 0..self.machines.len() {
-            if self.machines[member].life.is_some() && self.dice.faults.chance(700) {
+            if self.machines[member].life.is_some() && self.rng.faults.chance(700) {
                 self.note(member, "blackout", 0, 0);
                 self.work_in_part(member);
                 self.cut_power(member);
-                let down = self.dice.faults.delay(50_000, 2_000_000);
-                self.schedule(down, Event::Mend(Mend::Restart(member)));
+                let down = self.rng.faults.delay(50_000, 2_000_000);
+                self.schedule(down, Event::Heal(Heal::Restart(member)));
             }
         }
     }
@@ -213,17 +213,17 @@ impl World {
             .faults(|faults| faults.failing_syncs = 0);
         self.work_in_part(member);
         self.cut_off(member);
-        let down = self.dice.faults.delay(20_000, 1_000_000);
-        self.schedule(down, Event::Mend(Mend::Restart(member)));
+        let down = self.rng.faults.delay(20_000, 1_000_000);
+        self.schedule(down, Event::Heal(Heal::Restart(member)));
     }
 
     /// Lets the workers do part of their running jobs before the process ends.
     fn work_in_part(&mut self, member: usize) {
         let disk = self.machines[member].disk.clone();
         let (log_first, log_operations, store_operations) = (
-            self.dice.disk.chance(500),
-            self.dice.disk.below(5),
-            self.dice.disk.below(14),
+            self.rng.disk.chance(500),
+            self.rng.disk.below(5),
+            self.rng.disk.below(14),
         );
         let life = self.life(member);
         let (jobs, store) = (life.log_running.take(), life.store_running.take());
@@ -255,13 +255,13 @@ impl World {
         if self.end_life(member) {
             self.end_is_noticed(member, false);
         }
-        let style = self.dice.disk.below(4);
-        let dice = &mut self.dice.disk;
+        let style = self.rng.disk.below(4);
+        let rng = &mut self.rng.disk;
         let disk = &self.machines[member].disk;
         disk.crash(&mut |options: usize| match style {
             0 => 0,
             1 => options - 1,
-            _ => dice.below(options as u64) as usize,
+            _ => rng.below(options as u64) as usize,
         });
     }
 
@@ -284,7 +284,7 @@ impl World {
         };
         self.repairs.publish(member, None);
         for op in life.tickets.into_values() {
-            let delay = self.dice.network.delay(20, 300);
+            let delay = self.rng.network.delay(20, 300);
             self.schedule(
                 delay,
                 Event::Return {
@@ -300,17 +300,17 @@ impl World {
     fn pause(&mut self, member: usize) {
         self.links.count("pause");
         self.note(member, "pause", 0, 0);
-        let length = self.dice.faults.between(300_000, 6_000_000);
+        let length = self.rng.faults.between(300_000, 6_000_000);
         self.machines[member].paused_until_us = self.now_us + length;
     }
 
     /// Starts the clock of a new process at a random value.
     pub(super) fn restart_clock(&mut self, member: usize) {
-        let dice = &mut self.dice.starts;
-        let begins_us = match dice.below(4) {
-            0 | 1 => dice.below(1_000),
-            2 => dice.below(1_000_000_000),
-            _ => dice.below(1 << 50),
+        let rng = &mut self.rng.starts;
+        let begins_us = match rng.below(4) {
+            0 | 1 => rng.below(1_000),
+            2 => rng.below(1_000_000_000),
+            _ => rng.below(1 << 50),
         };
         self.machines[member].clock.restart(self.now_us, begins_us);
     }
@@ -319,7 +319,7 @@ impl World {
     /// not timed.
     fn jump_clock(&mut self, member: usize) {
         self.links.count("clock jump");
-        let by_us = self.dice.faults.between(100_000, 30_000_000);
+        let by_us = self.rng.faults.between(100_000, 30_000_000);
         self.note(member, "clock jumps", by_us, 0);
         self.machines[member].clock.jump(by_us);
     }
@@ -341,8 +341,8 @@ impl World {
         machine.is_wiped = true;
         machine.witness.config.last_release = None;
         machine.is_full = false;
-        let down = self.dice.faults.delay(50_000, 2_000_000);
-        self.schedule(down, Event::Mend(Mend::Restart(member)));
+        let down = self.rng.faults.delay(50_000, 2_000_000);
+        self.schedule(down, Event::Heal(Heal::Restart(member)));
     }
 
     fn fail_sync(&mut self, member: usize) {
@@ -362,10 +362,10 @@ impl World {
             return;
         }
         self.links.count("full disk");
-        let room = self.dice.faults.below(8_192);
+        let room = self.rng.faults.below(8_192);
         self.leave_room(member, room);
-        let length = self.dice.faults.between(500_000, 8_000_000);
-        self.schedule(length, Event::Mend(Mend::FullDisk(member)));
+        let length = self.rng.faults.between(500_000, 8_000_000);
+        self.schedule(length, Event::Heal(Heal::FullDisk(member)));
     }
 
     /// Leaves room for this many more bytes on a disk.
@@ -394,18 +394,18 @@ impl World {
         self.links.open_all();
         self.links.partition += 1;
         let alone = self.choose_member();
-        let dice = &mut self.dice.faults;
-        let style = dice.below(4);
+        let rng = &mut self.rng.faults;
+        let style = rng.below(4);
         let side: Vec<bool> = (0..members)
             .map(|m| {
                 if style < 2 {
                     m == alone
                 } else {
-                    dice.chance(500)
+                    rng.chance(500)
                 }
             })
             .collect();
-        let one_way = dice.chance(350);
+        let one_way = rng.chance(350);
         for (from, row) in self.links.blocked.iter_mut().enumerate() {
             for (to, blocked) in row.iter_mut().enumerate() {
                 *blocked = if one_way {
@@ -417,25 +417,25 @@ impl World {
         }
         let partition = self.links.partition;
         self.note(alone, "partition", style, u64::from(one_way));
-        let length = self.dice.faults.delay(200_000, 4_000_000);
-        self.schedule(length, Event::Mend(Mend::Partition(partition)));
+        let length = self.rng.faults.delay(200_000, 4_000_000);
+        self.schedule(length, Event::Heal(Heal::Partition(partition)));
     }
 
     /// A fault ends.
-    pub(super) fn mend(&mut self, mend: Mend) {
-        match mend {
-            Mend::Restart(member) => {
+    pub(super) fn heal(&mut self, heal: Heal) {
+        match heal {
+            Heal::Restart(member) => {
                 let machine = &self.machines[member];
                 if machine.life.is_none() && !machine.is_spare && !machine.is_removed {
                     self.restart(member);
                 }
             }
-            Mend::Partition(partition) => {
+            Heal::Partition(partition) => {
                 if partition == self.links.partition {
                     self.links.open_all();
                 }
             }
-            Mend::FullDisk(member) => self.make_room(member),
+            Heal::FullDisk(member) => self.make_room(member),
         }
     }
 
@@ -454,9 +454,9 @@ impl World {
         self.machines[member]
             .disk
             .faults(|faults| faults.failing_syncs = 0);
-        let again = self.is_safety_phase && self.plan.faults.crash && self.dice.faults.chance(100);
+        let again = self.is_safety_phase && self.plan.faults.crash && self.rng.faults.chance(100);
         if again {
-            let operations = self.dice.disk.below(8);
+            let operations = self.rng.disk.below(8);
             self.machines[member]
                 .disk
                 .faults(|faults| faults.operations_left = Some(operations));
@@ -466,9 +466,9 @@ impl World {
         if again && self.machines[member].life.is_some() {
             return self.crash(member);
         }
-        let soon = self.is_safety_phase && self.plan.faults.crash && self.dice.faults.chance(250);
+        let soon = self.is_safety_phase && self.plan.faults.crash && self.rng.faults.chance(250);
         if soon && self.machines[member].life.is_some() {
-            let delay = self.dice.faults.between(0, 300_000);
+            let delay = self.rng.faults.between(0, 300_000);
             self.after(member, delay, Moment::PowerCut);
         }
     }
@@ -483,7 +483,7 @@ impl World {
     }
 
     /// Ends all faults, for the liveness phase.
-    pub(super) fn mend_all(&mut self) {
+    pub(super) fn heal_all(&mut self) {
         self.is_safety_phase = false;
         self.links.open_all();
         self.start_members();
@@ -496,7 +496,7 @@ impl World {
             machine.disk.faults(|faults| faults.failing_syncs = 0);
             // A paused process goes on by itself, within seconds.
             if machine.life.is_none() {
-                self.schedule(0, Event::Mend(Mend::Restart(member)));
+                self.schedule(0, Event::Heal(Heal::Restart(member)));
             }
         }
     }

@@ -30,7 +30,7 @@ impl World {
     /// Schedules a turn of the owner, unless one is scheduled.
     pub(super) fn wake_owner(&mut self, member: usize) {
         if !std::mem::replace(&mut self.life(member).is_working, true) {
-            let delay = self.dice.disk.delay(5, 100);
+            let delay = self.rng.disk.delay(5, 100);
             self.after(member, delay, Moment::Turn);
         }
     }
@@ -40,7 +40,7 @@ impl World {
     pub(super) fn apply(&mut self, member: usize, job: ApplyJob) {
         let life = self.life(member);
         let is_free = !life.is_working && life.work.is_empty();
-        if !job.is_cheap || !is_free || self.dice.disk.chance(500) {
+        if !job.is_cheap || !is_free || self.rng.disk.chance(500) {
             return self.owner_input(member, Input::Apply(job));
         }
         self.owner_steps(member, vec![Input::Apply(job)]);
@@ -56,7 +56,7 @@ impl World {
         };
         if life.scheduler.is_sweeping() {
             let typical = if is_slow { 20_000 } else { 2_000 };
-            let delay = self.dice.disk.delay(100, typical);
+            let delay = self.rng.disk.delay(100, typical);
             return self.after(member, delay, Moment::Sweep);
         }
         life.is_working = false;
@@ -181,13 +181,13 @@ impl World {
                 } else {
                     self.plan.checkpoint_us.min(5_000)
                 };
-                let delay = self.dice.disk.delay(100, typical);
+                let delay = self.rng.disk.delay(100, typical);
                 self.end_at_work(member, Work::Store, delay);
                 self.after(member, delay, Moment::Stored);
             }
             Effect::Hash(job) => {
                 self.life(member).hash_running = Some(job);
-                let delay = self.dice.disk.delay(100, 2_000);
+                let delay = self.rng.disk.delay(100, 2_000);
                 self.after(member, delay, Moment::Hashed);
             }
             Effect::Swept => {}
@@ -247,7 +247,7 @@ impl World {
     pub(super) fn schedule_defragmentation(&mut self) {
         let gap = self.plan.defragment_us;
         if gap > 0 && self.is_safety_phase {
-            let wait = self.dice.housekeeping.between(gap / 4, gap * 2);
+            let wait = self.rng.housekeeping.between(gap / 4, gap * 2);
             self.schedule(wait, Event::Defragment);
         }
     }
@@ -255,7 +255,7 @@ impl World {
     /// An operator asks a random member to defragment its store, twice.
     pub(super) fn ask_for_defragmentation(&mut self) {
         self.schedule_defragmentation();
-        let member = self.dice.housekeeping.below(self.machines.len() as u64) as usize;
+        let member = self.rng.housekeeping.below(self.machines.len() as u64) as usize;
         if self.machines[member].life.is_some() {
             self.defragment_twice(member);
         }
@@ -265,7 +265,7 @@ impl World {
     pub(super) fn defragment_twice(&mut self, member: usize) {
         self.after(member, 0, Moment::Defragment);
         let wait = self
-            .dice
+            .rng
             .housekeeping
             .delay(100, 2 * self.plan.checkpoint_us);
         self.after(member, wait, Moment::Defragment);

@@ -31,7 +31,7 @@ const BUSY_LEASES: u64 = 300;
 impl World {
     pub(super) fn liveness_phase(&mut self) {
         self.note(0, "all faults end", 0, 0);
-        self.mend_all();
+        self.heal_all();
         self.check_witness_liveness();
         if self.failure.is_some() || self.is_over {
             return;
@@ -75,10 +75,10 @@ impl World {
             ));
         }
         self.run_while(SETTLE_US, |world| {
-            world.damage().is_some() || !world.is_settled()
+            world.corruption().is_some() || !world.is_settled()
         });
-        if let Some(damage) = self.damage().filter(|_| !self.is_over) {
-            return self.fail(format!("damage is not repaired: {damage}"));
+        if let Some(corruption) = self.corruption().filter(|_| !self.is_over) {
+            return self.fail(format!("damage is not repaired: {corruption}"));
         }
         if self.failure.is_none()
             && !self.is_over
@@ -89,9 +89,9 @@ impl World {
         self.watchers_must_be_done();
     }
 
-    fn damage(&self) -> Option<storage::fault::Fault> {
+    fn corruption(&self) -> Option<storage::fault::Fault> {
         let mut members = self.members().filter(|machine| !machine.is_lost);
-        members.find_map(|machine| self.damage_in_store(machine.id as usize - 1))
+        members.find_map(|machine| self.corruption_in_store(machine.id as usize - 1))
     }
 
     /// Waits until the cluster is at rest. False if it stops before.

@@ -25,7 +25,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::segments::{Revision, SegmentsOptions};
 use storage::wal::{self, Identity, SpareJob};
 
-use super::{Event, Mend, Moment, World, v2, witness};
+use super::{Event, Heal, Moment, World, v2, witness};
 use crate::plan::{ELECTION_TICKS, TICK_US};
 
 /// A computer: everything that outlives a member's process.
@@ -232,8 +232,8 @@ impl World {
         }
         self.note(member, "boot failed", 0, 0);
         self.cut_power(member);
-        let wait = self.dice.faults.between(100_000, 2_000_000);
-        self.schedule(wait, Event::Mend(Mend::Restart(member)));
+        let wait = self.rng.faults.between(100_000, 2_000_000);
+        self.schedule(wait, Event::Heal(Heal::Restart(member)));
     }
 
     fn begin(&mut self, member: usize, booted: Booted) {
@@ -300,7 +300,7 @@ impl World {
         });
         self.ledger.started(member, applied);
         self.read_durable_log(member);
-        let first_tick = self.dice.clock.below(TICK_US);
+        let first_tick = self.rng.clock.below(TICK_US);
         self.schedule(first_tick, Event::Life(member, life, Moment::Tick));
         let wanted = Input::LeaseCheckpoints(LeaseCheckpoints::Write);
         self.life(member).inbox.push_back(wanted);
@@ -311,7 +311,7 @@ impl World {
 
     fn params(&mut self, member: usize) -> Params {
         let past = self.past_at_start(member);
-        let drawn = self.dice.starts.any();
+        let drawn = self.rng.starts.any();
         let plan = &self.plan;
         let machine = &self.machines[member];
         let id = machine.id;
@@ -457,7 +457,7 @@ impl World {
         let life = self.life(member);
         life.inbox.push_back(input);
         if !std::mem::replace(&mut life.steps_scheduled, true) {
-            let delay = self.dice.clock.between(5, 60);
+            let delay = self.rng.clock.between(5, 60);
             self.after(member, delay, Moment::Step);
         }
     }
@@ -489,7 +489,7 @@ impl World {
     /// the one that has waited longest first.
     pub(super) fn wakes_after(&mut self, member: usize) -> u64 {
         let wait = self.machines[member].paused_until_us - self.now_us;
-        wait + self.dice.starts.below(1_000)
+        wait + self.rng.starts.below(1_000)
     }
 
     fn step(&mut self, member: usize) {
@@ -595,13 +595,13 @@ impl World {
         self.note(member, "stopped", 0, 0);
         // Power cut or only a killed process: after a kill, data lost by a failed sync may still be
         // readable.
-        if self.dice.disk.chance(500) {
+        if self.rng.disk.chance(500) {
             self.cut_power(member)
         } else {
             self.cut_off(member)
         }
-        let wait = self.dice.faults.between(100_000, 3_000_000);
-        self.schedule(wait, Event::Mend(Mend::Restart(member)));
+        let wait = self.rng.faults.between(100_000, 3_000_000);
+        self.schedule(wait, Event::Heal(Heal::Restart(member)));
     }
 
     // The log worker.
@@ -614,11 +614,11 @@ impl World {
         let jobs = std::mem::take(&mut life.log_waiting);
         let syncs = jobs.iter().any(|job| job.must_sync);
         life.log_running = Some(jobs);
-        let mut delay = self.dice.disk.between(5, 30);
+        let mut delay = self.rng.disk.between(5, 30);
         if syncs {
-            delay += self.dice.disk.delay(50, self.plan.sync_us);
+            delay += self.rng.disk.delay(50, self.plan.sync_us);
             if self.machines[member].slow_until_us > self.now_us {
-                delay += self.dice.disk.between(10_000, 3_000_000);
+                delay += self.rng.disk.between(10_000, 3_000_000);
             }
         }
         self.end_at_work(member, Work::Log, delay);
@@ -629,7 +629,7 @@ impl World {
     pub(super) fn end_at_work(&mut self, member: usize, work: Work, delay_us: u64) {
         let ends = &mut self.machines[member].ends_at_work;
         if let Some((_, moment)) = ends.take_if(|(ends, _)| *ends == work) {
-            let delay = self.dice.faults.below(delay_us);
+            let delay = self.rng.faults.below(delay_us);
             self.after(member, delay, moment);
         }
     }
@@ -684,7 +684,7 @@ impl World {
         }
         life.spare = life.log.spare_job();
         if life.spare.is_some() {
-            let delay = self.dice.disk.delay(200, 5_000);
+            let delay = self.rng.disk.delay(200, 5_000);
             self.after(member, delay, Moment::SpareReady);
         }
     }

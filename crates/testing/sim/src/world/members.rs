@@ -14,7 +14,7 @@ use state::membership::{ChangeContext, Member, Membership, learner_to_json};
 use storage::disk::MemDisk;
 
 use super::machine::{Life, Machine};
-use super::{Event, Mend, Moment, World};
+use super::{Event, Heal, Moment, World};
 
 /// Most machines in one world, except for replacements that a witness needs.
 pub(super) const MACHINES_MAX: usize = 14;
@@ -28,7 +28,7 @@ impl World {
     pub(super) fn schedule_change(&mut self) {
         let mean = self.plan.change_us;
         if mean > 0 && (self.plan.members >= VOTERS_MIN || self.plan.witness.is_some()) {
-            let wait = self.dice.members.between(mean / 4, mean * 2);
+            let wait = self.rng.members.between(mean / 4, mean * 2);
             self.schedule(wait, Event::Change);
         }
     }
@@ -130,7 +130,7 @@ impl World {
     /// Answer of the other members to a server that asks before it starts with an empty directory.
     /// Half of the servers do not ask.
     pub(super) fn past_at_start(&mut self, member: usize) -> PriorMembership {
-        if self.dice.members.chance(500) {
+        if self.rng.members.chance(500) {
             self.past_of(member)
         } else {
             PriorMembership::Unknown
@@ -139,7 +139,7 @@ impl World {
 
     /// Asks the other members how they list this one.
     pub(super) fn ask_past(&mut self, member: usize) {
-        let wait = self.dice.members.delay(1_000, 100_000);
+        let wait = self.rng.members.delay(1_000, 100_000);
         self.after(member, wait, Moment::PriorMembership);
     }
 
@@ -209,8 +209,8 @@ impl World {
         let goes_on = |id: &u64| self.goes_on(known, *id);
         let dispensable: Vec<u64> = voters.iter().copied().filter(goes_on).collect();
         let learners: Vec<u64> = learners.into_iter().filter(goes_on).collect();
-        let dice = &mut self.dice.members;
-        let draw = dice.below(10);
+        let rng = &mut self.rng.members;
+        let draw = rng.below(10);
         let (kind, id, is_promote) = match (lost, draw) {
             // A lost member makes room for another.
             (Some(lost), _) => (ConfChangeType::ConfChangeRemoveNode, lost, false),
@@ -231,15 +231,11 @@ impl World {
             }
             (_, 7) => {
                 let all: Vec<u64> = known.members.keys().copied().collect();
-                (
-                    ConfChangeType::ConfChangeUpdateNode,
-                    *dice.pick(&all),
-                    false,
-                )
+                (ConfChangeType::ConfChangeUpdateNode, *rng.pick(&all), false)
             }
             _ if voters.len() > VOTERS_MIN && !dispensable.is_empty() => (
                 ConfChangeType::ConfChangeRemoveNode,
-                *dice.pick(&dispensable),
+                *rng.pick(&dispensable),
                 false,
             ),
             _ => return None,
@@ -340,8 +336,8 @@ impl World {
             let machine = &mut self.machines[member];
             if machine.is_spare && known.members.contains_key(&machine.id) {
                 machine.is_spare = false;
-                let wait = self.dice.members.delay(1_000, 1_000_000);
-                self.schedule(wait, Event::Mend(Mend::Restart(member)));
+                let wait = self.rng.members.delay(1_000, 1_000_000);
+                self.schedule(wait, Event::Heal(Heal::Restart(member)));
             }
         }
     }

@@ -55,7 +55,7 @@ use storage::disk::MemDisk;
 
 use crate::checker::history::{History, Outcome};
 use crate::plan::{Options, Plan, RATE, Theme};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::trace::{Step, Trace};
 use clients::{Client, Workload};
 use faults::Links;
@@ -103,7 +103,7 @@ enum Event {
     /// Traffic between a process and the witness's store: member, number of its life, event.
     Witness(usize, u64, witness::StoreEvent),
     /// A fault ends.
-    Mend(Mend),
+    Heal(Heal),
 }
 
 /// Events inside a process.
@@ -139,7 +139,7 @@ enum Moment {
 
 /// Ends of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mend {
+enum Heal {
     /// The member starts again.
     Restart(usize),
     /// All links are open again, unless a newer partition has begun.
@@ -174,21 +174,21 @@ impl Ord for Scheduled {
 
 /// One generator per concern.
 struct DiceBox {
-    network: Dice,
-    disk: Dice,
-    clock: Dice,
-    workload: Dice,
-    watch: Dice,
-    faults: Dice,
-    snapshots: Dice,
-    transfers: Dice,
-    members: Dice,
-    starts: Dice,
-    reports: Dice,
-    listeners: Dice,
-    housekeeping: Dice,
-    v2: Dice,
-    witness: Dice,
+    network: SeededRng,
+    disk: SeededRng,
+    clock: SeededRng,
+    workload: SeededRng,
+    watch: SeededRng,
+    faults: SeededRng,
+    snapshots: SeededRng,
+    transfers: SeededRng,
+    members: SeededRng,
+    starts: SeededRng,
+    reports: SeededRng,
+    listeners: SeededRng,
+    housekeeping: SeededRng,
+    v2: SeededRng,
+    witness: SeededRng,
 }
 
 /// The simulated world.
@@ -197,7 +197,7 @@ pub struct World {
     now_us: u64,
     order: u64,
     queue: BinaryHeap<Scheduled>,
-    dice: DiceBox,
+    rng: DiceBox,
     machines: Vec<Machine>,
     links: Links,
     workload: Workload,
@@ -300,22 +300,22 @@ impl World {
             now_us: 0,
             order: 0,
             queue: BinaryHeap::new(),
-            dice: DiceBox {
-                network: Dice::new(seed, 1),
-                disk: Dice::new(seed, 2),
-                clock: Dice::new(seed, 3),
-                workload: Dice::new(seed, 4),
-                watch: Dice::new(seed, 5),
-                faults: Dice::new(seed, 6),
-                snapshots: Dice::new(seed, 7),
-                transfers: Dice::new(seed, 8),
-                members: Dice::new(seed, 9),
-                starts: Dice::new(seed, 10),
-                reports: Dice::new(seed, 11),
-                listeners: Dice::new(seed, 12),
-                housekeeping: Dice::new(seed, 13),
-                v2: Dice::new(seed, 14),
-                witness: Dice::new(seed, 15),
+            rng: DiceBox {
+                network: SeededRng::new(seed, 1),
+                disk: SeededRng::new(seed, 2),
+                clock: SeededRng::new(seed, 3),
+                workload: SeededRng::new(seed, 4),
+                watch: SeededRng::new(seed, 5),
+                faults: SeededRng::new(seed, 6),
+                snapshots: SeededRng::new(seed, 7),
+                transfers: SeededRng::new(seed, 8),
+                members: SeededRng::new(seed, 9),
+                starts: SeededRng::new(seed, 10),
+                reports: SeededRng::new(seed, 11),
+                listeners: SeededRng::new(seed, 12),
+                housekeeping: SeededRng::new(seed, 13),
+                v2: SeededRng::new(seed, 14),
+                witness: SeededRng::new(seed, 15),
             },
             machines: (1..=plan.members as u64)
                 .map(|id| Machine::new(id, MemDisk::new()))
@@ -350,11 +350,11 @@ impl World {
             self.boot(member);
         }
         for client in 0..self.plan.clients {
-            let wait = self.dice.workload.below(self.plan.think_us);
+            let wait = self.rng.workload.below(self.plan.think_us);
             self.schedule(wait, Event::Next { client });
         }
         for client in 0..self.plan.watchers {
-            let wait = self.dice.watch.below(500_000);
+            let wait = self.rng.watch.below(500_000);
             self.schedule(wait, Event::WatchNext { client });
         }
         self.schedule_fault();
@@ -403,7 +403,7 @@ impl World {
             Event::Change => self.change_members(),
             Event::Defragment => self.ask_for_defragmentation(),
             Event::Witness(member, life, event) => self.store_event(member, life, event),
-            Event::Mend(mend) => self.mend(mend),
+            Event::Heal(heal) => self.heal(heal),
         }
     }
 
@@ -459,7 +459,7 @@ impl World {
                 from + 1
             ));
         }
-        if !self.links.is_open(from, to) || self.dice.network.chance(loss) {
+        if !self.links.is_open(from, to) || self.rng.network.chance(loss) {
             self.note(
                 from,
                 "lost",
@@ -475,16 +475,16 @@ impl World {
         // would apply it twice. Peers use streams that never repeat a message. etcd relies on that
         // as well.
         let is_proposal = message.r#type() == raftpb::MessageType::MsgProp;
-        if !is_proposal && self.dice.network.chance(duplicate) {
-            let delay = self.dice.network.delay(least, typical * 4);
+        if !is_proposal && self.rng.network.chance(duplicate) {
+            let delay = self.rng.network.delay(least, typical * 4);
             self.schedule(delay, Event::Deliver(to, bytes.clone()));
         }
-        let delay = self.dice.network.delay(least, typical);
-        let misled = self.is_safety_phase && self.dice.network.chance(self.plan.network.misled);
+        let delay = self.rng.network.delay(least, typical);
+        let misled = self.is_safety_phase && self.rng.network.chance(self.plan.network.misled);
         let to = if misled {
             // The address belongs to another member by now.
 
-            self.dice.network.below(self.machines.len() as u64) as usize
+            self.rng.network.below(self.machines.len() as u64) as usize
         } else {
             to
         };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use replica::boot::{self, Booted, Params};
-use replica::repair::{self, Need, Repair};
+use replica::repair::{self, Repair, RequiredState};
 use replica::{Input, Request, Ticket, housekeeping};
 use state::ReadView;
 use storage::disk::{Disk, MemDisk};
@@ -82,8 +82,8 @@ impl Others {
 }
 
 impl Donor for Others {
-    fn damaged(&self, damage: &Fault) {
-        self.with(|shared| shared.found.push((self.member, damage.clone())));
+    fn corrupt(&self, corruption: &Fault) {
+        self.with(|shared| shared.found.push((self.member, corruption.clone())));
     }
 
     fn fetch(
@@ -114,11 +114,11 @@ impl World {
     /// Lets a member scrub a block and tend its store from time to time.
     pub(super) fn care(&mut self, member: usize) {
         let found = std::mem::take(&mut self.repairs.shared().found);
-        for (member, damage) in found {
+        for (member, corruption) in found {
             self.links.count("damage found while running");
             if !self.machines[member].has_rotted {
                 self.fail(format!(
-                    "member {} finds damage without a cause: {damage}",
+                    "member {} finds damage without a cause: {corruption}",
                     member + 1
                 ));
             }
@@ -157,17 +157,19 @@ impl World {
             self.copy_store(member, &disk, params)?;
             booted = start();
         }
-        if booted.as_ref().is_err_and(Fault::is_damage) && repair::mend_log(&disk, params)? {
+        if booted.as_ref().is_err_and(Fault::is_corruption) && repair::repair_log(&disk, params)? {
             self.links.count("log mended");
             booted = start();
         }
-        if booted.as_ref().is_err_and(Fault::is_damage)
-            && repair::mend_segments(&disk, params).is_ok_and(|mended| !mended.is_empty())
+        if booted.as_ref().is_err_and(Fault::is_corruption)
+            && repair::repair_segments(&disk, params).is_ok_and(|rebuilt| !rebuilt.is_empty())
         {
             self.links.count("segment mended");
             booted = start();
         }
-        if booted.as_ref().is_err_and(Fault::is_damage) && self.copy_store(member, &disk, params)? {
+        if booted.as_ref().is_err_and(Fault::is_corruption)
+            && self.copy_store(member, &disk, params)?
+        {
             booted = start();
         }
         if booted.is_ok() {
@@ -197,11 +199,11 @@ impl World {
         if others.is_empty() {
             return Ok(false);
         }
-        let other = *self.dice.starts.pick(&others);
+        let other = *self.rng.starts.pick(&others);
         let mut repair = Repair::begin(disk.clone(), params.clone())?;
         let least = match (repair.need(), self.machines[member].barrier) {
-            (Need::From(index), _) | (Need::Barrier, Some(index)) => index,
-            (Need::Barrier, None) => {
+            (RequiredState::From(index), _) | (RequiredState::Barrier, Some(index)) => index,
+            (RequiredState::Barrier, None) => {
                 self.propose_barrier(other, member);
                 return Ok(false);
             }
@@ -225,8 +227,8 @@ impl World {
         }
         stored?;
         self.links.count(match repair.need() {
-            Need::From(_) => "store copied",
-            Need::Barrier => "store copied behind a barrier",
+            RequiredState::From(_) => "store copied",
+            RequiredState::Barrier => "store copied behind a barrier",
         });
         let index = repair.finish()?;
         self.note(member, "store copied", other as u64 + 1, index);

@@ -8,8 +8,8 @@ use super::{Moment, World};
 impl World {
     /// The sender of a lost message may notice the loss.
     pub(super) fn may_notice_loss(&mut self, from: usize, to: usize) {
-        if self.plan.refusals && self.dice.reports.chance(100) {
-            let delay = self.dice.reports.delay(1_000, 100_000);
+        if self.plan.refusals && self.rng.reports.chance(100) {
+            let delay = self.rng.reports.delay(1_000, 100_000);
             self.after(from, delay, Moment::Unreachable(to as u64 + 1));
         }
     }
@@ -29,8 +29,8 @@ impl World {
         for member in 0..self.machines.len() {
             let is_open = self.links.is_open(member, gone) && self.links.is_open(gone, member);
             let is_up = member != gone && self.machines[member].life.is_some();
-            if is_open && is_up && self.dice.reports.chance(chance) {
-                let delay = self.dice.reports.delay(1_000, typical_us);
+            if is_open && is_up && self.rng.reports.chance(chance) {
+                let delay = self.rng.reports.delay(1_000, typical_us);
                 self.after(member, delay, Moment::Gone(gone as u64 + 1));
             }
         }
@@ -42,8 +42,8 @@ impl World {
         self.links.count("false report");
         for member in 0..self.machines.len() {
             let is_up = member != alive && self.machines[member].life.is_some();
-            if is_up && self.dice.reports.chance(700) {
-                let delay = self.dice.reports.delay(1_000, 100_000);
+            if is_up && self.rng.reports.chance(700) {
+                let delay = self.rng.reports.delay(1_000, 100_000);
                 self.after(member, delay, Moment::Gone(alive as u64 + 1));
             }
         }

@@ -34,7 +34,7 @@ pub(super) struct Survivor {
 impl World {
     /// Replaces the safety phase.
     pub(super) fn rollback_phase(&mut self) {
-        let snapshot_us = self.dice.faults.between(3_000_000, 20_000_000);
+        let snapshot_us = self.rng.faults.between(3_000_000, 20_000_000);
         let mut future = World::new(self.plan.clone());
         future.start();
         for world in [&mut *self, &mut future] {
@@ -43,7 +43,7 @@ impl World {
         }
         let fork = self.ledger.index_last();
         // After an election in the lost time, the restored members use its term again.
-        let may_reuse_term = self.dice.faults.chance(400);
+        let may_reuse_term = self.rng.faults.chance(400);
         if may_reuse_term {
             future.restart_all();
         }
@@ -67,14 +67,14 @@ impl World {
         }
         let is_term_new = survivor_term <= old_term;
         if is_term_new {
-            let entries = *self.dice.faults.pick(&[0, 0, 2 * LOST_ENTRIES]);
+            let entries = *self.rng.faults.pick(&[0, 0, 2 * LOST_ENTRIES]);
             self.commit(entries);
         } else if self.ledger.index_last() > fork + LOST_ENTRIES / 3 {
             // Only the data comparison, which is not simulated, finds a long log of a reused term.
             return;
         }
 
-        survivor.appends_from_us = self.now_us + self.dice.faults.below(5 * TICK_US);
+        survivor.appends_from_us = self.now_us + self.rng.faults.below(5 * TICK_US);
         self.survivor = Some(survivor);
         for tick in 1..=CONTACT_TICKS {
             self.step_survivor(Input::Client(Ticket(u64::MAX - tick), Request::ReadBarrier));
@@ -110,7 +110,7 @@ impl World {
 
     /// Takes a process that is up to date and between two jobs.
     fn take_survivor(&mut self, must_follow: bool) -> Option<Survivor> {
-        let member = self.dice.faults.below(self.machines.len() as u64) as usize;
+        let member = self.rng.faults.below(self.machines.len() as u64) as usize;
         let is_excluded = must_follow && self.leader() == Some(member);
         let member = (member + usize::from(is_excluded)) % self.machines.len();
         let wanted = self.ledger.index_last();

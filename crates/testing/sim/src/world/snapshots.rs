@@ -101,10 +101,10 @@ impl World {
         } else {
             0
         };
-        if !self.links.is_open(from, to) || self.dice.snapshots.chance(loss) {
+        if !self.links.is_open(from, to) || self.rng.snapshots.chance(loss) {
             return None;
         }
-        Some(self.dice.snapshots.delay(least, typical))
+        Some(self.rng.snapshots.delay(least, typical))
     }
 
     /// A slice arrives.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::Request;
-use replica::v2_watch::{Hub, Outlet, Wanted};
+use replica::v2_watch::{Hub, Outlet, WatchFilter};
 use state::v2::{Error, Event, View};
 
 use super::World;
 use super::machine::{true_us, unix_ns};
-use crate::checker::history::{self, Outcome, V2Answer, V2Change};
+use crate::checker::history::{self, Outcome, V2Change, V2Response};
 
 /// Events that have come, each with the number of the call that waits for it.
 type Come = Vec<(usize, Arc<Event>)>;
@@ -55,15 +55,15 @@ pub(super) struct Known {
 }
 
 impl Known {
-    pub fn learn(&mut self, request: &Request, answer: &V2Answer) {
+    pub fn learn(&mut self, request: &Request, answer: &V2Response) {
         match answer {
-            V2Answer::Event { index, .. } if request.wait() => self.watched_until = *index + 1,
-            V2Answer::Event {
+            V2Response::Event { index, .. } if request.wait() => self.watched_until = *index + 1,
+            V2Response::Event {
                 key,
                 value: Some(value),
                 ..
             } => self.written = (key.clone(), value.clone()),
-            V2Answer::Error { index, .. } if request.wait() => self.watched_until = *index + 1,
+            V2Response::Error { index, .. } if request.wait() => self.watched_until = *index + 1,
             _ => {}
         }
     }
@@ -71,14 +71,14 @@ impl Known {
 
 impl World {
     pub(super) fn draw_v2(&mut self) -> Request {
-        let number = self.dice.v2.below(self.plan.keys.min(8));
+        let number = self.rng.v2.below(self.plan.keys.min(8));
         let dir = if number.is_multiple_of(2) { "" } else { "d/" };
         let mut request = Request {
             path: Some(format!("/1/{dir}{number}").into()),
             time: Some(unix_ns(self.now_us)),
             ..Request::default()
         };
-        let (method, writes) = match self.dice.v2.below(100) {
+        let (method, writes) = match self.rng.v2.below(100) {
             0..40 => ("PUT", true),
             40..50 => {
                 request.prev_exist = Some(false);
@@ -92,7 +92,7 @@ impl World {
                 ("PUT", true)
             }
             60..68 => {
-                if self.dice.v2.chance(200) {
+                if self.rng.v2.chance(200) {
                     request.path = Some(Bytes::from_static(b"/1/d"));
                 }
                 request.recursive = Some(true);
@@ -112,8 +112,8 @@ impl World {
         if writes {
             self.workload.values += 1;
             request.val = Some(format!("v{}", self.workload.values).into());
-            if self.dice.v2.chance(300) {
-                let ttl_us = self.dice.v2.between(1, 4) * 1_000_000;
+            if self.rng.v2.chance(300) {
+                let ttl_us = self.rng.v2.between(1, 4) * 1_000_000;
                 request.expiration = Some(unix_ns(self.now_us + ttl_us));
             }
         }
@@ -123,7 +123,7 @@ impl World {
     /// A call that waits for an event, or gets one of the past.
     pub(super) fn watch_v2(&mut self, member: usize, op: usize, request: &Request) {
         let watchers = &mut self.life(member).v2_watchers;
-        let wanted = Wanted {
+        let wanted = WatchFilter {
             path: request.path(),
             is_recursive: request.recursive(),
             is_stream: false,
@@ -168,14 +168,14 @@ impl World {
 /// What a client makes of a result.
 pub(super) fn outcome_of(result: Result<&Event, &Error>) -> Outcome {
     Outcome::V2(match result {
-        Ok(event) => V2Answer::Event {
+        Ok(event) => V2Response::Event {
             action: event.action.name(),
             key: event.node.key.clone().into(),
             value: event.node.value.as_deref().map(Bytes::copy_from_slice),
             index: event.node.modified,
             store_index: event.index,
         },
-        Err(error) => V2Answer::Error {
+        Err(error) => V2Response::Error {
             code: error.code.number,
             index: error.index,
         },

@@ -17,7 +17,7 @@ use super::{Event, Moment, World};
 use crate::checker::history::{Watch, WatchKind, WatchMessage};
 
 /// Most wishes of one client.
-const WISHES_MAX: usize = 6;
+const SPECS_MAX: usize = 6;
 
 /// All watching clients.
 pub(super) struct Watching {
@@ -29,11 +29,11 @@ pub(super) struct Watching {
 #[derive(Default)]
 struct WatchClient {
     stream: Option<u64>,
-    wishes: Vec<Wish>,
+    specs: Vec<WatchSpec>,
 }
 
 /// A range that a client follows.
-struct Wish {
+struct WatchSpec {
     key: Bytes,
     range_end: Bytes,
     filters: Vec<i32>,
@@ -65,7 +65,7 @@ struct Stream {
 
 /// A message with an unread part, as far as the client has received it.
 struct Large {
-    rest: watch::Unread,
+    rest: watch::DeferredEvents,
     /// Encoded events that the client cannot see before their message ends, and their number.
     events: Vec<u8>,
     event_count: usize,
@@ -93,7 +93,7 @@ impl World {
         let typical = self.plan.hub_us;
         let life = self.life(member);
         if !std::mem::replace(&mut life.hub_scheduled, true) {
-            let delay = self.dice.watch.delay(5, typical);
+            let delay = self.rng.watch.delay(5, typical);
             self.after(member, delay, Moment::Hub);
         }
     }
@@ -174,11 +174,11 @@ impl World {
     }
 
     fn schedule_read(&mut self, stream: u64) {
-        let lazy = self.is_safety_phase && self.dice.watch.chance(self.plan.lazy_watchers);
+        let lazy = self.is_safety_phase && self.rng.watch.chance(self.plan.lazy_watchers);
         let delay = if lazy {
-            self.dice.watch.between(500_000, 5_000_000)
+            self.rng.watch.between(500_000, 5_000_000)
         } else {
-            self.dice.watch.delay(50, 500)
+            self.rng.watch.delay(50, 500)
         };
         self.schedule(delay, Event::WatchRead { stream });
     }
@@ -277,8 +277,8 @@ impl World {
         if message.watch_id == NO_WATCH_ID && !message.created && !message.canceled {
             let stream = &self.watching.streams[&id];
             let client = stream.client;
-            for wish in stream.by_id.values().copied().collect::<Vec<_>>() {
-                self.progress(client, wish, message.header_revision);
+            for spec in stream.by_id.values().copied().collect::<Vec<_>>() {
+                self.progress(client, spec, message.header_revision);
             }
             return;
         }
@@ -289,7 +289,7 @@ impl World {
             .expect("the stream is read");
         let client = stream.client;
         if message.created {
-            let Some(wish) = stream.creating.pop_front() else {
+            let Some(spec) = stream.creating.pop_front() else {
                 return self.fail("a watcher was created that nobody asked for");
             };
             if message.canceled {
@@ -298,15 +298,15 @@ impl World {
                     message.cancel_reason
                 ));
             }
-            stream.by_id.insert(message.watch_id, wish);
-            self.record(client, wish, message.header_revision, WatchKind::Created);
-            let wish = &mut self.watching.clients[client].wishes[wish];
-            if wish.next == 0 {
-                wish.next = message.header_revision + 1;
+            stream.by_id.insert(message.watch_id, spec);
+            self.record(client, spec, message.header_revision, WatchKind::Created);
+            let spec = &mut self.watching.clients[client].specs[spec];
+            if spec.next == 0 {
+                spec.next = message.header_revision + 1;
             }
             return;
         }
-        let Some(&wish) = stream.by_id.get(&message.watch_id) else {
+        let Some(&spec) = stream.by_id.get(&message.watch_id) else {
             if message.canceled && stream.overtaken.remove(&message.watch_id) {
                 return;
             }
@@ -323,22 +323,22 @@ impl World {
             let compact_revision = message.compact_revision;
             self.record(
                 client,
-                wish,
+                spec,
                 message.header_revision,
                 WatchKind::Canceled { compact_revision },
             );
-            let wish = &mut self.watching.clients[client].wishes[wish];
-            wish.record = None;
+            let spec = &mut self.watching.clients[client].specs[spec];
+            spec.record = None;
             // The oldest revision that is still available.
-            wish.next = wish.next.max(compact_revision);
+            spec.next = spec.next.max(compact_revision);
         } else if message.event_count == 0 {
-            self.progress(client, wish, message.header_revision);
+            self.progress(client, spec, message.header_revision);
         } else {
-            self.events(client, wish, message);
+            self.events(client, spec, message);
         }
     }
 
-    fn events(&mut self, client: usize, wish: usize, message: &Message) {
+    fn events(&mut self, client: usize, spec: usize, message: &Message) {
         let events = match pb::WatchResponse::decode(message.events.clone()) {
             Ok(response) => response.events,
             Err(error) => return self.fail(format!("a watch response does not decode: {error}")),
@@ -350,22 +350,22 @@ impl World {
         let fragment = message.fragment;
         self.record(
             client,
-            wish,
+            spec,
             message.header_revision,
             WatchKind::Events { events, fragment },
         );
-        let wish = &mut self.watching.clients[client].wishes[wish];
-        wish.next = if fragment { last } else { last + 1 };
+        let spec = &mut self.watching.clients[client].specs[spec];
+        spec.next = if fragment { last } else { last + 1 };
     }
 
-    fn progress(&mut self, client: usize, wish: usize, revision: i64) {
-        self.record(client, wish, revision, WatchKind::Progress);
-        let wish = &mut self.watching.clients[client].wishes[wish];
-        wish.next = wish.next.max(revision + 1);
+    fn progress(&mut self, client: usize, spec: usize, revision: i64) {
+        self.record(client, spec, revision, WatchKind::Progress);
+        let spec = &mut self.watching.clients[client].specs[spec];
+        spec.next = spec.next.max(revision + 1);
     }
 
-    fn record(&mut self, client: usize, wish: usize, revision: i64, kind: WatchKind) {
-        let Some(record) = self.watching.clients[client].wishes[wish].record else {
+    fn record(&mut self, client: usize, spec: usize, revision: i64, kind: WatchKind) {
+        let Some(record) = self.watching.clients[client].specs[spec].record else {
             return;
         };
         let time_us = self.now_us;
@@ -379,7 +379,7 @@ impl World {
     /// A watching client takes its next action.
     pub(super) fn watch_next(&mut self, client: usize) {
         let pause = if self.is_safety_phase {
-            self.dice.watch.delay(10_000, 1_000_000)
+            self.rng.watch.delay(10_000, 1_000_000)
         } else {
             100_000
         };
@@ -394,8 +394,8 @@ impl World {
         if !self.is_safety_phase {
             return self.watch_all(client, stream);
         }
-        match self.dice.watch.below(100) {
-            0..35 => self.wish(client, stream),
+        match self.rng.watch.below(100) {
+            0..35 => self.spec(client, stream),
             35..55 => self.watch_all(client, stream),
             55..70 => self.ask_progress(member, stream),
             70..85 => self.cancel_one(member, client, stream),
@@ -419,7 +419,7 @@ impl World {
         if alive.is_empty() {
             return;
         }
-        let member = *self.dice.watch.pick(&alive);
+        let member = *self.rng.watch.pick(&alive);
         self.watching.stream_last += 1;
         let id = self.watching.stream_last;
         let stream = Stream {
@@ -434,7 +434,7 @@ impl World {
         };
         self.watching.streams.insert(id, stream);
         self.watching.clients[client].stream = Some(id);
-        let jitter = self.dice.watch.any() as u32;
+        let jitter = self.rng.watch.any() as u32;
         self.hub_input(
             member,
             watch::Input::Open {
@@ -447,76 +447,76 @@ impl World {
 
     /// Creates a wish: from now on, from the past, from the last compaction, or from a future
     /// revision.
-    fn wish(&mut self, client: usize, stream: u64) {
+    fn spec(&mut self, client: usize, stream: u64) {
         let (newest, compacted, keys) = (
             self.workload.revision,
             self.workload.compacted,
             self.plan.keys,
         );
-        if self.watching.clients[client].wishes.len() == WISHES_MAX {
+        if self.watching.clients[client].specs.len() == SPECS_MAX {
             // Drop an old wish that has no watcher. Only the last one can go, because streams refer
             // to wishes by index.
-            let wishes = &mut self.watching.clients[client].wishes;
-            let Some(old) = wishes.iter().position(|wish| wish.record.is_none()) else {
+            let specs = &mut self.watching.clients[client].specs;
+            let Some(old) = specs.iter().position(|spec| spec.record.is_none()) else {
                 return;
             };
-            if old + 1 != wishes.len() {
+            if old + 1 != specs.len() {
                 return;
             }
-            wishes.pop();
+            specs.pop();
         }
-        let dice = &mut self.dice.watch;
-        let (key, range_end) = World::span(dice, keys);
-        let next = match dice.below(10) {
+        let rng = &mut self.rng.watch;
+        let (key, range_end) = World::span(rng, keys);
+        let next = match rng.below(10) {
             0..3 => 0,
             3..6 => compacted.max(1),
-            6 | 7 => (newest - dice.below(20) as i64).max(1),
-            8 => newest + dice.below(10) as i64,
+            6 | 7 => (newest - rng.below(20) as i64).max(1),
+            8 => newest + rng.below(10) as i64,
             _ => 1,
         };
-        let filters = if dice.chance(200) {
-            vec![dice.below(2) as i32]
+        let filters = if rng.chance(200) {
+            vec![rng.below(2) as i32]
         } else {
             Vec::new()
         };
-        let wish = Wish {
+        let spec = WatchSpec {
             key,
             range_end,
             filters,
-            prev_kv: dice.chance(400),
-            fragment: dice.chance(200),
-            progress_notify: dice.chance(500),
+            prev_kv: rng.chance(400),
+            fragment: rng.chance(200),
+            progress_notify: rng.chance(500),
             next,
             record: None,
         };
-        self.watching.clients[client].wishes.push(wish);
-        let wish = self.watching.clients[client].wishes.len() - 1;
-        self.create(client, stream, wish);
+        self.watching.clients[client].specs.push(spec);
+        let spec = self.watching.clients[client].specs.len() - 1;
+        self.create(client, stream, spec);
     }
 
     /// Tries all wishes that have no watcher.
     fn watch_all(&mut self, client: usize, stream: u64) {
-        for wish in 0..self.watching.clients[client].wishes.len() {
-            if self.watching.clients[client].wishes[wish].record.is_none() {
-                self.create(client, stream, wish);
+        for spec in 0..self.watching.clients[client].specs.len() {
+            if self.watching.clients[client].specs[spec].record.is_none() {
+                self.create(client, stream, spec);
             }
         }
     }
 
     fn create(&mut self, client: usize, id: u64, number: usize) {
         let member = self.watching.streams[&id].member;
-        let wish = &mut self.watching.clients[client].wishes[number];
+        let spec = &mut self.watching.clients[client].specs[number];
         let request = pb::WatchCreateRequest {
-            key: wish.key.clone(),
-            range_end: wish.range_end.clone(),
-            start_revision: wish.next,
-            progress_notify: wish.progress_notify,
-            filters: wish.filters.clone(),
-            prev_kv: wish.prev_kv,
+            key: spec.key.clone(),
+            range_end: spec.range_end.clone(),
+            start_revision: spec.next,
+            progress_notify: spec.progress_notify,
+            filters: spec.filters.clone(),
+            prev_kv: spec.prev_kv,
             watch_id: 0,
-            fragment: wish.fragment,
+            fragment: spec.fragment,
         };
-        wish.record = Some(self.history.watches.len());
+        spec.record = Some(self.history.watches.len());
         self.history.watches.push(Watch {
             member: member as u64 + 1,
             call_us: self.now_us,
@@ -560,7 +560,7 @@ impl World {
         if ids.is_empty() {
             return;
         }
-        let watch_id = *self.dice.watch.pick(&ids);
+        let watch_id = *self.rng.watch.pick(&ids);
         self.note(member, "cancel", client as u64, watch_id as u64);
         self.hub_input(
             member,
@@ -578,8 +578,8 @@ impl World {
         };
         let client = &mut self.watching.clients[stream.client];
         client.stream = None;
-        for wish in &mut client.wishes {
-            wish.record = None;
+        for spec in &mut client.specs {
+            spec.record = None;
         }
     }
 
@@ -604,11 +604,11 @@ impl World {
             .streams
             .values()
             .all(|stream| stream.queue.is_empty() && stream.creating.is_empty());
-        let wishes = self
+        let specs = self
             .watching
             .clients
             .iter()
-            .flat_map(|client| &client.wishes);
+            .flat_map(|client| &client.specs);
         let hubs = self
             .machines
             .iter()
@@ -616,18 +616,18 @@ impl World {
         let behind = hubs
             .map(|life| life.hub.stats().behind + life.hub_inbox.len())
             .sum::<usize>();
-        streams && behind == 0 && wishes.into_iter().all(|wish| wish.record.is_some())
+        streams && behind == 0 && specs.into_iter().all(|spec| spec.record.is_some())
     }
 
     /// Requires that every open watcher has received everything.
     pub(super) fn watchers_must_be_done(&mut self) {
-        for wish in self
+        for spec in self
             .watching
             .clients
             .iter()
-            .flat_map(|client| &client.wishes)
+            .flat_map(|client| &client.specs)
         {
-            if let Some(record) = wish.record {
+            if let Some(record) = spec.record {
                 self.history.watches[record].must_reach = i64::MAX;
             }
         }

@@ -801,13 +801,13 @@ fn a_review_cancels_the_watchers_whose_ranges_are_refused() {
         bed.create(1, request);
     }
     bed.lines(1);
-    let refuses = |key: &[u8], range_end: &[u8]| match (key, range_end) {
+    let access_check = |key: &[u8], range_end: &[u8]| match (key, range_end) {
         (b"a", b"") | (b"b", b"\0") => None,
         _ => Some("denied".into()),
     };
     bed.step(Input::Review {
         stream: StreamId(1),
-        refuses: Refuses(Box::new(refuses)),
+        access_check: AccessCheck(Box::new(access_check)),
     });
     assert_eq!(bed.lines(1), ["denied 1 @1", "denied 2 @1"]);
     bed.txn(&[put("a", "1"), put("b", "1")]);

@@ -42,7 +42,7 @@ fn after_deletion(limits: Limits, requests: impl IntoIterator<Item = WatchCreate
     bed
 }
 
-fn first_unread(bed: &Bed) -> Unread {
+fn first_unread(bed: &Bed) -> DeferredEvents {
     let unread = bed.queues[&StreamId(1)][0].unread.clone();
     *unread.expect("the events are unread")
 }
@@ -197,8 +197,8 @@ fn a_compaction_fails_the_rest_of_a_message_only_if_it_takes_something_of_it() {
         unread.read_on(&bed.store.view()).expect("a first piece");
         bed.txn(&[put("z", "1")]);
         bed.compact(compacted);
-        let piece = unread.read_on(&bed.store.view());
-        assert_eq!(piece.is_ok(), is_readable, "{prev_kv} {compacted}");
+        let chunk = unread.read_on(&bed.store.view());
+        assert_eq!(chunk.is_ok(), is_readable, "{prev_kv} {compacted}");
     }
 }
 

@@ -385,17 +385,17 @@ impl Bed {
         };
         let (length, mut events, mut event_count) = (unread.len(), Vec::new(), 0);
         while !unread.is_empty() {
-            let Ok(piece) = unread.read_on(&self.store.view()) else {
+            let Ok(chunk) = unread.read_on(&self.store.view()) else {
                 assert!(unread.is_overtaken(self.store.compacted), "{unread:?}");
                 return false;
             };
-            events.extend_from_slice(&piece.events);
-            event_count += piece.event_count;
-            if unread.is_fragmented() && piece.event_count > 0 {
+            events.extend_from_slice(&chunk.events);
+            event_count += chunk.event_count;
+            if unread.is_fragmented() && chunk.event_count > 0 {
                 received.push(Message {
                     fragment: !unread.is_empty(),
-                    events: piece.events,
-                    event_count: piece.event_count,
+                    events: chunk.events,
+                    event_count: chunk.event_count,
                     ..whole.clone()
                 });
             }

@@ -8,9 +8,9 @@
 use super::*;
 use proto::etcdserverpb::watch_create_request::FilterType;
 
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     /// A number below `n`.
     fn roll(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -70,7 +70,7 @@ impl Watch {
 
 struct Model {
     bed: Bed,
-    dice: Dice,
+    rng: SeededRng,
     /// Creations without an answer, by stream, in order.
     asked: BTreeMap<u64, Vec<(WatchCreateRequest, i64)>>,
     watches: BTreeMap<(u64, i64), Watch>,
@@ -81,24 +81,24 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Model {
-        let mut dice = Dice(seed);
+        let mut rng = SeededRng(seed);
         let limits = Limits {
-            stream_messages: 1 + dice.roll(6) as usize,
-            stream_bytes: 200 + dice.roll(2000) as usize,
-            total_bytes: 500 + dice.roll(5000) as usize,
+            stream_messages: 1 + rng.roll(6) as usize,
+            stream_bytes: 200 + rng.roll(2000) as usize,
+            total_bytes: 500 + rng.roll(5000) as usize,
             hard_bytes: [usize::MAX, 300, 2000][seed as usize % 3],
             small_bytes: 40,
             stall_us: u64::MAX,
             stream_answers: 1000,
-            message_bytes: 80 + dice.roll(400) as usize,
-            slice_events: 1 + dice.roll(20) as usize,
-            slice_bytes: 1 + dice.roll(500) as usize,
+            message_bytes: 80 + rng.roll(400) as usize,
+            slice_events: 1 + rng.roll(20) as usize,
+            slice_bytes: 1 + rng.roll(500) as usize,
             progress_interval_us: 1000,
             ..Limits::default()
         };
         Model {
             bed: Bed::with(limits),
-            dice,
+            rng,
             asked: BTreeMap::new(),
             watches: BTreeMap::new(),
             opened: 0,
@@ -107,30 +107,30 @@ impl Model {
     }
 
     fn act(&mut self) {
-        match self.dice.roll(24) {
+        match self.rng.roll(24) {
             0..8 => self.write(),
             8..12 => self.bed.publish(),
             12 => self.compact(),
-            13 if self.dice.one_in(4) => self.bed.publish_jump(),
+            13 if self.rng.one_in(4) => self.bed.publish_jump(),
             14 if self.asked.len() < 4 => {
                 self.opened += 1;
                 self.asked.insert(self.opened, Vec::new());
                 self.bed.open(self.opened);
             }
-            15 if self.dice.one_in(10) => self.close(),
+            15 if self.rng.one_in(10) => self.close(),
             16 | 17 => self.create(),
-            18 if self.dice.one_in(3) => self.cancel(),
+            18 if self.rng.one_in(3) => self.cancel(),
             19 => {
                 let stream = self.stream();
                 self.bed.progress(stream);
             }
             20 => {
-                self.bed.now.monotonic_us += self.dice.roll(400);
+                self.bed.now.monotonic_us += self.rng.roll(400);
                 self.bed.step(Input::Tick);
             }
             21 if self.bed.wants_turn => self.bed.step(Input::Tick),
             22 | 23 => {
-                let (stream, count) = (self.stream(), 1 + self.dice.roll(5) as usize);
+                let (stream, count) = (self.stream(), 1 + self.rng.roll(5) as usize);
                 self.read(stream, count);
             }
             _ => {}
@@ -138,19 +138,19 @@ impl Model {
     }
 
     fn stream(&mut self) -> u64 {
-        let nth = self.dice.roll(self.asked.len().max(1) as u64) as usize;
+        let nth = self.rng.roll(self.asked.len().max(1) as u64) as usize;
         self.asked.keys().nth(nth).copied().unwrap_or(0)
     }
 
     fn write(&mut self) {
         let mut ops: BTreeMap<String, Op> = BTreeMap::new();
-        let more = if self.dice.one_in(10) { 12 } else { 3 };
-        for _ in 0..1 + self.dice.roll(more) * self.dice.roll(2) {
-            let key = self.dice.key();
-            let op = if self.dice.one_in(3) {
+        let more = if self.rng.one_in(10) { 12 } else { 3 };
+        for _ in 0..1 + self.rng.roll(more) * self.rng.roll(2) {
+            let key = self.rng.key();
+            let op = if self.rng.one_in(3) {
                 delete(&key)
             } else {
-                put(&key, &"v".repeat(self.dice.roll(40) as usize))
+                put(&key, &"v".repeat(self.rng.roll(40) as usize))
             };
             ops.insert(key, op);
         }
@@ -158,9 +158,9 @@ impl Model {
     }
 
     fn compact(&mut self) {
-        if self.dice.one_in(3) {
+        if self.rng.one_in(3) {
             let room = self.bed.store.revision - self.bed.store.compacted;
-            self.bed.store.compacted += self.dice.roll(room as u64 + 1) as i64;
+            self.bed.store.compacted += self.rng.roll(room as u64 + 1) as i64;
             self.bed.publish();
         }
     }
@@ -185,32 +185,32 @@ impl Model {
             return;
         };
         let revision = self.bed.store.revision;
-        let start_revision = match self.dice.roll(4) {
+        let start_revision = match self.rng.roll(4) {
             0 => 0,
             1 => revision + 1,
-            2 => (revision - self.dice.roll(30) as i64).max(1),
-            _ => revision + self.dice.roll(10) as i64,
+            2 => (revision - self.rng.roll(30) as i64).max(1),
+            _ => revision + self.rng.roll(10) as i64,
         };
-        let (key, end) = (self.dice.key(), self.dice.key());
-        let mut request = match self.dice.roll(4) {
+        let (key, end) = (self.rng.key(), self.rng.key());
+        let mut request = match self.rng.roll(4) {
             0 => on(&key),
             1 => all(),
             2 => range(&key, "\0"),
             _ => range(&key, &end),
         };
         request.start_revision = start_revision;
-        request.prev_kv = self.dice.one_in(3);
-        request.fragment = self.dice.one_in(4);
-        request.progress_notify = self.dice.one_in(2);
-        if self.dice.one_in(5) {
-            request.filters = vec![self.dice.roll(2) as i32];
+        request.prev_kv = self.rng.one_in(3);
+        request.fragment = self.rng.one_in(4);
+        request.progress_notify = self.rng.one_in(2);
+        if self.rng.one_in(5) {
+            request.filters = vec![self.rng.roll(2) as i32];
         }
         asked.push((request.clone(), revision));
         self.bed.create_at(stream, request, revision);
     }
 
     fn cancel(&mut self) {
-        let nth = self.dice.roll(self.watches.len().max(1) as u64) as usize;
+        let nth = self.rng.roll(self.watches.len().max(1) as u64) as usize;
         if let Some(&(stream, watch_id)) = self.watches.keys().nth(nth) {
             self.bed.cancel(stream, watch_id);
         }

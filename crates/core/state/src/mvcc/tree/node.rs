@@ -452,7 +452,7 @@ impl<V: Clone + Weight> Inner<V> {
                 last
             }
         };
-        self.mend(at.saturating_sub(1), last, seen);
+        self.rebalance(at.saturating_sub(1), last, seen);
         assert_eq!(self.separators.len() + 1, self.children.len());
         let shape = if self.children.len() > INNER_MAX {
             Shape::Split(vec![self.split()])
@@ -479,10 +479,10 @@ impl<V: Clone + Weight> Inner<V> {
 
     /// Joins or rebalances neighbours from child `first` to child `last` if one of them is too
     /// small.
-    fn mend(&mut self, first: usize, mut last: usize, seen: Seen) {
+    fn rebalance(&mut self, first: usize, mut last: usize, seen: Seen) {
         let mut at = first;
         while at < last && at + 1 < self.children.len() {
-            if self.mend_pair(at, seen) {
+            if self.rebalance_pair(at, seen) {
                 last -= 1;
             } else {
                 at += 1;
@@ -491,7 +491,7 @@ impl<V: Clone + Weight> Inner<V> {
     }
 
     /// Joins or rebalances the children at `at` and `at + 1`. Returns true if they were joined.
-    fn mend_pair(&mut self, at: usize, seen: Seen) -> bool {
+    fn rebalance_pair(&mut self, at: usize, seen: Seen) -> bool {
         let (joined, sibling) = match (&self.children[at].node, &self.children[at + 1].node) {
             (Node::Leaf(left), Node::Leaf(right)) if left.should_join(right) => {
                 (Child::leaf(left.joined(right, seen)), None)
@@ -546,7 +546,7 @@ impl<V: Clone + Weight> Inner<V> {
             children,
         };
         let seam = self.children.len() - 1;
-        joined.mend(seam, seam + 1, seen);
+        joined.rebalance(seam, seam + 1, seen);
         joined
     }
 

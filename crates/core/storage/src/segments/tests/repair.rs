@@ -7,7 +7,7 @@ use crate::disk::Open;
 struct Others(Vec<SegmentsView>);
 
 impl Donor for Others {
-    fn damaged(&self, _: &Fault) {}
+    fn corrupt(&self, _: &Fault) {}
 
     fn fetch(
         &self,
@@ -32,7 +32,7 @@ fn scrub(view: &SegmentsView) {
 
 /// Does what the owner of a store does about marked files. Returns the number of repairs.
 fn repair(disk: &MemDisk, segments: &mut Segments) -> Result<usize, Fault> {
-    if segments.seal_damaged() {
+    if segments.seal_corrupt() {
         flush(disk, segments);
     }
     let mut repairs = 0;
@@ -61,9 +61,9 @@ fn store(disk: &MemDisk) -> (Segments, Vec<Record>, Vec<PathBuf>) {
 }
 
 #[test]
-fn any_damage_of_any_file_is_found_read_around_and_repaired() {
-    let (sound, ..) = store(&MemDisk::new());
-    let damages: [fn(&MemDisk, &Path, u64); 6] = [
+fn any_corruption_of_any_file_is_found_read_around_and_repaired() {
+    let (intact, ..) = store(&MemDisk::new());
+    let corruptions: [fn(&MemDisk, &Path, u64); 6] = [
         |disk, path, _| assert!(disk.flip_bit(path, 13, 0)),
         |disk, path, _| assert!(disk.flip_bit(path, 100, 0)),
         |disk, path, length| assert!(disk.flip_bit(path, length * 2 / 3, 3)),
@@ -76,17 +76,17 @@ fn any_damage_of_any_file_is_found_read_around_and_repaired() {
         },
         |disk, path, _| disk.remove(path).unwrap(),
     ];
-    for (kind, damage) in damages.iter().enumerate() {
+    for (kind, corruption) in corruptions.iter().enumerate() {
         for file in 0..3 {
             let disk = MemDisk::new();
             let (mut segments, records, paths) = store(&disk);
             segments
                 .view()
-                .repair_from(Arc::new(Others(vec![sound.view()])));
+                .repair_from(Arc::new(Others(vec![intact.view()])));
             scrub(&segments.view());
             assert_eq!(repair(&disk, &mut segments), Ok(0));
             let length = disk.open(&paths[file], Open::Read).unwrap().len().unwrap();
-            damage(&disk, &paths[file], length);
+            corruption(&disk, &paths[file], length);
             scrub(&segments.view());
             assert_eq!(read_in_every_way(&segments.view()).unwrap(), records);
             assert_eq!(
@@ -95,7 +95,7 @@ fn any_damage_of_any_file_is_found_read_around_and_repaired() {
                 "damage {kind} of file {file}"
             );
             let ends = flush(&disk, &mut segments);
-            assert_eq!(verified(&disk, &ends, 0).damage, []);
+            assert_eq!(verified(&disk, &ends, 0).corruption, []);
             let alone = reopen(&disk, &ends, small()).unwrap();
             assert_eq!(read_in_every_way(&alone.view()).unwrap(), records);
         }
@@ -103,7 +103,7 @@ fn any_damage_of_any_file_is_found_read_around_and_repaired() {
 }
 
 #[test]
-fn members_that_are_all_damaged_repair_each_other() {
+fn members_that_are_all_corrupt_repair_each_other() {
     let disks = [MemDisk::new(), MemDisk::new()];
     let mut stores = disks.each_ref().map(store);
     for (at, offset) in [(0, 100), (1, 400)] {
@@ -133,14 +133,14 @@ fn another_value_is_no_copy_and_only_a_reader_stops_the_member_for_lack_of_one()
     own.view().repair_from(Arc::new(Others(vec![odd.view()])));
     assert!(disk.flip_bit(own.frozen[0].path(), 100, 0));
     scrub(&own.view());
-    assert!(repair(&disk, &mut own).unwrap_err().is_damage());
+    assert!(repair(&disk, &mut own).unwrap_err().is_corruption());
     assert_eq!(repair(&disk, &mut own), Ok(0), "it rests");
     assert_eq!(own.view().fault(), None);
     assert!(own.view().read(rev(2)).is_err() && own.view().fault().is_some());
 }
 
 #[test]
-fn a_damaged_record_that_is_dead_needs_no_copy() {
+fn a_corrupt_record_that_is_dead_needs_no_copy() {
     let disk = MemDisk::new();
     let (mut segments, _, paths) = store(&disk);
     let first = segments.unsealed().first().unwrap();
@@ -148,7 +148,7 @@ fn a_damaged_record_that_is_dead_needs_no_copy() {
     scrub(&segments.view());
     assert_eq!(repair(&disk, &mut segments), Ok(1));
     let ends = flush(&disk, &mut segments);
-    assert_eq!(verified(&disk, &ends, 0).damage, []);
+    assert_eq!(verified(&disk, &ends, 0).corruption, []);
 }
 
 /// The bytes of a file.
@@ -164,34 +164,36 @@ fn headers_and_footers_are_made_again_from_sound_records_only() {
     let disk = MemDisk::new();
     let (mut segments, _, paths) = store(&disk);
     let ends = flush(&disk, &mut segments);
-    let mended = |disk: &MemDisk, salt| {
+    let rebuilt = |disk: &MemDisk, salt| {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        mend(&disk, Path::new(DIR), &ends, salt).unwrap().len()
+        rebuild_metadata(&disk, Path::new(DIR), &ends, salt)
+            .unwrap()
+            .len()
     };
-    assert_eq!(mended(&disk, 7), 0);
+    assert_eq!(rebuilt(&disk, 7), 0);
     for (path, end) in paths.iter().zip(&ends) {
-        let sound = content(&disk, path);
-        let footer = [end.end, end.end + 17, sound.len() as u64 - 1];
+        let intact = content(&disk, path);
+        let footer = [end.end, end.end + 17, intact.len() as u64 - 1];
         for at in (0..32)
             .step_by(5)
             .chain(footer.into_iter().filter(|_| end.sealed))
         {
-            let damaged = disk.fork();
-            assert!(damaged.flip_bit(path, at, 2));
-            assert_eq!(mended(&damaged, 8), 0, "the records of another member");
-            let beyond_repair = damaged.fork();
+            let corrupt = disk.fork();
+            assert!(corrupt.flip_bit(path, at, 2));
+            assert_eq!(rebuilt(&corrupt, 8), 0, "the records of another member");
+            let beyond_repair = corrupt.fork();
             assert!(beyond_repair.flip_bit(path, end.end / 2, 0));
             let before = content(&beyond_repair, path);
-            assert_eq!(mended(&beyond_repair, 7), 0);
+            assert_eq!(rebuilt(&beyond_repair, 7), 0);
             assert!(content(&beyond_repair, path) == before);
-            assert_eq!(mended(&damaged, 7), 1, "byte {at} of {path:?}");
-            assert!(content(&damaged, path) == sound, "byte {at} of {path:?}");
+            assert_eq!(rebuilt(&corrupt, 7), 1, "byte {at} of {path:?}");
+            assert!(content(&corrupt, path) == intact, "byte {at} of {path:?}");
         }
         let cut = disk.fork();
         let file = cut.open(path, Open::Write).unwrap();
         file.set_len(end.end).unwrap();
-        assert_eq!(mended(&cut, 7), usize::from(end.sealed));
-        assert!(content(&cut, path) == sound);
+        assert_eq!(rebuilt(&cut, 7), usize::from(end.sealed));
+        assert!(content(&cut, path) == intact);
     }
 }
 

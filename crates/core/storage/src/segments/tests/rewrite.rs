@@ -35,7 +35,7 @@ fn rewriting_gives_the_space_of_the_dead_back() {
         mains(&reopen(&disk, &ends, small()).unwrap().view(), 0, 1000),
         expected
     );
-    assert!(verified(&disk, &ends, 0).damage.is_empty());
+    assert!(verified(&disk, &ends, 0).corruption.is_empty());
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn the_segment_being_written_gives_its_space_back_when_it_is_sealed_early() {
     assert!(segments.total_bytes() < before / 2);
     let kept: Vec<i64> = (90..=100).collect();
     assert_eq!(mains(&segments.view(), 0, 200), kept);
-    assert!(verified(&disk, &ends, 0).damage.is_empty());
+    assert!(verified(&disk, &ends, 0).corruption.is_empty());
     let reopened = reopen(&disk, &ends, SegmentsOptions::default()).unwrap();
     assert_eq!(mains(&reopened.view(), 0, 200), kept);
 }
@@ -281,7 +281,7 @@ fn large_records_are_compressed_and_all_are_read_in_every_way() {
         segments.total_bytes().abs_diff(plain) < 1_000,
         "the quota counts plain bytes"
     );
-    assert!(verified(&disk, &ends, 0).damage.is_empty());
+    assert!(verified(&disk, &ends, 0).corruption.is_empty());
     let mut again = reopen(&disk, &ends, small()).unwrap();
     assert_eq!(pack_all(&mut again), 0, "each segment is tried once");
     for view in [segments.view(), again.view()] {

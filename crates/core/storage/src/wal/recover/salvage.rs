@@ -11,7 +11,7 @@ use proto::raftpb::{Entry, HardState};
 use super::{Scanner, Segment};
 use crate::disk::{Disk, Open};
 use crate::planted;
-use crate::wal::record::{self, Chain, HEADER_BYTES, Kind, Opening};
+use crate::wal::record::{self, Chain, HEADER_BYTES, Kind, SegmentHeader};
 use crate::wal::segment::Name;
 
 /// All of a log that matters beside a store.
@@ -62,7 +62,7 @@ pub fn salvage(disk: &dyn Disk, dir: &Path, applied: u64) -> Option<Salvaged> {
             known = Known::default();
             known.indexes = Some((opening.first_index, opening.first_index));
         }
-        let segment = scanner.sound_end(&opening, &mut known, applied)?;
+        let segment = scanner.intact_end(&opening, &mut known, applied)?;
         if position + 1 == names.len() {
             let tail = scanner.judge_tail(&segment, 0).ok().map(drop);
             planted!(DamagedLogIsCut: tail = Some(()));
@@ -79,7 +79,12 @@ pub fn salvage(disk: &dyn Disk, dir: &Path, applied: u64) -> Option<Salvaged> {
 
 impl Scanner<'_> {
     /// Reads all records. Behind damage it forgets what it knew, and goes on.
-    fn sound_end(&mut self, opening: &Opening, known: &mut Known, applied: u64) -> Option<Segment> {
+    fn intact_end(
+        &mut self,
+        opening: &SegmentHeader,
+        known: &mut Known,
+        applied: u64,
+    ) -> Option<Segment> {
         let mut segment = Segment {
             name: self.name.to_owned(),
             opening: *opening,
@@ -116,7 +121,7 @@ impl Scanner<'_> {
 impl Known {
     fn add(&mut self, kind: Kind, payload: &[u8], applied: u64) -> Option<()> {
         match kind {
-            Kind::Opening => {}
+            Kind::SegmentHeader => {}
             Kind::HardState => self.hard_state = Some(record::decode_hard_state(payload)?),
             Kind::Marker => {
                 let marker = record::decode_marker(payload)?;

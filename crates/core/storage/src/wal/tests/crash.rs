@@ -6,7 +6,7 @@
 
 use super::*;
 use crate::disk::enumerate::{Limits, Rng, crash_states};
-use crate::disk::memory::NoRoom;
+use crate::disk::memory::DiskFull;
 use crate::planted::{Defect, choose};
 
 /// Expected content of a log.
@@ -357,7 +357,7 @@ fn enumerate(seed: u64, steps: usize, options: &Options, states_max: u64, again:
 
 /// The same on a disk that runs out of room again and again.
 fn enumerate_on(
-    no_room: Option<NoRoom>,
+    no_room: Option<DiskFull>,
     seed: u64,
     steps: usize,
     options: &Options,
@@ -480,7 +480,7 @@ fn no_crash_loses_a_promise_or_invents_an_entry() {
 fn no_crash_loses_a_promise_while_overwrites_syncs_and_renames_lack_room() {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
     for seed in 300..312 {
-        let no_room = NoRoom {
+        let no_room = DiskFull {
             after: seed % 5,
             only_syncs: seed % 2 == 0,
             error: [StorageFull, QuotaExceeded][seed as usize / 2 % 2],

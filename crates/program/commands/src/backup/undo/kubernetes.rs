@@ -12,7 +12,7 @@ use cli::flags::{Given as _, list, text};
 use client::concurrency::end_of_prefix;
 
 use super::selection::Span;
-use crate::backup::changes::Moment;
+use crate::backup::changes::KeySource;
 use crate::backup::source::is_given;
 
 /// Bounds the search below a prefix that does not belong to Kubernetes.
@@ -70,8 +70,8 @@ impl Namespaces {
     /// Fails for a namespace that had no keys in the past: the undo could only delete it.
     pub(super) async fn spans(
         &self,
-        past: Moment<'_>,
-        present: Moment<'_>,
+        past: KeySource<'_>,
+        present: KeySource<'_>,
     ) -> Result<BTreeSet<Span>, CommandError> {
         let mut spans = BTreeSet::new();
         if self.names.is_empty() {
@@ -103,7 +103,7 @@ impl Namespaces {
     }
 
     /// The key prefix of each resource type. Reads one key of each, and skips the rest.
-    async fn resources(&self, moment: Moment<'_>) -> Result<BTreeSet<Vec<u8>>, CommandError> {
+    async fn resources(&self, moment: KeySource<'_>) -> Result<BTreeSet<Vec<u8>>, CommandError> {
         let (mut rest, mut found) = (Span::prefix(self.root.as_str()).range(), BTreeSet::new());
         for _ in 0..RESOURCES_MAX {
             let Some(key) = moment.first_key(rest.clone()).await? else {

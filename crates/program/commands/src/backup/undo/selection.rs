@@ -11,7 +11,7 @@ use proto::etcdserverpb::RangeRequest;
 use state::v2;
 
 use super::kubernetes::Namespaces;
-use crate::backup::changes::Moment;
+use crate::backup::changes::KeySource;
 
 const V2_ADVICE: &str = "undo covers only v3 keys; recover v2 keys with `quorate backup restore`";
 
@@ -50,7 +50,7 @@ impl Span {
         }
     }
 
-    pub(super) async fn has_keys(&self, moment: Moment<'_>) -> Result<bool, CommandError> {
+    pub(super) async fn has_keys(&self, moment: KeySource<'_>) -> Result<bool, CommandError> {
         let first = moment.first_key(self.range()).await;
         Ok(first
             .map_err(|why| why.within(&format!("cannot read {self}")))?
@@ -58,10 +58,10 @@ impl Span {
     }
 
     /// Whether a v2 key or directory has this name. Only backups have the history of v2 keys.
-    fn names_v2_node(&self, moment: Moment<'_>) -> bool {
+    fn names_v2_node(&self, moment: KeySource<'_>) -> bool {
         let path = v2::clean(&[v2::KEYS.as_bytes(), b"/", &self.key].concat());
         path.len() > v2::KEYS.len()
-            && matches!(moment, Moment::Restored(view) if view.v2().contains(&path))
+            && matches!(moment, KeySource::Restored(view) if view.v2().contains(&path))
     }
 }
 
@@ -133,8 +133,8 @@ impl Selection {
     /// Returns disjoint spans, and reports each flag that selects nothing.
     pub(super) async fn resolve(
         self,
-        past: Moment<'_>,
-        present: Moment<'_>,
+        past: KeySource<'_>,
+        present: KeySource<'_>,
     ) -> Result<Vec<Span>, CommandError> {
         for span in &self.spans {
             let has_keys = span.has_keys(present).await? || span.has_keys(past).await?;

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use config::{Config, Level, Note};
+use config::{Config, Level, LogRecord};
 use storage::datadir::Layout;
 
 use super::{bitnami, may_have_data};
@@ -37,7 +37,7 @@ impl Volumes {
     }
 
     /// Points relative data and WAL directories at existing data, or else at a volume.
-    pub(super) fn resolve(&self, config: &mut Config) -> Result<Vec<Note>, String> {
+    pub(super) fn resolve(&self, config: &mut Config) -> Result<Vec<LogRecord>, String> {
         // A working directory that the user set also applied to the previous image.
         if !std::env::current_dir().is_ok_and(|dir| dir == Path::new(WORKING_DIR)) {
             return Ok(Vec::new());
@@ -55,7 +55,7 @@ impl Volumes {
         option: &str,
         dir: &mut PathBuf,
         has_data: fn(&Path) -> bool,
-    ) -> Result<Option<Note>, String> {
+    ) -> Result<Option<LogRecord>, String> {
         if dir.is_absolute() {
             return Ok(None);
         }
@@ -83,7 +83,7 @@ impl Volumes {
                     dir.display()
                 );
                 dir.clone_from(only);
-                Ok(Some(Note::new(Level::Warn, text)))
+                Ok(Some(LogRecord::new(Level::Warn, text)))
             }
             _ => Ok(None),
         }
@@ -106,7 +106,7 @@ impl Volumes {
     }
 
     /// Returns a warning for each directory that is deleted with the container.
-    pub(super) fn warnings(&self, config: &Config) -> Vec<Note> {
+    pub(super) fn warnings(&self, config: &Config) -> Vec<LogRecord> {
         let warn = |dir: &PathBuf| {
             let text = format!(
                 "{} is not on a volume, so its data is lost when the container is replaced; mount \
@@ -114,7 +114,7 @@ impl Volumes {
                  docs/upgrading.md)",
                 normalize(dir).display()
             );
-            Note::new(Level::Warn, text)
+            LogRecord::new(Level::Warn, text)
         };
         let dirs = std::iter::once(&config.data_dir).chain(&config.wal_dir);
         dirs.filter(|dir| !self.contain(dir)).map(warn).collect()

@@ -14,7 +14,7 @@ mod session;
 mod watch;
 
 use clap::{ArgMatches, Command};
-use cli::command_line::{Line, Mistake};
+use cli::command_line::{CommandLine, UsageError};
 use cli::flags::Given as _;
 use cli::usage::Groups;
 use cli::{CommandError, flags, say, show, usage};
@@ -64,7 +64,7 @@ const GROUPS: Groups = &[
 ];
 
 /// Whether the command of a line that was read against [`table`] exists only in this API.
-pub(crate) fn has_own_command(line: &Line) -> bool {
+pub(crate) fn has_own_command(line: &CommandLine) -> bool {
     (line.path().first()).is_some_and(|name| ONLY_HERE.contains(name))
 }
 
@@ -89,13 +89,13 @@ pub(super) fn commands_only_here() -> impl Iterator<Item = Command> {
 }
 
 /// Runs the command of a line that was read against [`table`].
-pub(crate) fn run(mut line: Line) -> Result<(), CommandError> {
+pub(crate) fn run(mut line: CommandLine) -> Result<(), CommandError> {
     if line.path().is_empty() && line.matches().is_ok_and(|given| given.is_on("version")) {
         say!("etcdctl version: {VERSION}\nAPI version: 2");
         return Ok(());
     }
-    let given = usage::parse(&mut line, GROUPS).map_err(|why| match line.mistake {
-        Some(Mistake::UnknownCommand(_)) => why.with_code(EXIT_UNKNOWN),
+    let given = usage::parse(&mut line, GROUPS).map_err(|why| match line.usage_error {
+        Some(UsageError::UnknownCommand(_)) => why.with_code(EXIT_UNKNOWN),
         _ => why,
     })?;
     let Some((name, given)) = given.as_ref().and_then(ArgMatches::subcommand) else {
@@ -129,9 +129,9 @@ mod tests {
 
     use cli::command_line::Syntax;
 
-    fn read(line: &str) -> Line {
+    fn read(line: &str) -> CommandLine {
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
-        Line::read(table(), Syntax::UrfaveCli, &words)
+        CommandLine::read(table(), Syntax::UrfaveCli, &words)
     }
 
     #[test]

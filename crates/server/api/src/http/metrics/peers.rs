@@ -40,11 +40,11 @@ pub(super) const TABLE: &[Row] = &[
     row("etcd_network_peer_sent_bytes_total", "counter", "The total number of bytes sent to peers.", |lines, now| each(lines, now, "To", |peer| peer.sent_bytes.get())),
     row("etcd_network_peer_sent_failures_total", "counter", "The total number of send failures from peers.", |lines, now| each(lines, now, "To", |peer| peer.sent_failures.get())),
     row("etcd_network_snapshot_receive_failures", "counter", "Total number of snapshot receive failures", |lines, now| each(lines, now, "From", |peer| peer.snapshots_received.failed.get())),
-    row("etcd_network_snapshot_receive_inflights_total", "gauge", "Total number of inflight snapshot receives", |lines, now| each(lines, now, "From", |peer| peer.snapshots_received.under_way())),
+    row("etcd_network_snapshot_receive_inflights_total", "gauge", "Total number of inflight snapshot receives", |lines, now| each(lines, now, "From", |peer| peer.snapshots_received.in_flight())),
     row("etcd_network_snapshot_receive_success", "counter", "Total number of successful snapshot receives", |lines, now| each(lines, now, "From", |peer| peer.snapshots_received.succeeded.get())),
     row("etcd_network_snapshot_receive_total_duration_seconds", "histogram", "Total latency distributions of v3 snapshot receives", |lines, now| transfers(lines, now, "From", |peer| &peer.snapshots_received)),
     row("etcd_network_snapshot_send_failures", "counter", "Total number of snapshot send failures", |lines, now| each(lines, now, "To", |peer| peer.snapshots_sent.failed.get())),
-    row("etcd_network_snapshot_send_inflights_total", "gauge", "Total number of inflight snapshot sends", |lines, now| each(lines, now, "To", |peer| peer.snapshots_sent.under_way())),
+    row("etcd_network_snapshot_send_inflights_total", "gauge", "Total number of inflight snapshot sends", |lines, now| each(lines, now, "To", |peer| peer.snapshots_sent.in_flight())),
     row("etcd_network_snapshot_send_success", "counter", "Total number of successful snapshot sends", |lines, now| each(lines, now, "To", |peer| peer.snapshots_sent.succeeded.get())),
     row("etcd_network_snapshot_send_total_duration_seconds", "histogram", "Total latency distributions of v3 snapshot sends", |lines, now| transfers(lines, now, "To", |peer| &peer.snapshots_sent)),
 ];

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use member::Error;
-use state::v2::{self, Below, Event, Listing};
+use state::v2::{self, Descendants, Event, Listing};
 use transport::grpc::body::Body;
 
 use super::store::now_ns;
@@ -34,7 +34,7 @@ pub(crate) async fn line(
 pub(crate) async fn listing(
     client: &impl Client,
     event: &Event,
-    below: Below,
+    below: Descendants,
 ) -> Result<Body, Error> {
     let mut head = Vec::new();
     let mut rest = Some(Listing::begin(

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use http::{Method, Response, StatusCode};
 use member::Member;
-use member::metrics::GivenUp;
+use member::metrics::CancelGuard;
 use proto::etcdserverpb as pb;
 use state::v2::Action::{CompareAndSwap, Create, Set, Update};
 use state::v2::error::{self, Code};
-use state::v2::{self, Below, Error, Event};
+use state::v2::{self, Descendants, Error, Event};
 use transport::grpc::body::Body;
 
 use super::context::RequestContext;
@@ -89,7 +89,7 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
 async fn run(
     context: &RequestContext<'_>,
     request: pb::Request,
-) -> Result<(Arc<Event>, Option<Below>), StoreError> {
+) -> Result<(Arc<Event>, Option<Descendants>), StoreError> {
     let metrics = &context.shard.metrics.v2;
     let label = match request.method() {
         "GET" if request.quorum() => "QGET",
@@ -100,7 +100,7 @@ async fn run(
     };
     let begun = Instant::now();
     metrics.received(label);
-    let given_up = GivenUp::new(|| metrics.failed(label, v2::error::RAFT_INTERNAL.status));
+    let cancel_guard = CancelGuard::new(|| metrics.failed(label, v2::error::RAFT_INTERNAL.status));
     let outcome = if context.is_read() {
         let found = store::read(context, &request).await;
         found.map(|(event, below)| (Arc::new(event), below))
@@ -109,7 +109,7 @@ async fn run(
         context.has_written.set(written.is_ok());
         written.map(|event| (event, None))
     };
-    given_up.disarm();
+    cancel_guard.disarm();
     match &outcome {
         Ok(_) => metrics.succeeded(label, begun.elapsed()),
         Err(refusal) => metrics.failed(label, refusal.status()),

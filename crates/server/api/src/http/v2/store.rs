@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use proto::etcdserverpb as pb;
 use state::auth::Caller;
-use state::v2::{self, Below, Error, Event, error};
+use state::v2::{self, Descendants, Error, Event, error};
 use state::{Response, quota};
 
 use super::context::RequestContext;
@@ -131,7 +131,7 @@ pub(crate) async fn write(
 pub(crate) async fn read(
     context: &RequestContext<'_>,
     request: &pb::Request,
-) -> Result<(Event, Option<Below>), StoreError> {
+) -> Result<(Event, Option<Descendants>), StoreError> {
     let is_quorum = request.quorum() && request.method() == "GET";
     let view = context.shard.view(context, !is_quorum).await?;
     let found = view.v2().list(request.path(), request.recursive());

@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use http::Response;
 use member::{Member, V2Outlet};
 use proto::etcdserverpb as pb;
-use replica::v2_watch::{BUFFERED_MAX, Wanted, WatcherId};
+use replica::v2_watch::{BUFFERED_MAX, WatchFilter, WatcherId};
 use state::v2::Event;
 use tokio::sync::mpsc;
 use transport::grpc::body::Body;
@@ -30,7 +30,7 @@ pub(crate) fn answer(
     let member = context.member();
     let metrics = &context.shard.metrics.v2;
     metrics.watch_requests.inc();
-    let wanted = Wanted {
+    let wanted = WatchFilter {
         path: request.path(),
         is_recursive: request.recursive(),
         is_stream: request.stream(),

@@ -31,7 +31,7 @@ use super::routes::Exchange;
 use crate::call::Call;
 use crate::grpc::{error, status};
 use crate::invoke;
-use crate::message::{self, Part, Pieces};
+use crate::message::{self, ChunkStream, Part};
 use crate::shard::Shard;
 use body::{Source, Values};
 
@@ -186,7 +186,10 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
 }
 
 /// Converts a large answer while the client reads it.
-fn large(pieces: Pieces, schema: &'static Message) -> impl Stream<Item = Result<Bytes, Error>> {
+fn large(
+    pieces: ChunkStream,
+    schema: &'static Message,
+) -> impl Stream<Item = Result<Bytes, Error>> {
     let mut text = Vec::new();
     let writer = Writer::begin(&mut text, schema);
     let first = Some((pieces, writer, text));
@@ -340,7 +343,7 @@ mod tests {
             let part = part.map(|(fields, is_last)| Part {
                 fields: fields.clone(),
                 is_last,
-                hold: message::Hold::default(),
+                hold: message::MemoryGuard::default(),
             });
             line_part(&mut begun, part.map_err(Error::clone), schema)
         };

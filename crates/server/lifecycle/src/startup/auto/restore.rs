@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Archive, Identity as SecretKey};
-use backup::{Failure, Inventory, Scope, Site, Target, Wish};
+use backup::{Failure, Inventory, RestoreContext, RestoreTarget, Scope, TargetPoint};
 use config::Config;
 use replica::boot;
-use replica::lost_log::FOUNDING_TERM;
-use services::Mistake;
+use replica::lost_log::BOOTSTRAP_TERM;
+use services::OptionError;
 use state::membership::Member;
 use storage::datadir::{DataDir, Permissions, State};
 use storage::fault::{Fault, FaultKind};
@@ -20,17 +20,17 @@ use super::Starter;
 const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// Validates the options of `--auto-restore`, and reads its secret keys.
-pub(crate) fn secret_keys(config: &Config) -> Result<Vec<SecretKey>, Mistake> {
+pub(crate) fn secret_keys(config: &Config) -> Result<Vec<SecretKey>, OptionError> {
     let auto = &config.bootstrap.auto;
     if auto.restores && config.backups.url.is_empty() {
-        return Err(Mistake(
+        return Err(OptionError(
             "auto-restore",
             "it requires --backup-url".to_owned(),
         ));
     }
     let file = auto.identity_file.as_deref().filter(|_| auto.restores);
     let keys = file.map_or(Ok(Vec::new()), SecretKey::read_all);
-    keys.map_err(|why| Mistake("auto-restore-identity-file", why))
+    keys.map_err(|why| OptionError("auto-restore-identity-file", why))
 }
 
 /// Lists the backups to restore. `None`: there are none.
@@ -40,7 +40,10 @@ pub(crate) fn secret_keys(config: &Config) -> Result<Vec<SecretKey>, Mistake> {
 pub(super) fn find(config: &Config, repository: &Archive) -> Result<Option<Inventory>, String> {
     let listing = repository.listing(Scope::All);
     let listing = listing.map_err(|why| format!("cannot check for existing backups: {why}"))?;
-    match (listing.all.lines.is_empty(), config.bootstrap.auto.restores) {
+    match (
+        listing.all.timelines.is_empty(),
+        config.bootstrap.auto.restores,
+    ) {
         (true, false) => Ok(None),
         (true, true) => {
             tracing::warn!(
@@ -65,12 +68,12 @@ pub(super) fn restore(
     inventory: &Inventory,
     own: Member,
 ) -> Result<(), String> {
-    let wish = Wish {
-        target: Target::Newest,
-        line: None,
+    let restore_target = RestoreTarget {
+        target: TargetPoint::Newest,
+        timeline: None,
         occurrence: None,
     };
-    let plan = backup::plan(inventory, wish).map_err(|why| why.text(&show_time))?;
+    let plan = backup::plan(inventory, restore_target).map_err(|why| why.text(&show_time))?;
     let keys = secret_keys(starter.config).map_err(|why| why.to_string())?;
     let access = crate::backups::access(starter.config);
     let reader = Archive::reader(vec![repository.location().clone()], &access, keys)?;
@@ -80,19 +83,19 @@ pub(super) fn restore(
         return Err("another process has filled the data directory".to_owned());
     }
     let identity = Identity {
-        cluster_id: plan.line.heir(&[own.id]),
+        cluster_id: plan.timeline.restored_cluster_id(&[own.id]),
         member_id: own.id,
     };
     let members = [own];
     let mut fill = || -> Result<(), Failure> {
         let stopped = |why: crate::StartError| Fault::new(FaultKind::Reopen, why.to_string());
-        let mut site = Site {
+        let mut context = RestoreContext {
             disk: Arc::clone(&starter.disk),
             dir: &dir.begin_restore()?,
             salt: identity.member_id as u32,
             progress: &mut |_| starter.control.check().map_err(stopped),
         };
-        let restored = backup::restore(&reader, &plan, &mut site)?;
+        let restored = backup::restore(&reader, &plan, &mut context)?;
         if let Some(witness) = restored.view().members().witness() {
             tracing::warn!(
                 url = witness.url,
@@ -102,11 +105,11 @@ pub(super) fn restore(
         let point = restored.at.text(&show_time);
         let bump = inventory.revision_max().abs_diff(restored.at.revision) + REVISION_BUMP;
         dir.create(identity, wal::Options::default(), |wal, _| {
-            restored.found(&members, FOUNDING_TERM, bump)?;
+            restored.found(&members, BOOTSTRAP_TERM, bump)?;
             boot::found(wal, &members)
         })?;
         tracing::warn!(
-            timeline = plan.line.number,
+            timeline = plan.timeline.number,
             point,
             "restored the newest backup"
         );
@@ -124,7 +127,7 @@ pub(super) fn restore(
                 "they are encrypted; put their secret key in --auto-restore-identity-file".into()
             }
             Failure::Store(why) => why,
-            Failure::Site(fault) => fault.finding().to_owned(),
+            Failure::RestoreContext(fault) => fault.finding().to_owned(),
         }
     })
 }

@@ -17,7 +17,7 @@ pub(crate) enum Body {
     /// Messages for as long as the connection lives.
     Stream(Box<StreamBody>),
     /// Pieces that another thread makes.
-    Pieces(tokio::sync::mpsc::Receiver<Blob>),
+    Chunks(tokio::sync::mpsc::Receiver<Blob>),
 }
 
 impl Body {
@@ -43,7 +43,7 @@ impl HttpBody for Body {
         match self.get_mut() {
             Body::Full(whole) => Poll::Ready(whole.take().map(|whole| Ok(Frame::data(whole)))),
             Body::Stream(_) => unreachable!("the peer server gives streams to `stream_writer`"),
-            Body::Pieces(pieces) => {
+            Body::Chunks(pieces) => {
                 (pieces.poll_recv(cx)).map(|piece| piece.map(|piece| Ok(Frame::data(piece?.0))))
             }
         }
@@ -56,7 +56,7 @@ impl HttpBody for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Body::Full(whole) => SizeHint::with_exact(whole.as_ref().map_or(0, Bytes::len) as u64),
-            Body::Stream(_) | Body::Pieces(_) => SizeHint::default(),
+            Body::Stream(_) | Body::Chunks(_) => SizeHint::default(),
         }
     }
 }

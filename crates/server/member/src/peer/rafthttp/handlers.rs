@@ -30,7 +30,7 @@ use super::{probe, report, snapshot_in};
 use crate::Member;
 use crate::peer::codec::{self, Kind};
 use crate::peer::response::{Rejection, TEXT, allow, not_found, refuse, with_type};
-use crate::peer_versions::{OLD_ETCD, Program};
+use crate::peer_versions::{OLD_ETCD, PeerVersion};
 
 /// Time limit for the body of a message.
 const BODY: Duration = Duration::from_secs(60);
@@ -77,16 +77,16 @@ impl Drop for Held<'_> {
     }
 }
 
-fn note_program(member: &Arc<Member>, peer: u64, program: Program) {
-    let is_quorate = matches!(program, Program::Quorate | Program::EarlyQuorate);
+fn note_program(member: &Arc<Member>, peer: u64, program: PeerVersion) {
+    let is_quorate = matches!(program, PeerVersion::Quorate | PeerVersion::EarlyQuorate);
     member.links.set_is_quorate(peer, is_quorate);
     let peers = member.peers();
     if member
-        .programs
+        .peer_versions
         .note(peer, program, |id| peers.contains(&id))
     {
         let member = member.clone();
-        tokio::task::spawn_blocking(move || member.programs.save());
+        tokio::task::spawn_blocking(move || member.peer_versions.save());
     }
 }
 

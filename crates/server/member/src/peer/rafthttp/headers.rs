@@ -11,7 +11,7 @@ use state::version::Version;
 use super::rows;
 use crate::peer::client::urls_value;
 pub(crate) use crate::peer::client::{CLUSTER_ID, PEER_URLS};
-use crate::peer_versions::Program;
+use crate::peer_versions::PeerVersion;
 use transport::url::Url;
 
 pub(crate) use crate::peer::repair::protocol::SERVER_FROM;
@@ -57,16 +57,16 @@ impl PreconditionError {
 
 /// This member's identity, as its headers show it.
 #[derive(Clone, Debug)]
-pub(crate) struct Own {
+pub(crate) struct LocalIdentity {
     pub member_id: u64,
     pub cluster_id: u64,
     /// Peer URLs, for members that do not know this one yet.
     urls: Option<HeaderValue>,
 }
 
-impl Own {
-    pub(crate) fn new(cluster_id: u64, member_id: u64, urls: &[Url]) -> Own {
-        Own {
+impl LocalIdentity {
+    pub(crate) fn new(cluster_id: u64, member_id: u64, urls: &[Url]) -> LocalIdentity {
+        LocalIdentity {
             member_id,
             cluster_id,
             // Without this header, members learn the URLs from the log.
@@ -127,13 +127,13 @@ impl Own {
 }
 
 /// The program of the sender.
-pub(crate) fn program(headers: &HeaderMap) -> Program {
+pub(crate) fn program(headers: &HeaderMap) -> PeerVersion {
     let mut entries = text_of(headers, &ENTRIES).split(',');
     match minor_of(text_of(headers, &SERVER_VERSION)) {
-        _ if entries.any(|kind| kind == RENUMBER) => Program::Quorate,
-        _ if is_quorate(headers) => Program::EarlyQuorate,
-        Some(version) if version >= (3, 6) => Program::EtcdWithoutV2,
-        _ => Program::EtcdWithV2,
+        _ if entries.any(|kind| kind == RENUMBER) => PeerVersion::Quorate,
+        _ if is_quorate(headers) => PeerVersion::EarlyQuorate,
+        Some(version) if version >= (3, 6) => PeerVersion::EtcdWithoutV2,
+        _ => PeerVersion::EtcdWithV2,
     }
 }
 
@@ -215,9 +215,9 @@ mod tests {
         Version::parse("3.7.1").expect("a version")
     }
 
-    fn own() -> Own {
+    fn own() -> LocalIdentity {
         let url = Url::parse("http://127.0.0.1:2380").expect("a URL");
-        Own::new(0xab, 1, &[url])
+        LocalIdentity::new(0xab, 1, &[url])
     }
 
     /// The refusal of a request whose header `name` is changed to `value`, or left out.
@@ -235,13 +235,17 @@ mod tests {
     fn etcd_keeps_v2_keys_up_to_3_5_and_quorate_in_every_version() {
         let mut headers = HeaderMap::new();
         own().introduce(&mut headers, local(), false);
-        assert_eq!(program(&headers), Program::Quorate);
+        assert_eq!(program(&headers), PeerVersion::Quorate);
         headers.remove(ENTRIES);
-        assert_eq!(program(&headers), Program::EarlyQuorate);
+        assert_eq!(program(&headers), PeerVersion::EarlyQuorate);
         headers.remove(SNAPSHOT_FORMS);
         for (version, keeps) in [("3.4.23", true), ("3.5.1", true), ("3.6.0-rc.1", false)] {
             headers.insert(SERVER_VERSION, HeaderValue::from_static(version));
-            assert_eq!(program(&headers) == Program::EtcdWithV2, keeps, "{version}");
+            assert_eq!(
+                program(&headers) == PeerVersion::EtcdWithV2,
+                keeps,
+                "{version}"
+            );
         }
     }
 

@@ -47,7 +47,7 @@ use crate::threads::snapshots::SnapshotReceiver;
 pub(crate) use body::Body;
 pub(crate) use connection::Timeouts;
 pub(crate) use handlers::Handlers;
-use headers::Own;
+use headers::LocalIdentity;
 pub(super) use headers::sender;
 use running::{Context, Running};
 pub(super) use snapshot_out::rows_of;
@@ -68,7 +68,7 @@ impl RaftHttp {
         timeouts: Timeouts,
     ) -> Self {
         let context = Context {
-            own: Own::new(member.cluster_id, member.member_id, advertise),
+            own: LocalIdentity::new(member.cluster_id, member.member_id, advertise),
             member,
             snapshots: Arc::new(snapshots),
             dialer,

@@ -13,7 +13,7 @@ use transport::url::Url;
 
 use super::connection::{Connection, Timeouts};
 use super::error::PeerError;
-use super::headers::Own;
+use super::headers::LocalIdentity;
 use super::urls::{Picker, Urls};
 use super::{pipeline, probe, report, snapshot_out, stream_in};
 use crate::Member;
@@ -28,7 +28,7 @@ pub(crate) struct Context {
     pub member: Arc<Member>,
     /// Stores snapshots that other members send.
     pub snapshots: Arc<SnapshotReceiver>,
-    pub own: Own,
+    pub own: LocalIdentity,
     pub dialer: Dialer,
     pub timeouts: Timeouts,
     /// Unknown members that have sent a request, with their peer URLs.

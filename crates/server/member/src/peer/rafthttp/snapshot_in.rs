@@ -27,7 +27,7 @@ use super::headers::{program, text_of};
 use super::rows::{self, Rows};
 use super::running::Context;
 use crate::peer::codec::{self, Malformed};
-use crate::peer_versions::Program;
+use crate::peer_versions::PeerVersion;
 use crate::threads::snapshots::SnapshotReceiver;
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.
@@ -49,8 +49,8 @@ pub(crate) async fn receive(
 ) -> Result<(), SnapshotError> {
     let began = Instant::now();
     let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
-    let has_v2 = program(request.headers()) != Program::EtcdWithoutV2;
-    let mut body = Pieces {
+    let has_v2 = program(request.headers()) != PeerVersion::EtcdWithoutV2;
+    let mut body = ChunkReader {
         body: request.into_body(),
         rest: Bytes::new(),
         timeout: context.timeouts.read,
@@ -73,7 +73,7 @@ pub(crate) async fn receive(
         return Err((StatusCode::BAD_REQUEST, text));
     }
     admit(&message)?;
-    let _under_way = metrics.snapshots_received.begin();
+    let _in_flight = metrics.snapshots_received.begin();
     let index = index_of(&message);
     let log = |text: &'static str, bytes: u64| {
         tracing::info!(
@@ -116,13 +116,13 @@ pub(crate) fn index_of(message: &Message) -> u64 {
 }
 
 /// Body of a request, read piece by piece.
-struct Pieces {
+struct ChunkReader {
     body: Incoming,
     rest: Bytes,
     timeout: Duration,
 }
 
-impl Pieces {
+impl ChunkReader {
     /// The next piece; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         if !self.rest.is_empty() {
@@ -179,7 +179,7 @@ impl Pieces {
 /// Passes the body to a thread that stores it. Returns its size in bytes.
 async fn save(
     context: &Context,
-    mut body: Pieces,
+    mut body: ChunkReader,
     message: Message,
     is_rows: bool,
     has_v2: bool,
@@ -187,7 +187,7 @@ async fn save(
     let door = context.snapshots.clone();
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
     let (done, outcome) = oneshot::channel();
-    let mut arriving = Arriving { inbox, bytes: 0 };
+    let mut arriving = BodyReceiver { inbox, bytes: 0 };
     let take = move || {
         let taken = if is_rows {
             take_rows(&door, &mut arriving, message)
@@ -216,12 +216,12 @@ async fn save(
 
 /// The body as the thread receives it. `None` marks the end. If the channel closes without
 /// it, the sender broke off.
-struct Arriving {
+struct BodyReceiver {
     inbox: mpsc::Receiver<Option<Bytes>>,
     bytes: u64,
 }
 
-impl Arriving {
+impl BodyReceiver {
     fn next(&mut self) -> Result<Option<Bytes>, &'static str> {
         let piece = self.inbox.blocking_recv().ok_or("the sender aborted")?;
         self.bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
@@ -232,7 +232,7 @@ impl Arriving {
 /// Stores rows as they arrive.
 fn take_rows(
     door: &SnapshotReceiver,
-    arriving: &mut Arriving,
+    arriving: &mut BodyReceiver,
     message: Message,
 ) -> Result<(), String> {
     let taken = door.take(message, true, |take| {
@@ -262,11 +262,11 @@ fn take_rows(
 /// Collects a backend file, then stores its rows.
 fn take_file(
     door: &SnapshotReceiver,
-    arriving: &mut Arriving,
+    arriving: &mut BodyReceiver,
     message: Message,
     has_v2: bool,
 ) -> Result<(), String> {
-    let mut file = door.arrival().map_err(|fault| fault.to_string())?;
+    let mut file = door.incoming_file().map_err(|fault| fault.to_string())?;
     while let Some(piece) = arriving.next()? {
         file.append(&piece).map_err(|fault| fault.to_string())?;
     }

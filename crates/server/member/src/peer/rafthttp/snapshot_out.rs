@@ -49,7 +49,7 @@ pub(crate) async fn send_for_ever(peer: Rc<Peer>) {
         };
         let began = Instant::now();
         let sent = &peer.metrics.snapshots_sent;
-        let _under_way = sent.begin();
+        let _in_flight = sent.begin();
         match send(&peer, *message).await {
             Ok(()) => {
                 reported.is_sent = true;

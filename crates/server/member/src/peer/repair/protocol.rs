@@ -11,7 +11,7 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use http::HeaderName;
-use replica::repair::Need;
+use replica::repair::RequiredState;
 use storage::segments::{Record, Revision};
 
 /// Header with the id of the sender's cluster.
@@ -23,23 +23,23 @@ pub(crate) const CONFIRMED_ONLY: HeaderName = HeaderName::from_static("x-quorate
 
 /// What a member asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RepairRequest {
     /// Both ends are included.
     Records(Revision, Revision),
-    Copy(Need),
+    Copy(RequiredState),
 }
 
-impl Wanted {
+impl RepairRequest {
     pub(crate) fn path(self) -> String {
         match self {
-            Wanted::Records(from, to) => format!("/members/records/{from}/{to}"),
-            Wanted::Copy(Need::From(index)) => format!("/members/copy/{index}"),
-            Wanted::Copy(Need::Barrier) => "/members/copy/barrier".to_owned(),
+            RepairRequest::Records(from, to) => format!("/members/records/{from}/{to}"),
+            RepairRequest::Copy(RequiredState::From(index)) => format!("/members/copy/{index}"),
+            RepairRequest::Copy(RequiredState::Barrier) => "/members/copy/barrier".to_owned(),
         }
     }
 
     /// `None` if the path is that of another request.
-    pub(crate) fn parse(path: &str) -> Option<Wanted> {
+    pub(crate) fn parse(path: &str) -> Option<RepairRequest> {
         let revision = |text: &str| {
             let (main, sub) = text.split_once('.')?;
             let (main, sub): (i64, u32) = (main.parse().ok()?, sub.parse().ok()?);
@@ -51,16 +51,18 @@ impl Wanted {
         match path.strip_prefix("/members/")?.split_once('/')? {
             ("records", range) => {
                 let (from, to) = range.split_once('/')?;
-                Some(Wanted::Records(revision(from)?, revision(to)?))
+                Some(RepairRequest::Records(revision(from)?, revision(to)?))
             }
-            ("copy", "barrier") => Some(Wanted::Copy(Need::Barrier)),
-            ("copy", index) => Some(Wanted::Copy(Need::From(index.parse().ok()?))),
+            ("copy", "barrier") => Some(RepairRequest::Copy(RequiredState::Barrier)),
+            ("copy", index) => Some(RepairRequest::Copy(RequiredState::From(
+                index.parse().ok()?,
+            ))),
             _ => None,
         }
     }
 }
 
-/// The answer to [`Wanted::Records`].
+/// The answer to [`RepairRequest::Records`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Records {
     /// The sender may have dropped records up to this revision.
@@ -114,11 +116,11 @@ mod tests {
             },
         );
         for wanted in [
-            Wanted::Records(from, to),
-            Wanted::Copy(Need::From(5)),
-            Wanted::Copy(Need::Barrier),
+            RepairRequest::Records(from, to),
+            RepairRequest::Copy(RequiredState::From(5)),
+            RepairRequest::Copy(RequiredState::Barrier),
         ] {
-            assert_eq!(Wanted::parse(&wanted.path()), Some(wanted));
+            assert_eq!(RepairRequest::parse(&wanted.path()), Some(wanted));
         }
         for path in [
             "/members/records/-1.0/2.0",
@@ -126,7 +128,7 @@ mod tests {
             "/members/copy/",
             "/members/promote/1",
         ] {
-            assert_eq!(Wanted::parse(path), None, "{path}");
+            assert_eq!(RepairRequest::parse(path), None, "{path}");
         }
         let record = Record {
             revision: from,

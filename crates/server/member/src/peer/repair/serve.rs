@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode};
-use replica::repair::Need;
+use replica::repair::RequiredState;
 use state::membership::id_to_hex;
 
 use crate::peer::rafthttp::{Body, rows, rows_of};
-use crate::peer::repair::protocol::{CONFIRMED_ONLY, Records, Wanted};
+use crate::peer::repair::protocol::{CONFIRMED_ONLY, Records, RepairRequest};
 use crate::peer::response::{Rejection, allow, refuse, with_type};
-use crate::verdict::NoCopy;
+use crate::verdict::CopyRefusal;
 use crate::{Error, Member, Verdict, reads};
 
 /// Bytes of records in one answer, unless a single one is larger.
@@ -17,21 +17,21 @@ const RECORDS_BYTES: usize = 1 << 20;
 
 pub(crate) async fn answer(
     member: &Arc<Member>,
-    wanted: Wanted,
+    wanted: RepairRequest,
     asker: u64,
     method: &Method,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Rejection> {
     allow(method, Method::POST)?;
-    let conflict = |why: NoCopy| refuse(StatusCode::CONFLICT, &why.to_string());
+    let conflict = |why: CopyRefusal| refuse(StatusCode::CONFLICT, &why.to_string());
     if member.verdict() == Verdict::Differs {
-        return Err(conflict(NoCopy::Differs));
+        return Err(conflict(CopyRefusal::Differs));
     }
     let not_now = |why: &str| refuse(StatusCode::SERVICE_UNAVAILABLE, why);
     let failed = |why: Error| not_now(&why.message());
     match wanted {
         // The other member checks each against a checksum of its own.
-        Wanted::Records(from, to) => {
+        RepairRequest::Records(from, to) => {
             let place = member.long_calls.range().await.map_err(failed)?;
             let view = member.view.load_full();
             if view.revision() < from.main {
@@ -44,9 +44,9 @@ pub(crate) async fn answer(
             let records = reads::beside(place, read).await.map_err(failed)?;
             Ok(with_type("application/octet-stream", records.encode()).map(Body::from))
         }
-        Wanted::Copy(need) => {
+        RepairRequest::Copy(need) => {
             let place = member.long_calls.snapshot().map_err(failed)?;
-            if need == Need::Barrier {
+            if need == RequiredState::Barrier {
                 let barrier = member.propose(state::digest::carrier()).await;
                 barrier.map_err(|why| {
                     not_now(&format!(
@@ -56,7 +56,7 @@ pub(crate) async fn answer(
                 })?;
             }
             let view = member.view.load_full();
-            if matches!(need, Need::From(index) if view.applied().0 < index) {
+            if matches!(need, RequiredState::From(index) if view.applied().0 < index) {
                 return Err(not_now("this member has not reached the entry"));
             }
             let is_confirmed = member.verify_copy(asker).await.map_err(conflict)?;
@@ -74,7 +74,7 @@ pub(crate) async fn answer(
                 "sending a copy of the store to a member with corrupt files"
             );
             let pieces = rows_of(view, place).map_err(failed)?;
-            Ok(with_type(rows::ROWS, "").map(|_| Body::Pieces(pieces)))
+            Ok(with_type(rows::ROWS, "").map(|_| Body::Chunks(pieces)))
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use backup::{Failure, History, Host, Report, Site, Verdict};
+use backup::{Failure, History, Host, Report, RestoreContext, Verdict};
 use replica::Request;
 use storage::disk::{Disk as _, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
@@ -14,9 +14,9 @@ use crate::Member;
 use crate::backups::{Backups, random};
 
 /// The directory of a proof, in that of the member.
-const PROOF_DIR: &str = "backup-proof.tmp";
+const RESTORE_TEST_DIR: &str = "backup-proof.tmp";
 /// Memory of a proof, besides its index; and that of a key, besides its record.
-const PROOF_BYTES: u64 = 12 << 20;
+const RESTORE_TEST_BYTES: u64 = 12 << 20;
 const KEY_BYTES: u64 = 128;
 /// A proof leaves this much of the disk to the member.
 const DISK_RESERVE: u64 = 256 << 20;
@@ -24,7 +24,7 @@ const ELSEWHERE: &str =
     "run `quorate backup verify` on another machine, and set --backup-verify=false";
 const STOPPED: &str = "this member has stopped uploading";
 
-pub(super) struct Surroundings<'a> {
+pub(super) struct BackupHost<'a> {
     pub(super) backups: &'a Backups,
     pub(super) member: &'a Weak<Member>,
     pub(super) member_id: u64,
@@ -33,9 +33,9 @@ pub(super) struct Surroundings<'a> {
 }
 
 /// Removes what a proof has left, also one that was killed.
-pub fn clear_proof(member_dir: &Path) {
+pub fn clear_restore_test(member_dir: &Path) {
     // The next proof reports a failure.
-    let _ = std::fs::remove_dir_all(member_dir.join(PROOF_DIR));
+    let _ = std::fs::remove_dir_all(member_dir.join(RESTORE_TEST_DIR));
 }
 
 /// Checks that the member can spare this much memory and disk.
@@ -59,7 +59,7 @@ fn check_room(member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(),
     Ok(())
 }
 
-impl Surroundings<'_> {
+impl BackupHost<'_> {
     /// Calls the member, until it stops. That may run the replica's step on this thread.
     fn in_core<T>(&self, call: impl AsyncFnOnce(&Arc<Member>) -> T) -> Result<T, String> {
         let member = self.member.upgrade().ok_or(STOPPED)?;
@@ -76,7 +76,7 @@ impl Surroundings<'_> {
     }
 }
 
-impl Host for Surroundings<'_> {
+impl Host for BackupHost<'_> {
     fn member_id(&self) -> u64 {
         self.member_id
     }
@@ -118,12 +118,12 @@ impl Host for Surroundings<'_> {
         let (member_dir, view) = (&member.settings().member_dir, member.view.load_full());
         let index_bytes = view.live_bytes() + view.key_count() * KEY_BYTES;
         let index_bytes = index_bytes.min(member.settings().memory.used());
-        check_room(&member, PROOF_BYTES + index_bytes, view.file_bytes())?;
+        check_room(&member, RESTORE_TEST_BYTES + index_bytes, view.file_bytes())?;
         drop(view);
-        let dir = member_dir.join(PROOF_DIR);
-        clear_proof(member_dir);
+        let dir = member_dir.join(RESTORE_TEST_DIR);
+        clear_restore_test(member_dir);
         std::fs::create_dir(&dir).map_err(|why| format!("{}: {why}", dir.display()))?;
-        let mut site = Site {
+        let mut context = RestoreContext {
             disk: Arc::new(OsDiskUnsynced),
             dir: &dir,
             salt: random(),
@@ -133,12 +133,12 @@ impl Host for Surroundings<'_> {
                 allowed.map_err(|why| Fault::new(FaultKind::NoMemory, why))
             },
         };
-        let report = backup::verify(&self.backups.archive, history, first, &mut site);
-        clear_proof(member_dir);
+        let report = backup::verify(&self.backups.archive, history, first, &mut context);
+        clear_restore_test(member_dir);
         crate::allocator_trim::ask();
         report.map_err(|failure| match failure {
             Failure::Store(why) => why,
-            Failure::Site(fault) => fault.finding().to_owned(),
+            Failure::RestoreContext(fault) => fault.finding().to_owned(),
             Failure::Broken(_) | Failure::Wrong(_) | Failure::Locked => {
                 unreachable!("they are part of the report")
             }

@@ -13,7 +13,7 @@ use backup::Uploader;
 use crate::backups::Backups;
 use crate::{Member, allocator_trim};
 
-pub use host::clear_proof;
+pub use host::clear_restore_test;
 
 /// Sleep of a thread without work.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ fn work(backups: &Backups, member: &Weak<Member>) -> Option<()> {
     let member_id = member.upgrade()?.member_id;
     let next = |uploader: &mut Uploader, now| Some((uploader.next_task(now)?, uploader.epoch()));
     let (task, epoch) = backups.with(next)??;
-    let host = host::Surroundings {
+    let host = host::BackupHost {
         backups,
         member,
         member_id,

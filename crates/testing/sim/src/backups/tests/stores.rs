@@ -9,7 +9,7 @@ fn thirty_append_only_days(every_ms: u64) {
     let writes = DAY_MS / every_ms;
     let objects_max = 1_000 + writes as usize / 2;
     let mut cluster = cluster();
-    configure(&mut cluster, |options| options.sizes.run_pieces = 16);
+    configure(&mut cluster, |options| options.sizes.run_segments = 16);
     cluster.store.refuses_removals.set(true);
     cluster.store.objects_max.set(objects_max);
     cluster.store.page_rows.set(writes as usize / 20);
@@ -23,10 +23,10 @@ fn thirty_append_only_days(every_ms: u64) {
         requests.push(cluster.store.requests.take());
         let status = cluster.status(cluster.leader);
         assert_eq!(
-            (status.failures, status.damages, status.trouble),
+            (status.failures, status.corruptions, status.last_error),
             (0, 0, None)
         );
-        assert!(status.undeletable > 0 && status.unproven_ms < 2 * DAY_MS);
+        assert!(status.undeletable > 0 && status.unverified_ms < 2 * DAY_MS);
     }
     let (stored, peak) = (objects(&cluster).len(), cluster.store.inventory_peak.get());
     println!("{stored} objects, at most {peak} in memory; requests per day: {requests:?}");
@@ -36,19 +36,19 @@ fn thirty_append_only_days(every_ms: u64) {
     assert_complete(&cluster);
 
     let index = cluster.log.len() - 2 * writes as usize;
-    let target = Target::Index(index as u64);
+    let target = TargetPoint::Index(index as u64);
     let narrow = cluster.store.list_scope(Scope::Since(target)).unwrap();
-    assert!(narrow.count() < stored as u64 / 4 && narrow.is_sound());
-    let plan = backup::plan(&narrow, wish(target)).unwrap();
-    let restored = with_site(Arc::new(MemDisk::new()), |site| {
-        backup::restore(&cluster.store, &plan, site)
+    assert!(narrow.count() < stored as u64 / 4 && narrow.is_intact());
+    let plan = backup::plan(&narrow, restore_target(target)).unwrap();
+    let restored = with_context(Arc::new(MemDisk::new()), |context| {
+        backup::restore(&cluster.store, &plan, context)
     });
     assert!(rows(&restored.unwrap().view()) == rows(&cluster.log[index].view));
 
     cluster.store.objects_max.set(usize::MAX);
-    assert!(inventory(&cluster).is_sound() && bases(&cluster) <= 31);
+    assert!(inventory(&cluster).is_intact() && full_backups(&cluster) <= 31);
     for day in [1, 15] {
-        check_restore(&cluster, Target::Index(day * writes)).unwrap();
+        check_restore(&cluster, TargetPoint::Index(day * writes)).unwrap();
     }
 }
 
@@ -64,10 +64,10 @@ fn thirty_busy_days_in_an_append_only_bucket() {
 }
 
 #[test]
-fn held_objects_stop_no_other_deletion_and_are_not_damage() {
+fn held_objects_stop_no_other_deletion_and_are_not_corruption() {
     let holds: [fn(&Kind) -> bool; 5] = [
         |_| false,
-        |kind| matches!(kind, Kind::Log(piece) if (piece.first..=piece.last.index).contains(&15)),
+        |kind| matches!(kind, Kind::Log(segment) if (segment.first..=segment.last.index).contains(&15)),
         HEAD_AND_PART[0],
         HEAD_AND_PART[1],
         |_| true,
@@ -84,7 +84,7 @@ fn held_objects_stop_no_other_deletion_and_are_not_damage() {
         assert!(objects(&cluster).len() < 110 + 2 * held.len());
         for _ in 0..10 {
             days(&mut cluster, 1);
-            assert!(inventory(&cluster).is_sound());
+            assert!(inventory(&cluster).is_intact());
         }
         idle(&mut cluster, 300);
         let count = objects(&cluster).len();
@@ -93,10 +93,13 @@ fn held_objects_stop_no_other_deletion_and_are_not_damage() {
             "{count} {unheld:?}"
         );
         let status = cluster.status(0);
-        assert_eq!((status.failures, status.damages), (0, 0));
-        assert_eq!(problems_from(&cluster, status.line.unwrap(), 0), []);
+        assert_eq!((status.failures, status.corruptions), (0, 0));
+        assert_eq!(problems_from(&cluster, status.timeline.unwrap(), 0), []);
         assert_eq!(
-            count_notes(&cluster, |note| matches!(note, Note::Undeletable(_))),
+            count_events(&cluster, |event| matches!(
+                event,
+                UploaderEvent::Undeletable(_)
+            )),
             held.len().min(1)
         );
 
@@ -113,16 +116,22 @@ fn held_objects_stop_no_other_deletion_and_are_not_damage() {
 }
 
 #[test]
-fn a_lagging_listing_is_not_damage() {
+fn a_lagging_listing_is_not_corruption() {
     for lag_ms in [2_000, 30_000, 600_000] {
-        let store = FaultyStore::new(Dice::new(0, 0));
+        let store = FaultyStore::new(SeededRng::new(0, 0));
         store.listing_lag_ms.set(lag_ms);
         let mut cluster = cluster_on(store, 7);
         work(&mut cluster, 300);
         days(&mut cluster, 1);
         let status = cluster.status(0);
-        assert_eq!((status.bases, status.damages, status.failures), (2, 0, 0));
-        assert_eq!(count_notes(&cluster, |note| *note == Note::Proven), 2);
+        assert_eq!(
+            (status.full_backups, status.corruptions, status.failures),
+            (2, 0, 0)
+        );
+        assert_eq!(
+            count_events(&cluster, |event| *event == UploaderEvent::RestoreTested),
+            2
+        );
         assert_complete(&cluster);
     }
 }
@@ -135,7 +144,7 @@ fn a_store_that_loses_everything_gets_full_backups_less_and_less_often() {
         cluster.store.objects.take();
     }
     let status = cluster.status(0);
-    assert!((3..12).contains(&status.bases), "{status:?}");
+    assert!((3..12).contains(&status.full_backups), "{status:?}");
 }
 
 #[test]
@@ -146,12 +155,15 @@ fn throttled_listings_back_off_and_stop_no_upload() {
     work(&mut cluster, 600);
     assert!(cluster.store.listings.get() < 20);
     let status = cluster.status(0);
-    assert!(status.bases >= 5 && status.trouble.unwrap().contains("SlowDown"));
+    assert!(status.full_backups >= 5 && status.last_error.unwrap().contains("SlowDown"));
     assert_complete(&cluster);
     cluster.store.throttles_listings.set(false);
     work(&mut cluster, 600);
-    assert_eq!(cluster.status(0).trouble, None);
-    assert_eq!(count_notes(&cluster, |note| *note == Note::Recovered), 1);
+    assert_eq!(cluster.status(0).last_error, None);
+    assert_eq!(
+        count_events(&cluster, |event| *event == UploaderEvent::Recovered),
+        1
+    );
 }
 
 #[test]
@@ -159,7 +171,7 @@ fn a_full_backup_that_does_not_fit_leaves_the_space_to_the_log() {
     let mut cluster = cluster();
     configure(&mut cluster, |options| options.sizes.part_bytes = 4_000);
     for key in 0..50 {
-        let value: Vec<u8> = (0..4_000).map(|_| cluster.dice.any() as u8).collect();
+        let value: Vec<u8> = (0..4_000).map(|_| cluster.rng.any() as u8).collect();
         let put = Some(pb::PutRequest {
             key: format!("large/{key}").into(),
             value: value.into(),
@@ -180,14 +192,17 @@ fn a_full_backup_that_does_not_fit_leaves_the_space_to_the_log() {
     assert_complete(&cluster);
     let status = cluster.status(0);
     assert!(
-        status.failures < 8 && status.base_overdue_ms > 290_000,
+        status.failures < 8 && status.full_backup_overdue_ms > 290_000,
         "{status:?}"
     );
-    assert!(status.trouble.unwrap().contains("does not fit"));
+    assert!(status.last_error.unwrap().contains("does not fit"));
     assert_eq!(newest(&cluster, HEAD_AND_PART[1]), objects(&cluster)[1]);
     cluster.store.capacity_bytes.set(None);
     idle(&mut cluster, 60);
-    assert_eq!((bases(&cluster), cluster.status(0).trouble), (2, None));
+    assert_eq!(
+        (full_backups(&cluster), cluster.status(0).last_error),
+        (2, None)
+    );
 }
 
 #[test]
@@ -227,13 +242,13 @@ fn a_longer_upload_interval_saves_requests_and_loses_nothing_in_a_failover() {
         cluster.store.requests
     );
     assert_eq!(
-        count_notes(&cluster, |note| matches!(note, Note::Slow(_))),
+        count_events(&cluster, |event| matches!(event, UploaderEvent::Slow(_))),
         0
     );
     cluster.elect(1);
     idle(&mut cluster, 2);
     assert_complete(&cluster);
-    assert_eq!(bases(&cluster), 1);
+    assert_eq!(full_backups(&cluster), 1);
 }
 
 #[test]
@@ -242,12 +257,15 @@ fn a_follower_reports_a_repository_that_it_cannot_use() {
     cluster.store.is_gone.set(true);
     cluster.restart(1, cluster.log.len() - 1);
     idle(&mut cluster, 10);
-    assert!(cluster.status(1).trouble.is_some());
+    assert!(cluster.status(1).last_error.is_some());
     assert_eq!(
-        count_notes(&cluster, |note| matches!(note, Note::Unusable(_))),
+        count_events(&cluster, |event| matches!(
+            event,
+            UploaderEvent::Unusable(_)
+        )),
         1
     );
     cluster.store.is_gone.set(false);
     idle(&mut cluster, 10);
-    assert_eq!(cluster.status(1).trouble, None);
+    assert_eq!(cluster.status(1).last_error, None);
 }

@@ -5,7 +5,7 @@ use backup::Conflict;
 use super::*;
 
 fn take_store(cluster: &mut Cluster) -> FaultyStore {
-    std::mem::replace(&mut cluster.store, FaultyStore::new(Dice::new(0, 0)))
+    std::mem::replace(&mut cluster.store, FaultyStore::new(SeededRng::new(0, 0)))
 }
 
 /// Lets the other cluster run on the same store.
@@ -20,7 +20,7 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
         days(&mut first, 4);
         first.elect(0);
         idle(&mut first, 3);
-        let (before, line) = (objects(&first), first.status(0).line);
+        let (before, timeline) = (objects(&first), first.status(0).timeline);
         let mut twin = cluster_on(take_store(&mut first), 7);
         configure(&mut twin, |options| options.retention = KEEP_NOTHING);
         days(&mut twin, 2);
@@ -32,13 +32,13 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
         hand_over(&mut twin, &mut first);
         (0..10).for_each(|_| write(&mut first));
         configure(&mut first, |options| {
-            options.previous_line = line.filter(|_| is_remembered).zip(Some(u64::MAX))
+            options.previous_timeline = timeline.filter(|_| is_remembered).zip(Some(u64::MAX))
         });
         work(&mut first, 30);
-        let own = first.status(0).line.unwrap();
+        let own = first.status(0).timeline.unwrap();
         assert_eq!(own.number, if is_remembered { 1 } else { 3 });
         assert!(
-            inventory(&first).lines[&twins[0].line]
+            inventory(&first).timelines[&twins[0].timeline]
                 .objects
                 .keys()
                 .eq(&twins)
@@ -46,14 +46,14 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
         assert_eq!(problems_from(&first, own, 0), []);
         if is_remembered {
             assert_eq!(
-                count_notes(&first, |note| matches!(
-                    note,
-                    Note::Conflict(Conflict::Concurrent, ..)
+                count_events(&first, |event| matches!(
+                    event,
+                    UploaderEvent::Conflict(Conflict::Concurrent, ..)
                 )),
                 1
             );
             assert!(
-                index_of(&first, wish(Target::Newest))
+                index_of(&first, restore_target(TargetPoint::Newest))
                     .unwrap_err()
                     .contains("choose one")
             );
@@ -66,19 +66,27 @@ fn a_restored_cluster_expires_its_origin_only_if_that_has_stopped() {
     for is_running in [false, true] {
         let mut first = cluster();
         days(&mut first, 4);
-        let line = first.status(0).line.unwrap();
-        let mut heir = cluster_on(take_store(&mut first), line.heir(&[1]));
+        let timeline = first.status(0).timeline.unwrap();
+        let mut restored_cluster_id =
+            cluster_on(take_store(&mut first), timeline.restored_cluster_id(&[1]));
         if is_running {
-            hand_over(&mut heir, &mut first);
+            hand_over(&mut restored_cluster_id, &mut first);
             work(&mut first, 10);
-            hand_over(&mut first, &mut heir);
+            hand_over(&mut first, &mut restored_cluster_id);
         }
-        configure(&mut heir, |options| options.retention = KEEP_NOTHING);
+        configure(&mut restored_cluster_id, |options| {
+            options.retention = KEEP_NOTHING
+        });
         assert_eq!(
-            inventory(&heir).lines[&line].bases().len(),
+            inventory(&restored_cluster_id).timelines[&timeline]
+                .full_backups()
+                .len(),
             if is_running { 5 } else { 2 }
         );
-        assert_eq!(heir.status(0).conflicts, u64::from(is_running));
+        assert_eq!(
+            restored_cluster_id.status(0).conflicts,
+            u64::from(is_running)
+        );
     }
 }
 
@@ -90,12 +98,12 @@ fn no_restore_silently_takes_a_cluster_that_started_empty() {
         work(&mut cluster, 30);
         for seconds in lives {
             cluster = cluster_on(cluster.store, 7);
-            let names_it = |note: &Note| matches!(note, Note::Conflict(Conflict::StartedOver, line, _) if line.number == 1);
+            let names_it = |event: &UploaderEvent| matches!(event, UploaderEvent::Conflict(Conflict::StartedOver, timeline, _) if timeline.number == 1);
             work(&mut cluster, *seconds);
-            assert_eq!(count_notes(&cluster, names_it), 1);
+            assert_eq!(count_events(&cluster, names_it), 1);
         }
-        for target in [Target::Newest, Target::Time(cluster.now_ms)] {
-            let refusal = index_of(&cluster, wish(target)).unwrap_err();
+        for target in [TargetPoint::Newest, TargetPoint::Time(cluster.now_ms)] {
+            let refusal = index_of(&cluster, restore_target(target)).unwrap_err();
             assert!(refusal.contains("--line 1"), "{refusal}");
         }
     }
@@ -108,7 +116,10 @@ fn a_directory_is_stale_only_while_it_lacks_the_leaders_uploads() {
     cluster.elect(1);
     work(&mut cluster, 30);
     assert_eq!(
-        count_notes(&cluster, |note| matches!(note, Note::Unusable(_))),
+        count_events(&cluster, |event| matches!(
+            event,
+            UploaderEvent::Unusable(_)
+        )),
         0
     );
     let markers = |cluster: &Cluster| {
@@ -123,19 +134,19 @@ fn a_directory_is_stale_only_while_it_lacks_the_leaders_uploads() {
     cluster.elect(2);
     cluster.nodes[2].leads = None;
     work(&mut cluster, 300);
-    assert!(cluster.status(1).trouble.unwrap().contains("not shared"));
+    assert!(cluster.status(1).last_error.unwrap().contains("not shared"));
     assert_eq!(markers(&cluster), 1);
-    for target in [Target::Newest, Target::Time(cluster.now_ms)] {
+    for target in [TargetPoint::Newest, TargetPoint::Time(cluster.now_ms)] {
         assert!(
-            index_of(&cluster, wish(target))
+            index_of(&cluster, restore_target(target))
                 .unwrap_err()
                 .contains("stale")
         );
     }
-    check_restore(&cluster, Target::Index(20)).unwrap();
+    check_restore(&cluster, TargetPoint::Index(20)).unwrap();
 
     cluster.elect(0);
     days(&mut cluster, 1);
     assert_complete(&cluster);
-    assert_eq!((markers(&cluster), cluster.status(1).trouble), (0, None));
+    assert_eq!((markers(&cluster), cluster.status(1).last_error), (0, None));
 }

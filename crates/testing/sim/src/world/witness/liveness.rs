@@ -3,7 +3,7 @@
 
 use super::operator::voters;
 use super::store::TIMEOUT_US;
-use crate::world::{Event, Mend, World};
+use crate::world::{Event, Heal, World};
 
 /// The limit for both members to become ready, including the replacement of one.
 const READY_US: u64 = 150_000_000;
@@ -24,10 +24,10 @@ impl World {
         if pair.iter().any(|at| self.machines[*at].is_impaired()) {
             return None;
         }
-        if self.dice.witness.chance(100) {
+        if self.rng.witness.chance(100) {
             self.check_request_budget(pair);
         }
-        let first = self.dice.witness.below(2) as usize;
+        let first = self.rng.witness.below(2) as usize;
         let limit_us = FAILOVER_US + FAILOVER_REQUESTS * plan.round_trip_us;
         self.check_failover(pair[first], pair[1 - first], limit_us)?;
         self.wait_until_ready().map(drop)
@@ -60,7 +60,7 @@ impl World {
         })?;
         self.links.count("failover checked");
         self.witnesses.held_down = None;
-        self.schedule(0, Event::Mend(Mend::Restart(victim)));
+        self.schedule(0, Event::Heal(Heal::Restart(victim)));
         Some(())
     }
 

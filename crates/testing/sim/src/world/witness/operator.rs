@@ -35,7 +35,7 @@ impl World {
         if let [survivor] = usable[..] {
             let member = survivor as usize - 1;
             let problem = self.witness_status(member).and_then(|now| now.problem);
-            if problem == Some(Problem::ColdStart) && self.dice.witness.chance(300) {
+            if problem == Some(Problem::ColdStart) && self.rng.witness.chance(300) {
                 self.links.count("cold start allowed");
                 self.machines[member].witness.config.allows_cold_start = true;
                 self.kill(member);
@@ -101,9 +101,9 @@ impl World {
         let is_random = self.is_safety_phase
             && is_sound
             && self.machines.len() < MACHINES_MAX
-            && self.dice.witness.chance(self.plan.witness?.changes);
-        let draw = is_random.then(|| self.dice.witness.below(4));
-        let voter = *self.dice.witness.pick(&voters);
+            && self.rng.witness.chance(self.plan.witness?.changes);
+        let draw = is_random.then(|| self.rng.witness.below(4));
+        let voter = *self.rng.witness.pick(&voters);
         let (kind, id) = match (voters.len(), known.witness(), learner, draw) {
             (_, Some(witness), ..)
                 if draw == Some(0) || self.witnesses.leaving.contains(&witness.id) =>

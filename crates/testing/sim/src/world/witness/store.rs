@@ -89,9 +89,9 @@ pub(in crate::world) enum StoreEvent {
 impl World {
     /// Begins a fault of the store, for one member or for all.
     pub(in crate::world) fn disturb_store(&mut self, member: usize) {
-        let dice = &mut self.dice.witness;
-        let (fault, length) = (*dice.pick(&FAULTS), dice.delay(200_000, 5_000_000));
-        let affected = match dice.chance(500) {
+        let rng = &mut self.rng.witness;
+        let (fault, length) = (*rng.pick(&FAULTS), rng.delay(200_000, 5_000_000));
+        let affected = match rng.chance(500) {
             true => &mut self.machines[..],
             false => &mut self.machines[member..=member],
         };
@@ -119,7 +119,7 @@ impl World {
         }
         let wait = match fault {
             Some(Fault::Absent) => return self.links.count("witness unreachable"),
-            Some(Fault::Delayed) => self.dice.witness.delay(1_000, 6_000_000),
+            Some(Fault::Delayed) => self.rng.witness.delay(1_000, 6_000_000),
             _ => self.store_delay(fault),
         };
         let request = StoreEvent::Request(call, fault);
@@ -172,10 +172,10 @@ impl World {
 
     fn draw_store_fault(&mut self, member: usize, request: &Request) -> Option<Fault> {
         let plan = self.plan.witness.filter(|_| self.is_safety_phase)?;
-        let dice = &mut self.dice.witness;
+        let rng = &mut self.rng.witness;
         let fault = match self.machines[member].witness.fault {
             Some((fault, until_us)) if until_us > self.now_us => fault,
-            _ if dice.chance(plan.failures) => *dice.pick(&FAULTS),
+            _ if rng.chance(plan.failures) => *rng.pick(&FAULTS),
             _ => return None,
         };
         (*request != Request::Read || matches!(fault, Fault::Slow | Fault::Absent)).then_some(fault)
@@ -188,12 +188,12 @@ impl World {
             Some(Fault::Slow) => TIMEOUT_US / 2,
             _ => plan.round_trip_us / 2,
         };
-        self.dice.witness.between(most_us / 4, most_us)
+        self.rng.witness.between(most_us / 4, most_us)
     }
 
     /// The time until a member notices a failure: by a closed connection, or by its timeout.
     fn failure_delay(&mut self) -> u64 {
-        match self.dice.witness.chance(200) {
+        match self.rng.witness.chance(200) {
             true => TIMEOUT_US,
             false => self.store_delay(None),
         }
