@@ -23,13 +23,13 @@ pub enum ErrorKind {
     Config,
     /// An address cannot be bound.
     Listen,
-    /// The data directory cannot be opened: it is in use, damaged or not accessible.
+    /// The data directory cannot be opened: it is in use, corrupt or not accessible.
     Data,
     /// The cluster cannot be founded or joined.
     Cluster,
     /// The operating system has refused a thread or a file descriptor.
     System,
-    /// A fault has ended the member: its disk has failed, or its data is damaged.
+    /// A fault has stopped the member: its disk has failed, or its data is corrupt.
     Fault,
     /// The member has ended, because it was removed from its cluster.
     Removed,

@@ -107,7 +107,7 @@ pub struct Booted {
 /// Opens or creates the member in its directories.
 ///
 /// # Errors
-/// The reason why the member cannot start, and what to do about it: damage, a foreign identity, a
+/// The reason that the member cannot start, and the remedy: corruption, a foreign identity, a
 /// full disk, a log and a store that do not belong together.
 pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     let mut data_dir = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;

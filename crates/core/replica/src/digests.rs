@@ -20,7 +20,7 @@ pub enum Part {
     Keys,
     V2Keys,
     Users,
-    /// A difference is no proof of damage: see [`Digest::passwords`].
+    /// A difference does not prove corruption: see [`Digest::passwords`].
     Passwords,
     Leases,
     Members,
@@ -61,7 +61,7 @@ pub struct Participant {
     pub digest: Option<Digest>,
 }
 
-/// How the data of the comparing member relates to that of the voters. Ordered from good to bad.
+/// Result of comparing this member's data with the voters' data, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Agreement {
     /// A majority has the same data.

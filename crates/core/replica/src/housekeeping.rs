@@ -3,7 +3,7 @@
 //!
 //! Background work is: checkpoints, the removal of dead versions after a compaction (the sweep),
 //! the hash of the compacted data for `HashKV`, rewriting segments that are mostly dead,
-//! damaged or not compressed yet, received
+//! corrupt or not compressed yet, received
 //! snapshots, defragmentation, and watch hubs whose queues were full. [`Scheduler`] decides what
 //! comes next. It has no thread, no clock and no channel: the server drives it from its apply
 //! thread, the simulator from its event queue.
@@ -63,7 +63,7 @@ pub enum Input {
     Defragment(u64),
     /// Time has passed.
     Tend,
-    /// Check the catalog on the disk, and replace it if it is damaged.
+    /// Verify the catalog on disk, and replace it if it is corrupt.
     Scrub,
     /// Write a last checkpoint and nothing else, then answer with [`Effect::Stopped`].
     Stop,

@@ -18,7 +18,7 @@ use crate::{Now, Ticket};
 /// Time after which a round is repeated. Source: upstream `readIndexRetryTime`.
 const RETRY_US: u64 = 500_000;
 
-/// Purpose of a read.
+/// The operation that waits for a read-index round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadPurpose {
     /// To know that the published view is fresh.
@@ -56,8 +56,10 @@ pub(crate) struct Reads {
     pub failures: ReadFailures,
 }
 
-/// Counts rounds that went wrong, whether or not their clients still wait. Source: upstream
-/// `server/etcdserver/read/read.go`, where a round lasts until its answer, a timeout or a new leader.
+/// Counts slow and failed read-index rounds, even if their clients no longer wait.
+///
+/// Source: upstream `server/etcdserver/read/read.go`, where a round ends with a response, a timeout
+/// or a new leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReadFailures {
     /// Rounds without an answer within the request timeout.

@@ -1,9 +1,9 @@
-//! Repairs a member that cannot start because its files are damaged.
+//! Repairs a member whose corrupt files prevent it from starting.
 //!
 //! ```text
-//! the log is damaged where the store covers it --> repair_log: its sound end becomes a new log
-//! a segment's header or footer is damaged      --> repair_segments: made again from its records
-//! the store is damaged otherwise               --> Repair: a copy of another member's state
+//! the log is corrupt where the store covers it --> repair_log: its intact tail becomes a new log
+//! a segment's header or footer is corrupt      --> repair_segments: rebuilt from its records
+//! the store has other corruption               --> Repair: a copy of another member's state
 //! the log has lost what it promised            --> Repair: a copy from behind a barrier, and an empty log
 //! ```
 //!
@@ -29,8 +29,8 @@ fn checkpoint(disk: &dyn Disk, params: &Params) -> Result<Option<Recovered>, Fau
     Catalog::inspect(disk, &params.layout.store_dir())
 }
 
-/// Replaces a damaged log by its sound end, if that and the store together have everything. Returns
-/// whether it did.
+/// Replaces a corrupt log with its intact tail, if the tail and the store together lack nothing.
+/// Returns whether it did.
 ///
 /// # Errors
 /// The directory can't be locked or written.
@@ -66,10 +66,10 @@ pub fn repair_log(disk: &Arc<dyn Disk>, params: &Params) -> Result<bool, Fault> 
     Ok(true)
 }
 
-/// Writes damaged headers and footers of segments again. Returns the damage that is gone.
+/// Rebuilds corrupt segment headers and footers. Returns the faults that it has repaired.
 ///
 /// # Errors
-/// The directory can't be locked or written, or its catalog is damaged.
+/// The directory cannot be locked or written, or its catalog is corrupt.
 pub fn repair_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Fault>, Fault> {
     let _held = DataDir::acquire(disk.clone(), params.layout.clone(), params.permissions)?;
     let ends = checkpoint(&**disk, params)?.map_or_else(Vec::new, |store| store.segments);
@@ -77,7 +77,7 @@ pub fn repair_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Faul
     storage::segments::rebuild_metadata(disk, &dir, &ends, params.segments.salt)
 }
 
-/// The members as of the last checkpoint. Empty if the catalog is damaged.
+/// The members as of the last checkpoint. Empty if the catalog is corrupt.
 #[must_use]
 pub fn known_members(disk: &dyn Disk, params: &Params) -> Vec<Member> {
     let store = checkpoint(disk, params).ok().flatten();
@@ -88,7 +88,7 @@ pub fn known_members(disk: &dyn Disk, params: &Params) -> Vec<Member> {
         .collect()
 }
 
-/// The state that a repair needs of another member.
+/// The minimum freshness of a peer's state that is copied for a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredState {
     /// One that has applied at least this entry. The log continues from there.
@@ -167,7 +167,8 @@ impl Repair {
         self.importer.abandon()
     }
 
-    /// Replaces the store, and the log if that is damaged. Returns the entry that the store has applied.
+    /// Replaces the store, and also a corrupt log. Returns the last entry that the store has
+    /// applied.
     ///
     /// # Errors
     /// The rows are too old or contradict each other, or the disk fails.

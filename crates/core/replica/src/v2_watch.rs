@@ -42,7 +42,7 @@ struct Watcher<O> {
     from: u64,
 }
 
-/// The events that a client asks for.
+/// Selects the events that a v2 watcher receives.
 #[derive(Clone, Debug)]
 pub struct WatchFilter<'p> {
     /// Path with its prefix.

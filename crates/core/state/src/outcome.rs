@@ -295,7 +295,7 @@ pub enum ReadError {
     /// The read was rejected, with etcd's error text.
     #[error("{0}")]
     Rejected(Rejected),
-    /// This member's data is damaged.
+    /// This member's data is corrupt.
     #[error(transparent)]
     Fault(#[from] Fault),
 }

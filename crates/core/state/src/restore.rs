@@ -140,8 +140,8 @@ pub enum V2Keys {
 
 impl Importer {
     /// Starts an empty import. Either `dir` must be new, with a catalog that has been opened once
-    /// (segments without a catalog count as damage); or `options.sequence_first` must be above all
-    /// sequences of the store to be replaced.
+    /// (segments without a catalog count as corruption); or `options.sequence_first` must be above
+    /// all sequences of the store to be replaced.
     ///
     /// # Errors
     /// A fault, if the directory cannot be used.
@@ -299,7 +299,7 @@ impl Importer {
     /// one entry of `term` for each of its `members`, and the state includes these entries.
     ///
     /// # Errors
-    /// A fault if the v2 keys are damaged.
+    /// The v2 keys are corrupt.
     pub fn start_new_cluster(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
         let mut v2 = v2_of(of(&self.rows, Table::V2))?;
         let keys = match self.v2_applied {

@@ -115,7 +115,7 @@ impl State {
     /// Opens the state as of the last checkpoint.
     ///
     /// # Errors
-    /// A fault if the stored data is damaged, contradicts itself, or is unknown to this version; or if
+    /// A fault if the stored data is corrupt, inconsistent, or unknown to this version; or if
     /// it does not fit into [`Params::memory_bytes`].
     pub fn open(
         params: Params,

@@ -6,7 +6,7 @@
 //!   <data-dir>/member/store/       segments and catalog
 //!   <data-dir>/member/wal-dir      where the raft log lies, if --wal-dir was given
 //!   <data-dir>/member/peers        the program that each other member runs
-//!   <data-dir>/member/fenced       why the member must not run; see [`notes`]
+//!   <data-dir>/member/fenced       why the member must not run; see [`marker_files`]
 //!   <data-dir>/member/forced       the last start had --force-new-cluster
 //!   <data-dir>/member.tmp/         a member being created; becomes member/ in one rename
 //! ```
@@ -19,7 +19,7 @@
 //! A log without `member/` and `member.tmp/` belongs to a member that lost its store, and the start
 //! is refused: a member that starts empty under an old name could vote twice.
 //!
-//! [`switch`] passes the directory from etcd to Quorate and back.
+//! [`conversion`] passes the directory from etcd to Quorate and back.
 //!
 //! The raft log names the member that owns the directory ([`crate::wal::Identity`]). This module
 //! never decides which member this should be, and never touches the contents of the store. Start
@@ -165,7 +165,7 @@ struct Prepared {
     lock: DirLock,
 }
 
-/// Directories that [`DataDir::acquire`] created, innermost first.
+/// Directories created by [`DataDir::acquire`], innermost first.
 #[derive(Default)]
 struct CreatedDirs {
     dirs: Vec<PathBuf>,

@@ -153,7 +153,7 @@ impl Fault {
         )
     }
 
-    /// Durable bytes of `object` are damaged. `detail` says where and how, with numbers.
+    /// Durable bytes of `object` are corrupt. `detail` says where and how, with numbers.
     pub fn corrupted(object: impl Display, detail: impl Display) -> Fault {
         Fault::new(
             FaultKind::Corrupted,

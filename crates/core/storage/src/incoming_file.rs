@@ -1,10 +1,9 @@
-//! A file received from another member, before its content goes into the store.
+//! Temporary storage for a file received from a peer, until the store has imported it.
 //!
-//! The file has a name only while [`IncomingFile::begin`] runs: it is created, opened and removed, then
-//! used through the open handle. The operating system frees it when the process ends, however it
-//! ends, so a start has no leftovers to remove. (A crash between creating and removing leaves an
-//! empty file; the next transfer overwrites it.) Nothing here is durable, and nothing needs to be:
-//! only the store built from the file is.
+//! [`IncomingFile::begin`] creates the file and unlinks it at once, so the operating system frees
+//! it however the process exits. A crash between those two steps leaves an empty file, which the
+//! next transfer overwrites. The file is never synced: only the store built from it must be
+//! durable.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,7 +14,7 @@ use crate::datadir::Layout;
 use crate::disk::{Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 
-/// A file that is being received.
+/// An unlinked temporary file that receives a transfer from a peer.
 pub struct IncomingFile {
     file: Arc<dyn File>,
     path: PathBuf,

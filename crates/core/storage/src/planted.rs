@@ -136,16 +136,16 @@ defects! {
     V2IndexStaysUnsettled,
     /// A defragmentation that is requested while another one runs is never answered.
     DefragmentationForgotten,
-    /// Damage in a segment is worked around, but the file is never replaced.
+    /// Readers bypass corruption in a segment, but the file is never replaced.
     DamageIsForgotten,
-    /// A damaged record is replaced by whatever another member sends last.
+    /// A corrupt record is replaced by whatever another member sends last.
     AnyCopyIsTaken,
     /// A checkpoint does not store which records are dead, so a restart finds versions whose deletion
     /// a rewrite has dropped.
     DeadMarksForgotten,
-    /// The repair of a damaged log keeps what is before the damage, and drops the rest.
+    /// Log repair keeps the entries before the corruption, and drops the rest.
     DamagedLogIsCut,
-    /// A member whose log is damaged takes any other member's state, and votes with it.
+    /// A member with a corrupt log accepts any other member's state, and votes with it.
     RepairWithoutBarrier,
     /// The witness votes for a member although the other one holds the record.
     WitnessVoteIgnoresHolder,

@@ -1,5 +1,7 @@
-//! A repository in a folder. `object_store` has one too, but it fails on a `lost+found` that it may not read,
-//! and never removes the halves of files that a crash leaves.
+//! Backup repository in a local directory.
+//!
+//! The local backend of `object_store` does not suffice: it fails on an unreadable `lost+found`,
+//! and never removes the partial files that a crash leaves.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -20,14 +22,15 @@ use crate::{Backend, Visit};
 const UNFINISHED: &str = ".tmp";
 /// Such a file is abandoned after this time.
 const ABANDONED: Duration = Duration::from_secs(3_600);
-/// A line is one level down. One more shows a repository below this place.
+/// Timelines are one level down. Listing one more level reveals a nested repository.
 const DEPTH_MAX: usize = 2;
 
+/// A backend that stores each object as a file below `root`.
 pub(crate) struct Directory {
     root: PathBuf,
     /// Whether a listing may create the folder, and clean it up.
     is_written: bool,
-    /// The root and the lines that were there. They are not made again in silence.
+    /// The root and the timeline directories seen so far. They are never silently recreated.
     known: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -78,7 +81,7 @@ impl Directory {
         }
     }
 
-    /// Creates a folder, unless it was there and has vanished. That of a line is refused only once.
+    /// Creates a directory, unless it has vanished. For a timeline, that is refused only once.
     fn prepare(&self, dir: &Path) -> io::Result<()> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if !known.contains(dir) {

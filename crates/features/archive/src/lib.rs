@@ -36,7 +36,8 @@ pub use keys::{Identity, Recipient};
 pub use location::Location;
 pub use store::{Archive, Listing};
 
-/// A folder or a bucket. Names are below its URL; errors are for the operator.
+/// Storage for a backup repository: a directory or a bucket. Object names are relative to its URL,
+/// and error texts address the operator.
 trait Backend: Send + Sync {
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError>;
 

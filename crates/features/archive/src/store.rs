@@ -164,7 +164,7 @@ impl Archive {
         crc32c::crc32c(keys.as_flattened())
     }
 
-    /// While it is on, bases are also encrypted to a new key that lives only in memory, so that a member
+    /// While it is on, full backups are also encrypted to a new in-memory key, so that a member
     /// can prove them.
     pub fn keep_readable(&self, is_on: bool) {
         let is_needed = is_on && self.encrypts();
@@ -211,7 +211,7 @@ fn objects_max(memory_limit: u64) -> usize {
 }
 
 impl Shared {
-    /// A listing that shows damage is repeated, because it may have run beside a clean-up.
+    /// A listing that shows corruption is repeated, because it may have raced with a cleanup.
     fn list(
         &self,
         (location, backend): &(Location, Arc<dyn Backend>),

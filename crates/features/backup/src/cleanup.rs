@@ -47,7 +47,7 @@ impl Cleanup {
         for group in objects.chunk_by(|a, b| group_of(a) == group_of(b)) {
             let (mut refusals, mut next) = (0_u32, 0);
             for (position, object) in group.iter().enumerate().take_while(|_| host.goes_on()) {
-                // A head without its parts would be reported as damage.
+                // A head without its parts would be reported as corruption.
                 let is_needed = matches!(object.kind, Kind::Part { index, id, .. }
                     if kept_full_backups.contains(&(object.timeline, index, id)));
                 if position >= next && !is_needed {

@@ -161,7 +161,7 @@ impl Hashes {
     }
 }
 
-/// The content of the head of a base, and of an object of hashes.
+/// The content of a full backup's head or of a hash object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     #[serde(flatten)]

@@ -1,7 +1,7 @@
-//! Decides which hashes can confirm or refute a base.
+//! Decides which hashes can confirm or refute a full backup.
 //!
-//! Every member has the same log, but a base and a set of hashes are the data of the one member that
-//! uploaded them. So a base counts as right if a majority agreed with that member at the time, or if the
+//! Every member has the same log, but full backups and hashes reflect only the member that uploaded
+//! them. So a full backup is trusted if a majority agreed with that member at the time, or if the
 //! log leads from it to the hashes of another member. After a [`Finding`] against a member, what it
 //! uploaded earlier is suspect: it proves nothing, and needs such a confirmation itself.
 
@@ -9,7 +9,8 @@ use crate::content::Record;
 use crate::replay::content_of;
 use crate::{Failure, Finding, History, Kind, Object, Point, Store};
 
-/// The head of a base or an object of hashes, with its content.
+/// Hashes read from a full backup's head or from a hash object. They can confirm or refute a
+/// backup.
 #[derive(Clone, Copy)]
 pub(crate) struct HashEvidence {
     pub(crate) object: Object,
@@ -70,7 +71,7 @@ pub(crate) fn first_evidence(
                 return Ok(Some(found));
             }
             Err(why @ Failure::Store(_)) => return Err(why),
-            // A restore needs no key for later points, and `verify` reports damaged hashes.
+            // A restore needs no key for later points, and `verify` reports corrupt hashes.
             _ => {}
         }
     }
@@ -92,7 +93,7 @@ pub(crate) fn reachable(history: &History, full_backup: &HashEvidence) -> Vec<(P
     found
 }
 
-/// The reason why a suspect base is not used.
+/// Explains why a suspect full backup is not used.
 pub(crate) fn unconfirmed(full_backup: &Object, finding: Finding) -> String {
     format!("{full_backup} may have wrong data: {finding}, and no later hashes confirm this backup")
 }

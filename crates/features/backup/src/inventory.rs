@@ -25,13 +25,13 @@ pub struct Listed {
     pub written_ms: u64,
 }
 
-/// The objects of one line. Their order is by kind, then by index.
+/// The objects of one timeline, sorted by kind and then by index.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub objects: BTreeMap<Object, Listed>,
 }
 
-/// A base, and those of its parts that are there.
+/// A full backup: its head object, and the parts found in the repository.
 #[derive(Clone, Debug)]
 pub struct FullBackup {
     pub head: Object,
@@ -43,14 +43,15 @@ pub struct FullBackup {
     pub missing: u64,
 }
 
-/// A base, and all points that the log reaches from there.
+/// A restorable range: a full backup, and all points that the log reaches from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub from: Point,
     pub to: Point,
 }
 
-/// A place in the log where the clock went back: the uploader's, or that of a new one is behind.
+/// A point in the log where time goes backward, because the uploader's clock was set back or a new
+/// uploader's clock is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockJump {
     pub after: Point,
@@ -105,7 +106,7 @@ impl Inventory {
         kept.sum::<u64>() + self.omitted.count
     }
 
-    /// Only the lines of a cluster, and of those that it was restored from.
+    /// Only the timelines of a cluster and of its ancestors.
     #[must_use]
     pub fn past_of(&self, cluster_id: u64) -> Inventory {
         let (mut past, mut clusters) = (Inventory::default(), vec![cluster_id]);
@@ -118,14 +119,14 @@ impl Inventory {
         past
     }
 
-    /// The last of these lines that can be restored, and its newest point.
+    /// The last restorable one of these timelines, and its newest point.
     #[must_use]
     pub fn newest(&self, timelines: impl RangeBounds<Timeline>) -> Option<(Timeline, Point)> {
         let mut timelines = self.timelines.range(timelines).rev();
         timelines.find_map(|(timeline, history)| Some((*timeline, history.restorable()?)))
     }
 
-    /// Whether `other` names a later line or entry. Damage there makes no difference.
+    /// Whether `other` names a later timeline or entry, even a corrupt one.
     #[must_use]
     pub fn is_behind(&self, other: &Inventory) -> bool {
         let end = |inventory: &Inventory| {
@@ -135,14 +136,15 @@ impl Inventory {
         end(self) < end(other)
     }
 
-    /// The highest revision that clients may have seen, in any line.
+    /// The highest revision that clients may have seen, across all timelines.
     #[must_use]
     pub fn revision_max(&self) -> i64 {
         let tips = self.timelines.values().filter_map(History::tip);
         tips.map(|tip| tip.revision).max().unwrap_or(0)
     }
 
-    /// Whether all lines are unbroken. A listing that ran beside a clean-up may deny it wrongly.
+    /// Whether all timelines are intact. A listing that raced with a cleanup may give a false
+    /// negative.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         let mut histories = self.timelines.values();
@@ -207,7 +209,7 @@ impl History {
         self.objects.iter().filter_map(full_backup).collect()
     }
 
-    /// The complete bases, oldest first.
+    /// The full backups that have all their parts, oldest first.
     #[must_use]
     pub fn full_backups(&self) -> Vec<FullBackup> {
         let mut full_backups = self.all_full_backups();
@@ -215,7 +217,7 @@ impl History {
         full_backups
     }
 
-    /// The fewest pieces that lead on from the entry `index`, as far as possible.
+    /// The fewest log segments that continue from the entry `index` as far as possible.
     pub(crate) fn chain(&self, mut index: u64) -> Vec<(Object, LogSegment)> {
         let (mut chain, mut segments) = (Vec::new(), self.segments().peekable());
         loop {
@@ -283,7 +285,7 @@ impl History {
         named.min().or(written.min())
     }
 
-    /// Index of the newest base that a member has proven, and the time of that.
+    /// Index of the newest full backup that passed a restore test, and the time of the test.
     #[must_use]
     pub fn restore_test(&self) -> Option<(u64, u64)> {
         self.whole().rev().find_map(|object| match object.kind {
@@ -328,7 +330,7 @@ impl History {
             let steps = chain.map(|(_, segment)| (segment.first, segment.first_ms, segment.last));
             let full_backup = (span.from.index, span.from.time_ms, span.from);
             for (first, first_ms, end) in std::iter::once(full_backup).chain(steps) {
-                // The first entries of a piece that overlaps are older than `last`.
+                // The first entries of an overlapping segment are older than `last`.
                 let to_ms = if first > last.index {
                     first_ms
                 } else {
@@ -389,7 +391,8 @@ impl History {
         found.into_iter().map(problem).collect()
     }
 
-    /// Index of the last proven base, if its head is gone. Retention removes none of the last two.
+    /// Index of the last verified full backup, if its head is missing. Retention keeps the last
+    /// two.
     fn lost_full_backup(&self) -> Option<u64> {
         let ((index, _), full_backups) = (self.restore_test()?, self.all_full_backups());
         let is_there = full_backups
@@ -406,7 +409,8 @@ impl History {
         let full_backups = self.all_full_backups();
         let (mut holes, mut end) = (Vec::new(), None);
         for (_, segment) in self.segments() {
-            // Retention removes the oldest pieces, but none that follow one of the last two bases.
+            // Retention removes the oldest segments, but none after either of the last two full
+            // backups.
             let before = end.or_else(|| {
                 let mut newest = full_backups
                     .iter()
@@ -417,7 +421,7 @@ impl History {
             });
             if let Some(before) = before.filter(|before| before + 1 < segment.first)
                 && !segment.begins
-                // A late request may bring back a piece from before the oldest base.
+                // A delayed request may recreate a segment that precedes the oldest full backup.
                 && full_backups.iter().any(|full_backup| full_backup.at.index + 1 < segment.first)
             {
                 holes.push((before + 1, segment.first - 1));

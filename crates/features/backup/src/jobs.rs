@@ -16,8 +16,8 @@ use crate::{
     Sizes, Store, StoreError, StoreErrorKind, Timeline, Unreadable,
 };
 
-/// The last small pieces. They go into the store again as one, so that a restore needs few requests. A
-/// member can't read them back if they are encrypted.
+/// The latest small log segments. They are uploaded again as one, so that a restore needs few
+/// requests. A member can't read them back if they are encrypted.
 #[derive(Default)]
 pub(crate) struct Run {
     first: Option<LogSegment>,
@@ -43,7 +43,7 @@ pub struct Uploaded {
     pub(crate) run: Run,
     /// Index of the last finding that went with it; 0 without one.
     pub(crate) finding: u64,
-    /// Smaller pieces are surplus once this one is stored.
+    /// This segment supersedes the smaller ones once it is stored.
     pub(crate) is_joined: bool,
     pub(crate) outcome: Result<Object, StoreError>,
 }
@@ -129,8 +129,8 @@ pub trait Host {
     /// Whether a long task is still wanted.
     fn goes_on(&self) -> bool;
 
-    /// Says whether the member must be able to read the bases that follow. If backups are encrypted, that
-    /// takes a key of its own, which must be forgotten after the proof.
+    /// Sets whether the member must be able to read its next full backups. If backups are
+    /// encrypted, that takes a temporary key, which must be discarded after the restore test.
     fn keep_readable(&self, is_on: bool);
 
     /// Runs [`crate::verify`] in a temporary directory.
@@ -158,7 +158,7 @@ pub(crate) enum Work {
     Hashes(Timeline, Point, Arc<ReadView>),
     TestRestore {
         timeline: Timeline,
-        /// Bases before this index are known to be damaged.
+        /// Full backups before this index are known to be corrupt.
         first: u64,
         /// The object that says so afterwards.
         record: Option<Kind>,
@@ -167,6 +167,7 @@ pub(crate) enum Work {
     Remove(Cleanup),
 }
 
+/// The inputs for uploading one full backup.
 pub(crate) struct FullBackupJob {
     pub(crate) timeline: Timeline,
     pub(crate) at: Point,
@@ -177,7 +178,7 @@ pub(crate) struct FullBackupJob {
     pub(crate) needs_restore_test: bool,
 }
 
-/// Reasons why a base was not stored.
+/// The reason that a full backup could not be uploaded.
 pub(crate) enum FullBackupError {
     /// The member can't read its own data. An early retry would fail in the same way.
     Unreadable(Fault),
@@ -185,7 +186,7 @@ pub(crate) enum FullBackupError {
     Other(String),
 }
 
-/// A full backup that was not stored.
+/// A failed full backup, with any parts that it left in the repository.
 pub(crate) struct FailedFullBackup {
     pub(crate) why: FullBackupError,
     /// If its parts could not be deleted: their index and ID, and the reason.
@@ -374,7 +375,8 @@ impl FullBackupJob {
     }
 }
 
-/// Removes damaged bases whose index a whole one has too. An idle cluster replaces one in this way.
+/// Removes corrupt full backups that have an intact replacement at the same index, as in an idle
+/// cluster.
 fn remove_replaced(store: &dyn Store, history: &mut History) -> Result<(), String> {
     let mut twins = history.all_full_backups();
     let newest = twins.last().map(|full_backup| full_backup.at.index);
@@ -408,7 +410,7 @@ fn remove_replaced(store: &dyn Store, history: &mut History) -> Result<(), Strin
     }
 }
 
-/// Verifies the last two bases, and so the log between them.
+/// Verifies the last two full backups and the log between them.
 fn test_restore(
     store: &dyn Store,
     host: &dyn Host,
@@ -422,7 +424,7 @@ fn test_restore(
     remove_replaced(store, &mut history)?;
     let full_backups = history.full_backups();
     let older = full_backups.get(full_backups.len().saturating_sub(2));
-    // Bases from before a finding have been replaced.
+    // Full backups that predate a finding have been replaced.
     let found = history.findings().next().map_or(0, |finding| finding.index);
     let newest = full_backups
         .last()

@@ -1,13 +1,13 @@
 //! Decides what to upload, what to keep and what a restore needs, and makes a state of a backup.
 //!
-//! A repository has *bases*, copies of all data at an index of the log, and the committed log in
-//! *pieces*. An index has the same entry on every member, so uploads may overlap. An object never
-//! changes, and its name has all that a decision needs: one listing is the whole [`Inventory`].
-//! `docs/formats/backup.md` has the format.
+//! A repository holds *full backups*, copies of all data at one log index, and the committed log in
+//! *log segments*. An index has the same entry on every member, so uploads may overlap. An object
+//! never changes, and its name has all that a decision needs: one listing is the whole
+//! [`Inventory`]. `docs/formats/backup.md` has the format.
 //!
 //! This crate has no clock, no thread, no socket and no key. `archive` implements [`Store`].
 //!
-//! Start with [`Uploader`] for a member, and with [`plan`] and [`restore`] for the way back.
+//! Start with [`Uploader`] for a member, and with [`plan`] and [`restore`] for recovery.
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 

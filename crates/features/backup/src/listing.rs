@@ -1,7 +1,7 @@
 //! Builds an [`Inventory`] in bounded memory, however many objects a store has.
 //!
-//! A store that refuses deletions gains 100,000 small pieces a day, all covered by joined ones. Those are
-//! left out first, which changes no decision. If that is not enough, the oldest objects are.
+//! An append-only store gains 100,000 small log segments a day, all covered by merged ones. Those
+//! are left out first, which changes no decision. If that is not enough, the oldest objects are.
 //! [`Scope::Since`] also bounds the number of requests, by skipping the old log.
 
 use std::collections::BTreeMap;
@@ -40,9 +40,9 @@ impl Scope {
 #[derive(Clone, Debug, Default)]
 pub struct Omitted {
     pub count: u64,
-    /// Some of the covered pieces, so that they can still be removed.
+    /// Some of the covered segments, kept so that a cleanup can remove them.
     pub(crate) covered: Vec<Object>,
-    /// All objects up to this line and index are left out.
+    /// All objects up to this timeline and index are omitted.
     pub horizon: Option<(Timeline, u64)>,
     /// By timeline, the index before which the log and the hashes are out of [`Scope`]. `count`
     /// lacks those that the backend has skipped.
@@ -65,7 +65,7 @@ fn is_log_before(object: &Object, index: u64) -> bool {
     matches!(object.kind, Kind::Log(_) | Kind::Hashes(_)) && object.kind.last_index() < index
 }
 
-/// The last index of pieces, by their line and first index. None covers another.
+/// Each log segment's last index, by timeline and first index. No segment covers another.
 type Cover = BTreeMap<(Timeline, u64), u64>;
 
 struct Collector {
@@ -77,13 +77,13 @@ struct Collector {
     starts: BTreeMap<Timeline, (u64, usize)>,
     /// From the first pass. `None` during that.
     cover: Option<Cover>,
-    /// The first pass has dropped pieces in the hope that they are covered.
+    /// The first pass has dropped segments on the assumption that others cover them.
     has_guessed: bool,
 }
 
 impl Inventory {
-    /// Collects the rows that `list` visits, and keeps at most `objects_max`. Lists a second time if many
-    /// pieces come before those that cover them, as they may in a folder.
+    /// Collects the rows that `list` visits, and keeps at most `objects_max`. Lists a second time
+    /// if many segments precede those that cover them, as they may in a directory.
     ///
     /// # Errors
     /// Those of `list` and of [`Inventory::add`].

@@ -4,13 +4,13 @@ use std::fmt;
 
 use proto::raftpb::Entry;
 
-/// The version of the format, with which the name of each line begins.
+/// The format version, which prefixes each timeline's directory name.
 pub(crate) const VERSION: u64 = 1;
 /// Bits 8 to 31 of a recovered cluster's ID.
 const SUCCESSOR: u64 = 0x72_6563;
 
-/// One history of one cluster: a folder of the repository. Two leaders that begin one at the same moment
-/// choose the same.
+/// One history of one cluster, stored in its own directory of the repository. Two leaders that
+/// start a timeline concurrently choose the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timeline {
     /// Counts from 1.
@@ -19,8 +19,8 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// The id of a cluster that is restored from this line. `new_cluster` must have all in which two restores
-    /// can differ, so that members with different data refuse each other.
+    /// The ID of a cluster restored from this timeline. `new_cluster` must include every value in
+    /// which two restores can differ, so that members with different data refuse each other.
     #[must_use]
     pub fn restored_cluster_id(&self, new_cluster: &[u64]) -> u64 {
         let bytes: Vec<u8> = new_cluster.iter().flat_map(|n| n.to_be_bytes()).collect();
@@ -46,7 +46,7 @@ impl Timeline {
         later.cluster_id != self.cluster_id && later.cluster_id >> 8 == self.successor(0) >> 8
     }
 
-    /// Whether this is a line of the cluster, or the cluster was restored from it.
+    /// Whether this timeline belongs to the cluster, or the cluster was restored from it.
     #[must_use]
     pub fn is_related_to(&self, cluster_id: u64) -> bool {
         self.cluster_id == cluster_id || cluster_id >> 32 == u64::from(self.sum())
@@ -74,7 +74,7 @@ impl fmt::Display for Timeline {
     }
 }
 
-/// The version of the format in the name of a line's folder.
+/// Parses the format version from a timeline's directory name.
 pub(crate) fn version_of(folder: &str) -> Option<u64> {
     let (version, _) = folder.strip_prefix('v')?.split_once("-line")?;
     version.parse().ok()
@@ -103,7 +103,7 @@ pub(crate) fn differ(one: u32, other: u32) -> bool {
     one != other && one != 0 && other != 0
 }
 
-/// Consecutive entries of the log.
+/// A range of consecutive Raft log entries, stored as one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogSegment {
     /// Index and time of the first one.
@@ -138,7 +138,8 @@ impl fmt::Display for Finding {
 /// The content of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The hashes of a base. Written after its parts, which have the same `id`.
+    /// The head of a full backup, with its hashes. Written after the parts, which have the same
+    /// `id`.
     FullBackup {
         at: Point,
         id: u32,
@@ -147,7 +148,7 @@ pub enum Kind {
         /// See [`crate::Options::recipients`].
         recipients: u32,
     },
-    /// Rows of the base at `index`. Numbers count from 0.
+    /// Rows of the full backup at `index`. Part numbers start at 0.
     Part {
         index: u64,
         id: u32,
@@ -156,7 +157,7 @@ pub enum Kind {
     Log(LogSegment),
     /// The hashes of the live data.
     Hashes(Point),
-    /// A member has restored the base at `index`, and found it right.
+    /// The full backup at `index` has passed a restore test.
     RestoreTest {
         index: u64,
         time_ms: u64,

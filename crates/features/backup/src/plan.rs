@@ -1,4 +1,5 @@
-//! Finds the line, the base and the pieces that a restore needs, or says what can be had instead.
+//! Selects the timeline, full backup and log segments for a restore target, or reports the
+//! alternatives.
 
 use crate::{
     ClockJump, Conflict, FullBackup, History, Inventory, Object, Point, Problem, Span, Timeline,
@@ -7,7 +8,7 @@ use crate::{
 /// A time that is printed in whole seconds, rounded up, still names its point.
 const ROUNDING_MS: u64 = 1_000;
 
-/// The point to restore.
+/// The point in a timeline at which a restore stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetPoint {
     Newest,
@@ -24,7 +25,7 @@ pub enum Occurrence {
     Later,
 }
 
-/// The operator's request.
+/// The point to restore, with the operator's choices for resolving an ambiguous one.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreTarget {
     pub target: TargetPoint,
@@ -42,9 +43,9 @@ pub struct Plan {
     pub target: TargetPoint,
     /// Entries up to this index count whatever their time.
     pub(crate) floor: u64,
-    /// The end of the last piece. The target is at or before it.
+    /// The end of the last log segment. The target is at or before it.
     pub until: Point,
-    /// Whether a base that may have wrong data is refused. On, unless the operator turns it off.
+    /// Whether to reject a suspect full backup. True unless the operator overrides it.
     pub is_checked: bool,
     pub(crate) history: History,
 }
@@ -57,17 +58,18 @@ impl Plan {
     }
 }
 
-/// Reasons why a wish can't be granted.
+/// The reason that a restore target cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No base. There may be a repository in this folder below.
+    /// There is no full backup. The subdirectory, if given, may hold a repository.
     Empty(Option<String>),
     NoTimeline(u32),
-    /// The wish fits each of these lines, which end at these points.
+    /// The target matches each of these timelines, given with their last points.
     AmbiguousTimeline(Vec<(Timeline, Point)>),
-    /// The nearest points that can be restored, and damage between them.
+    /// The nearest restorable points, and any corruption between them.
     Outside(Option<Point>, Option<Point>, Option<String>),
-    /// The first line is the newer one, and has no base for the point; this may be its damage.
+    /// The newer timeline, which has no full backup for the target; its corruption, if any; the
+    /// older one.
     Newer(Timeline, Option<String>, Timeline),
     Twice(ClockJump),
     /// The cluster continued after this point, the newest one here.
@@ -75,7 +77,7 @@ pub enum Refusal {
     Broken(Problem),
 }
 
-/// Prints a time of the repository.
+/// Formats a Unix time in milliseconds for the operator.
 pub type TimeFormatter<'a> = &'a dyn Fn(u64) -> String;
 
 impl Point {
@@ -165,7 +167,7 @@ impl Refusal {
 /// Plans a restore from the names of the objects.
 ///
 /// # Errors
-/// The point is not there, or the wish fits more than one.
+/// The target is not in the repository, or is ambiguous.
 pub fn plan(inventory: &Inventory, restore_target: RestoreTarget) -> Result<Plan, Refusal> {
     let timelines = inventory.timelines.iter();
     let timelines = timelines.filter(|(timeline, _)| {
@@ -174,7 +176,7 @@ pub fn plan(inventory: &Inventory, restore_target: RestoreTarget) -> Result<Plan
             .is_none_or(|number| number == timeline.number)
     });
     let mut timelines: Vec<_> = timelines.collect();
-    // The second of two lines with one number was given up at once.
+    // Of two timelines with the same number, the second was abandoned immediately.
     timelines.dedup_by(|second, first| {
         second.0.number == first.0.number && first.1.restorable().is_some()
     });

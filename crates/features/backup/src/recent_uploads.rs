@@ -1,4 +1,4 @@
-//! Remembers a leader's recent uploads, because a listing may lag behind them.
+//! Tracks the leader's recent uploads, because an eventually consistent listing may omit them.
 
 use std::collections::VecDeque;
 
@@ -7,11 +7,11 @@ use crate::{Inventory, Kind, Listed, Object, Scope, Store, StoreError, Unreadabl
 /// The parts of a full backup of 16 GiB, in about 1 MiB of memory. Older uploads are forgotten.
 const OBJECTS_MAX: usize = 8_192;
 
-/// Objects that the store has acknowledged, oldest first.
+/// Uploads acknowledged by the store, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct RecentUploads(VecDeque<Object>);
 
-/// A listing, completed with the uploads that it lacked.
+/// A repository listing, plus the recent uploads that it omitted.
 pub(crate) struct RepositoryScan {
     pub(crate) inventory: Inventory,
     unlisted: Vec<Object>,

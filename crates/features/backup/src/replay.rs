@@ -1,4 +1,5 @@
-//! Builds a state from a base and the log. It holds the key index in memory, as a member does, and little else.
+//! Builds a state from a full backup and the log. Like a member, it keeps little more than the key
+//! index in memory.
 
 use std::io;
 use std::path::Path;
@@ -27,11 +28,11 @@ const ENTRY_BYTES: usize = 64;
 /// A segment is rewritten when at most this share of its bytes is live.
 const REWRITE_SHARE: f64 = 0.5;
 
-/// Damage in a repository.
+/// Corruption found in a repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub what: String,
-    /// The last point to which the base before it leads.
+    /// The last point that is restorable from the preceding full backup.
     pub good: Option<Point>,
 }
 
@@ -51,7 +52,7 @@ impl Problem {
 #[derive(Clone, Debug)]
 pub enum Failure {
     Broken(Problem),
-    /// Each base for the point has wrong data, or is suspect and unconfirmed.
+    /// Every full backup for the target has wrong data, or is suspect and unconfirmed.
     Wrong(Problem),
     /// No key opens an object.
     Locked,
@@ -69,7 +70,7 @@ impl From<Fault> for Failure {
 /// Called with the stored size of each object that has been read. An error ends the work.
 pub type Progress<'a> = &'a mut dyn FnMut(u64) -> Result<(), Fault>;
 
-/// The place where a state is built.
+/// The working directory of a restore, and its progress callback.
 pub struct RestoreContext<'a> {
     pub disk: Arc<dyn Disk>,
     /// Must exist. Its files are removed.
@@ -103,10 +104,10 @@ fn params() -> Params {
     }
 }
 
-/// The state at a point of a line.
+/// The restored state at one point of a timeline.
 pub struct Restored {
     pub at: Point,
-    /// Damage that other objects have made up for.
+    /// Corruption that the restore bypassed by using other objects.
     pub bypassed: Vec<String>,
     timeline: Timeline,
     state: State,
@@ -116,8 +117,8 @@ pub struct Restored {
     is_wrong: bool,
 }
 
-/// Carries out a plan, and checks the result against the hashes in the store. If an object is damaged or
-/// a base has wrong data, tries others that lead to the same point.
+/// Executes a plan, and checks the result against the stored hashes. If an object is corrupt or
+/// a full backup has wrong data, it tries other objects that lead to the same point.
 ///
 /// # Errors
 /// The directory of `context` may have files then.
@@ -158,7 +159,7 @@ pub fn restore(
     Err(failure(Problem { what, good: None }))
 }
 
-/// A restore from one base.
+/// A restore from a single full backup.
 struct Attempt<'a> {
     store: &'a dyn Store,
     plan: &'a Plan,
@@ -268,7 +269,7 @@ impl Attempt<'_> {
     }
 }
 
-/// Blames a difference on the base with this head.
+/// Attributes a mismatch to the full backup with this head.
 pub(crate) fn refuted(head: &HashEvidence, difference: Failure) -> Failure {
     let Failure::Broken(Problem { what, .. }) = difference else {
         return difference;
@@ -280,7 +281,7 @@ pub(crate) fn refuted(head: &HashEvidence, difference: Failure) -> Failure {
 /// Checks that the store answers, and has keys for the first and the last object of a plan.
 ///
 /// # Errors
-/// Never damage: a restore may get around that.
+/// Corruption is not an error here, because a restore may bypass it.
 pub fn try_key(store: &dyn Store, plan: &Plan) -> Result<(), Failure> {
     let objects = [&plan.full_backup.head]
         .into_iter()
@@ -347,7 +348,7 @@ impl Restored {
         context: &mut RestoreContext<'_>,
     ) -> Result<Restored, Failure> {
         context.clear()?;
-        // Segments without a catalog count as damage, so it comes first.
+        // Create the catalog first, because segments without one count as corruption.
         let (mut catalog, _) = Catalog::open(context.disk.clone(), context.dir)?;
         let mut importer = Importer::new(
             params(),
@@ -390,7 +391,7 @@ impl Restored {
         Ok(restored)
     }
 
-    /// Whether the log of a later leader does not fit a base that no majority has agreed with.
+    /// Whether a later leader's log contradicts a full backup that no majority has confirmed.
     pub(crate) fn contradicts(&self, head: &HashEvidence) -> bool {
         self.is_wrong && !head.record.is_agreed && self.at.term != head.at.term
     }
@@ -408,8 +409,9 @@ impl Restored {
         }
     }
 
-    /// Applies the log up to the index `until`, or as far as it goes, while `wants` says so of the next
-    /// entry's time. Returns whether `wants` has ended it. Bad pieces leave `history`.
+    /// Applies the log up to the index `until`, or as far as it goes, while `wants` says so of the
+    /// next entry's time. Returns whether `wants` has ended it. Removes bad segments from
+    /// `history`.
     pub(crate) fn follow(
         &mut self,
         store: &dyn Store,
@@ -464,7 +466,7 @@ impl Restored {
         Ok(false)
     }
 
-    /// Like [`Restored::follow`], for one piece.
+    /// Like [`Restored::follow`], for one log segment.
     fn apply(
         &mut self,
         object: &Object,

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cleanup::Cleanup;
 use crate::{DAY_MS, FullBackup, HOUR_MS, History, Inventory, Kind, Object, Timeline};
 
-/// The ages that a restore must reach. The last two bases of each line, and the log after them, stay in any case.
+/// The retention periods. Each timeline always keeps its last two full backups and the log after
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// To any moment.
     pub log_ms: u64,
-    /// To the first base of each day, and of each week.
+    /// Retention of the first full backup of each day, and of each week.
     pub days: u64,
     pub weeks: u64,
 }
@@ -84,7 +85,7 @@ impl Retention {
             kept.extend(young.map(|full_backup| full_backup.head));
         }
 
-        // For each base: whether its parts are needed, and when the last one was written.
+        // For each full backup: whether its parts are needed, and when the last part was written.
         let mut parts: BTreeMap<(u64, u32), (Option<bool>, u64)> = BTreeMap::new();
         let (marked, end) = (history.expired(), history.restorable().unwrap_or_default());
         let expired = if anchor > 0 { floor } else { marked.min(floor) };
@@ -93,7 +94,7 @@ impl Retention {
         for (object, listed) in &history.objects {
             let goes = match object.kind {
                 Kind::FullBackup { at, id, .. } => {
-                    // A damaged base goes when the log around it does.
+                    // A corrupt full backup expires with the log around it.
                     let goes = !kept.contains(object) && at.index <= floor;
                     let (is_needed, _) = parts.entry((at.index, id)).or_default();
                     *is_needed = (*is_needed).max(Some(!goes));
@@ -109,7 +110,7 @@ impl Retention {
                 Kind::RestoreTest { index, time_ms } => (index, time_ms) < restore_test,
                 Kind::Expired { index } => index < marked,
                 Kind::Stale { term, .. } => term <= end.term,
-                // It stays as long as a base that it may concern.
+                // It is kept as long as any full backup that it may concern.
                 Kind::Finding(finding) => {
                     (full_backups.first()).is_some_and(|oldest| oldest.at.index >= finding.index)
                 }
@@ -148,8 +149,8 @@ fn managed(inventory: &Inventory, own: Timeline) -> Vec<(Timeline, &History)> {
     managed
 }
 
-/// Pieces whose entries are all in one other piece. The order is total, so two members that clean up at
-/// once keep the same one.
+/// Log segments that another segment fully covers. The order is total, so two members that clean up
+/// at once keep the same one.
 pub(crate) fn covered(history: &History) -> BTreeSet<Object> {
     let mut segments: Vec<_> = history.segments().collect();
     segments.sort_by_key(|(_, p)| (p.first, std::cmp::Reverse(p.last.index), !p.begins));

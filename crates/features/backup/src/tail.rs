@@ -27,7 +27,7 @@ struct Chunk {
     change: Option<(u64, u64)>,
 }
 
-/// Entries for one upload.
+/// Encoded log entries for one upload.
 pub(crate) struct UploadBatch {
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) first_ms: u64,

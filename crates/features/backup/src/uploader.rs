@@ -53,11 +53,11 @@ pub struct Now {
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub cluster_id: u64,
-    /// Random. The ids of bases count on from it.
+    /// A random starting value for the IDs of full backups.
     pub salt: u32,
-    /// A sum of the keys to which the store encrypts; 0 without any. A change of it calls for a base.
+    /// Checksum of the encryption recipients, or 0 without any. A change triggers a full backup.
     pub recipients: u32,
-    /// Time between two bases, and between two proofs.
+    /// Interval between full backups, and between restore tests.
     pub interval_ms: u64,
     /// Time between two uploads of the log, unless much of it is waiting.
     pub upload_interval_ms: u64,
@@ -74,14 +74,14 @@ pub struct Options {
 /// Bounds. Those in bytes are before compression, except for `run_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Entries that wait for the store. If there are more, a new base takes their place.
+    /// Limit on entries that await upload. Beyond it, a new full backup replaces them.
     pub tail_bytes: usize,
     pub segment_bytes: usize,
     pub part_bytes: usize,
-    /// Small pieces are joined when they are this many, or this large together.
+    /// Small log segments are merged when they reach this count or this total size.
     pub run_segments: usize,
     pub run_bytes: usize,
-    /// A base is due after this much log, if that is twice the size of the data.
+    /// A full backup is due after this much log, if that is also twice the size of the data.
     pub full_backup_after_bytes: u64,
 }
 
@@ -98,14 +98,14 @@ impl Default for Sizes {
     }
 }
 
-/// A line for the member's log.
+/// An event that the uploader reports for the member to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UploaderEvent {
     Began(Timeline),
     Continued(Timeline),
-    /// The log can't lead on from this point, so a base follows.
+    /// The log has a gap after this point, so a full backup follows.
     Gap(Option<Point>),
-    /// The newest base is older than this, so another one follows.
+    /// The newest full backup predates this finding, so another one follows.
     Suspect(Finding),
     FullBackupStored(Point),
     RestoreTested,
@@ -132,14 +132,15 @@ pub struct Status {
     pub full_backup: Option<Point>,
     /// Age of the oldest change that can't be restored yet. 0 without one.
     pub behind_ms: u64,
-    /// Age of the last proof; without one, of this member's leadership. 0 if proofs are off.
+    /// Time since the last restore test or, without one, since this member became leader. 0 if
+    /// tests are off.
     pub unverified_ms: u64,
     pub is_verified: bool,
     /// A failure that has not passed.
     pub last_error: Option<String>,
-    /// Damage found by the last proof.
+    /// Corruption found by the last restore test.
     pub corruption: Option<Problem>,
-    /// Time since a base that is still due first failed. 0 without one.
+    /// Time since the first failure of a full backup that is still due, or 0.
     pub full_backup_overdue_ms: u64,
     /// Number of objects at the last listing.
     pub objects: u64,
@@ -331,7 +332,7 @@ impl Uploader {
         cursor.sent.index >= self.flush_to && (cursor.is_streaming() || self.tasks.failures > 0)
     }
 
-    /// The next piece of the log, if one is due.
+    /// The next log segment to upload, if one is due.
     pub fn next_upload(&mut self, now: Now) -> Option<Upload> {
         let (lane, sizes) = (&mut self.uploads, self.options.sizes);
         let cursor = self.state.cursor_mut().filter(|_| !lane.is_busy)?;
@@ -459,7 +460,7 @@ impl Uploader {
         }
     }
 
-    /// Takes the lines for the log. Call it from a third thread too, because the store may hang.
+    /// Takes the events to log. Call it from a third thread too, because the store may hang.
     pub fn events(&mut self, now: Now) -> Vec<UploaderEvent> {
         if self.is_slow(now) {
             let slow = UploaderEvent::Slow(self.behind_ms(now));

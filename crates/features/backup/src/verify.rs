@@ -1,4 +1,5 @@
-//! Restores each base, follows the log to the next one, and compares with the hashes of the live data.
+//! Restores each full backup, replays the log up to the next one, and compares with the live data's
+//! hashes.
 
 use crate::evidence::{self, HashEvidence};
 use crate::replay::{content_of, refuted};
@@ -14,11 +15,11 @@ pub struct Report {
     pub problems: Vec<Problem>,
 }
 
-/// A base that is right, and the log after it.
+/// A verified full backup, and the log after it.
 #[derive(Clone, Copy, Debug)]
 pub struct Verified {
     pub from: Point,
-    /// The last point that was restored. `None`: no key opens the base.
+    /// The last restored point. `None`: no key decrypts the full backup.
     pub to: Option<Point>,
     /// Hashes that were compared.
     pub compared: u64,
@@ -26,7 +27,7 @@ pub struct Verified {
     pub locked: u64,
 }
 
-/// Verifies the bases from the index `first` on, and the log after them.
+/// Verifies the full backups at or after the index `first`, and the log after them.
 ///
 /// # Errors
 /// The store or the site has failed.
@@ -38,7 +39,7 @@ pub fn verify(
 ) -> Result<Report, Failure> {
     let (mut report, mut full_backups) = (Report::default(), history.full_backups());
     full_backups.retain(|full_backup| full_backup.at.index >= first);
-    // For each base in the report, the number of problems before it.
+    // For each full backup in the report, the number of earlier problems.
     let (mut counts, mut bad) = (Vec::new(), Vec::new());
     while let Some(full_backup) = full_backups.get(counts.len()) {
         let (index, count) = (full_backup.at.index, report.problems.len());
@@ -59,7 +60,7 @@ pub fn verify(
                 report.problems.truncate(count);
                 bad.push((index, problem.what));
                 full_backups.remove(counts.len());
-                // Like a restore, go on from the base before.
+                // Continue from the previous full backup, as a restore would.
                 let leads_here =
                     |before: &mut Verified| before.to.is_none_or(|to| to.index >= index);
                 if report.full_backups.pop_if(leads_here).is_some() {
@@ -92,7 +93,7 @@ impl Report {
         self.problems.push(Problem { what, good });
     }
 
-    /// Checks the sums of the objects that damage has kept out of reach.
+    /// Verifies the checksums of objects that corruption has made unreachable.
     fn add_unreached(
         &mut self,
         store: &dyn Store,
@@ -131,19 +132,19 @@ impl Report {
     }
 }
 
-/// The verification of one base.
+/// The verification of one full backup.
 struct Check<'a> {
     store: &'a dyn Store,
     history: History,
     next: Option<&'a FullBackup>,
     good: Option<Point>,
     problems: &'a mut Vec<Problem>,
-    /// A majority or another member had the same data, or the next base has, and that is checked next.
+    /// The data matches a majority, another member, or the next full backup, which is checked next.
     is_confirmed: bool,
 }
 
 impl Check<'_> {
-    /// Damage is an error only if it is in the base.
+    /// Corruption is an error only in the full backup itself.
     fn full_backup(
         &mut self,
         full_backup: &FullBackup,
@@ -229,7 +230,7 @@ impl Check<'_> {
             if let Some(object) = recorded {
                 match HashEvidence::read(self.store, &object) {
                     Ok(evidence) => verified.compared += self.compare(restored, head, &evidence)?,
-                    // The next base has its own check.
+                    // The next full backup is checked separately.
                     Err(_) if recorded == next => {}
                     Err(why) => self.event(why)?,
                 }
@@ -284,7 +285,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Keeps damage for the report, and passes other failures on.
+    /// Records corruption in the report, and propagates other failures.
     fn event(&mut self, failure: Failure) -> Result<(), Failure> {
         let Failure::Broken(Problem { what, good }) = failure else {
             return Err(failure);

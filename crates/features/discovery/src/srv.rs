@@ -40,7 +40,7 @@ pub async fn clients(domain: &str, name: &str) -> Result<Vec<Endpoint>, String> 
     Ok(found)
 }
 
-/// The member that asks.
+/// The name and advertised URLs of the member that performs the SRV lookup.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalMember<'a> {
     pub name: &'a str,

@@ -21,7 +21,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// `drawn` tells its ids from those of other backups.
 ///
 /// # Errors
-/// `to` has a member; `from` has none of ours, is damaged, or names another member's
+/// `to` has a member; `from` has none of ours, is corrupt, or names another member's
 /// log; those of the disk.
 pub fn backup(disk: &Arc<dyn Disk>, from: &Layout, to: &Layout, drawn: u32) -> Result<(), Fault> {
     let dir = from.data_dir().display();

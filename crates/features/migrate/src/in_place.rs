@@ -1,4 +1,4 @@
-//! Writes our store and log from a [`Source`].
+//! In-place migration: writes Quorate's store and log from the etcd data in a [`Source`].
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// backend file lacks are applied by the next start.
 ///
 /// # Errors
-/// Damage in the backend file, too little space, those of `progress` and of the disk.
+/// The backend file is corrupt, space is insufficient, or `progress` or the disk fails.
 pub fn migrate_in_place(
     disk: &Arc<dyn Disk>,
     layout: &Layout,

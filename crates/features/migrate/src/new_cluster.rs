@@ -1,4 +1,4 @@
-//! Copies a stopped member's data into the store of a new cluster, for `quorate recover`.
+//! Builds the store of a new cluster from a stopped member's data, for `quorate recover`.
 
 use std::ops::ControlFlow;
 use std::path::Path;

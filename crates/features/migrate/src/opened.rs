@@ -22,7 +22,7 @@ pub(crate) struct Opened {
 /// Opens the store in `store_dir` and reads the log of `layout`.
 ///
 /// # Errors
-/// One of them is damaged; the log is another member's; entries are missing between the two.
+/// Either is corrupt, the log is another member's, or entries are missing between the two.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     store_dir: &Path,

@@ -1,4 +1,4 @@
-//! Writes the directory of a release of etcd for a member of ours.
+//! Rolls back a migration: writes a member's data in the format of a given etcd release.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const SLICE_BYTES: usize = 256 << 10;
 /// etcd allocates two files of its log at its start.
 const ETCD_LOG_BYTES: u64 = 2 * 64_000_000;
 
-/// What the directory of etcd has.
+/// Describes the etcd data directory that a rollback has written.
 #[derive(Debug)]
 pub struct RollbackSummary {
     pub identity: Identity,

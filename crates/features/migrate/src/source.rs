@@ -143,7 +143,7 @@ impl Source {
     /// Reads and checks every page of the backend file.
     ///
     /// # Errors
-    /// A page is damaged.
+    /// A page is corrupt.
     pub fn size(&self, layout: &Layout) -> Result<Size, Fault> {
         let (mut rows, mut bytes) = (0, self.other_bytes());
         if let Some(backend) = &self.backend {
@@ -190,7 +190,7 @@ impl Source {
     }
 }
 
-/// Adds the ways around damage to the fault.
+/// Adds the remedies for corruption to the fault.
 pub(crate) fn explained(layout: &Layout, fault: &Fault) -> Fault {
     let dir = layout.data_dir().display();
     let backend = etcd::backend_path(&layout.etcds_dir());
@@ -325,7 +325,7 @@ fn read(disk: &dyn Disk, layout: &Layout) -> Result<Option<Source>, Fault> {
     }))
 }
 
-/// The newest snapshot that is sound. If a damaged one is needed, that is the fault.
+/// The newest intact snapshot. Fails if a corrupt one is needed.
 fn newest_snapshot(
     disk: &dyn Disk,
     layout: &Layout,

@@ -56,7 +56,7 @@ pub struct ListedInstance {
     pub expires: bool,
 }
 
-/// A key below the prefix that is no instance.
+/// A key under the services prefix that is not a valid instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct IgnoredKey {
     pub key: String,

@@ -43,7 +43,7 @@ pub(crate) struct Zones {
     pub recursors: Vec<SocketAddr>,
 }
 
-/// The name of a flag, and what is wrong with it.
+/// An invalid option: the flag's name and the error message.
 #[derive(Debug)]
 pub struct OptionError(pub &'static str, pub String);
 

@@ -192,7 +192,7 @@ impl Waiter {
     }
 }
 
-/// Why a place did not come to its turn.
+/// The reason that waiting for a lock or an election failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitError {
     /// The key is gone, because the lease has ended or someone has deleted it.

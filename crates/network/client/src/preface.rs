@@ -1,7 +1,7 @@
-//! Waits for a server's first frame, so that a connection counts only if HTTP/2 is spoken on it.
+//! Waits for the server's HTTP/2 connection preface before a connection counts as established.
 //!
-//! Without this, the first call on a connection to something else would fail, and a call that writes
-//! could not be repeated elsewhere: nobody would know that it was never read.
+//! Otherwise the first call to a server of another protocol would fail. The client could not retry
+//! a write elsewhere, because it would not know that the request was never processed.
 
 use std::io;
 use std::pin::Pin;
@@ -15,10 +15,10 @@ use transport::go_errors;
 const TYPE_AT: usize = 3;
 const SETTINGS: u8 = 4;
 
-/// Whether the first frame is HTTP/2's, or why the connection failed before.
+/// Whether the server's first frame is valid HTTP/2, or the connection error that preceded it.
 pub type PrefaceResult = Result<bool, String>;
 
-/// A connection that reports what the server sends first.
+/// Wraps a connection, and reports whether the server starts with an HTTP/2 preface.
 pub struct PrefaceStream<S> {
     stream: S,
     received: usize,

@@ -1,4 +1,5 @@
-//! The same random frames go to this crate and to `h2`, and both must see the same requests.
+//! Differential test: this crate and `h2` must decode the same requests from the same random
+//! frames.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,7 +34,7 @@ impl fmt::Debug for Seen {
     }
 }
 
-/// SplitMix64.
+/// A seeded SplitMix64 random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {

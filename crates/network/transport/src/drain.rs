@@ -1,4 +1,4 @@
-//! Discards the bodies of requests that are answered without being read.
+//! Drains request bodies that a handler did not read to the end.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -36,10 +36,10 @@ pub async fn discard(mut body: impl Body<Data = Bytes> + Unpin) -> bool {
     read.unwrap_or(false)
 }
 
-/// Where the handler of a request leaves a body that it has not read to the end.
+/// Receives a partly read request body, so that the connection can drain it.
 pub(crate) type DrainSlot = Rc<Cell<Option<hyper::body::Incoming>>>;
 
-/// A body that returns to its connection when nobody reads it any more.
+/// A request body that moves into its connection's [`DrainSlot`] when it is dropped.
 pub struct DrainOnDrop {
     /// `None` only while it is dropped.
     body: Option<hyper::body::Incoming>,

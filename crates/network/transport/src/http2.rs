@@ -167,7 +167,7 @@ impl Shared {
     }
 }
 
-/// The body of a request that arrives in parts.
+/// An HTTP/2 request body that is still being received.
 pub struct StreamingBody {
     shared: Rc<Shared>,
     stream: u32,

@@ -121,7 +121,7 @@ pub trait Handler: 'static {
     }
 }
 
-/// The answer of a request.
+/// The pending response to an HTTP request.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>>>>;
 
 /// Bytes in both directions.

@@ -20,7 +20,7 @@ pub enum Protocol {
     Http2,
 }
 
-/// A connection whose first bytes are read twice.
+/// A connection that replays the bytes consumed by protocol detection.
 #[derive(Debug)]
 pub struct SniffedStream<S> {
     stream: S,

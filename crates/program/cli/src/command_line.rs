@@ -1,8 +1,8 @@
-//! Reads a command line by the rules of etcd's tools, against a table of commands.
+//! Parses a command line against a command table, by the rules of etcd's tools.
 //!
-//! These tools first find the command among the words, and then read all flags as flags of that
-//! command. So a flag may stand anywhere. clap has no such mode: it gets the line in order, with
-//! the command first and each flag as `--name=value`.
+//! These tools find the command first, and then parse every flag as a flag of that command, so
+//! flags may appear anywhere. clap has no such mode. It receives a normalized line, with the
+//! command first and each flag as `--name=value`.
 //!
 //! Start with [`CommandLine::read`]. Source: cobra's `Command.Find`, pflag's `FlagSet.Parse`, and for the
 //! v2 API Go's package `flag`.
@@ -25,7 +25,7 @@ pub enum Syntax {
     UrfaveCli,
 }
 
-/// The first thing that is wrong with a line.
+/// The first error in a command line.
 #[derive(Debug)]
 pub enum UsageError {
     UnknownCommand(String),
@@ -38,7 +38,7 @@ pub enum UsageError {
     Value(String),
 }
 
-/// A command line that has been read.
+/// A command line, parsed into its command, flags and arguments.
 #[derive(Debug)]
 pub struct CommandLine {
     table: Command,

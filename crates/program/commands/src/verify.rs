@@ -1,6 +1,6 @@
 //! `quorate verify`: reads every byte of a data directory that no member uses, and changes none.
 //!
-//! It prints what it has read, names all damage by file and byte, and fails if there is any. It
+//! It prints what it has read, reports corruption by file and offset, and fails if there is any. It
 //! also finds what would stop a start: a missing part, or a log and a store that do not belong
 //! together.
 
@@ -208,7 +208,7 @@ fn gap(wal_dir: &Path, log: &Log, applied: u64) -> Option<String> {
     })
 }
 
-/// The value. A fault is added to the damage instead.
+/// Returns the value, or records the fault as corruption.
 fn note<T>(corruption: &mut Vec<String>, result: Result<T, storage::fault::Fault>) -> Option<T> {
     result
         .map_err(|fault| corruption.push(fault.to_string()))

@@ -17,8 +17,8 @@ use transport::grpc::frame::{self, PREFIX_BYTES};
 pub(crate) type Requests = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 /// The messages for a client, made while it reads.
 pub(crate) type Responses = Pin<Box<dyn Stream<Item = Result<Encoded, Error>>>>;
-/// The pieces of one message, made while the client reads. Each ends behind a field, or behind the
-/// length of an inner message.
+/// The chunks of one message, encoded as the client reads them. Each chunk ends after a field, or
+/// after the length prefix of a nested message.
 pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, Error>>>>;
 
 /// The requests of a client that has only one.
@@ -63,7 +63,7 @@ impl Response {
     }
 }
 
-/// Keeps memory counted against its limit until the bytes that it stands for have left the member.
+/// Holds a memory reservation until the bytes that it covers have been sent.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryGuard(Option<Arc<dyn Send + Sync>>);
 

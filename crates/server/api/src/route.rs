@@ -20,8 +20,8 @@ use crate::services::{
 };
 use crate::services::{range, read_only_txn};
 
-/// The answer of a method. It is on the heap, so that a call is as large as its own method needs, and
-/// does not grow with the largest.
+/// The pending response of a method. It is boxed, so that each call needs only the memory of its
+/// own method and not that of the largest one.
 pub(crate) type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
 
 /// Answers a unary method.

@@ -1,7 +1,7 @@
-//! Options that keep clients out, and names that were meant to set one of them.
+//! Options that restrict access, and detection of their misspelled names.
 //!
-//! etcd passes over a name that it does not know. If that name would have closed a door, a member
-//! would serve whom its operator wants to refuse. So the start stops instead.
+//! etcd ignores unknown names. If such a name was meant to restrict access, the member would serve
+//! clients that the operator wants to reject, so startup fails instead.
 //!
 //! Start with [`meant_by`], then [`stays_open`].
 
@@ -98,10 +98,10 @@ pub(super) fn letters(name: &str) -> String {
     kept.map(|letter| letter.to_ascii_lowercase()).collect()
 }
 
-/// The option that an unknown name is nearest to, if the difference can be a slip.
+/// The option nearest to an unknown name, if the difference may be a typo.
 ///
 /// The limits are tight, because scripts and Kubernetes set variables such as `ETCD_PORT` and
-/// `ETCD_CFG_FILE`. Of two options that are equally near, one that is no door wins.
+/// `ETCD_CFG_FILE`. In a tie, the option that does not restrict access wins.
 pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
     let name = letters(name);
     let mistakes_max = match name.len() {
@@ -110,7 +110,7 @@ pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
         9..=12 => 2,
         _ => 3,
     };
-    // Another digit is another meaning: `enable-v3` is no slip for `enable-v2`.
+    // A different digit changes the meaning: `enable-v3` is not a typo for `enable-v2`.
     let has_digits = |known: &str| name.chars().all(|c| !c.is_numeric() || known.contains(c));
     SPELLINGS
         .iter()
@@ -127,7 +127,7 @@ pub(super) fn meant_by(name: &str) -> Option<&'static Row> {
         })
 }
 
-/// Whether the value `text` would close a door that the given options leave open.
+/// Whether the value `text` would restrict access that the given options allow.
 pub(super) fn stays_open(given: &Given, row: &Row, text: &str) -> bool {
     let would_close =
         !text.is_empty() && row.kind.read(text).is_ok_and(|value| closes(row, &value));

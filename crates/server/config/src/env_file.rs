@@ -40,7 +40,7 @@ pub(super) struct Variable {
     pub takes_lines: bool,
 }
 
-/// A line that sets no option, although it was meant to.
+/// A line that was meant to set an option, but has no effect.
 #[derive(Debug)]
 pub(super) struct IgnoredLine {
     /// `line 3 of FILE, character 1: CAUSE`. The line itself may have a password.

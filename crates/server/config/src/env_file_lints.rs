@@ -1,11 +1,12 @@
-//! Slips in a file of variables: text that systemd reads in another way than a person or a shell.
+//! Lints for environment files: text that systemd parses differently than a shell or a reader
+//! would.
 //!
 //! Start with [`of_value`] and [`of_name`]. Each returns an offset in the file.
 
 use super::systemd::{Quoting, Statement, ValueByte, is_break};
 use super::value_diagnostics::{self, name_of};
 
-/// A slip of the pen that makes another variable than the one meant.
+/// A likely typo that changes a variable's name or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lint {
     /// A quote has no partner on its line, and the value took further lines with it.
@@ -102,7 +103,7 @@ pub(super) fn of_name(file: &[u8], statement: &Statement) -> (usize, Lint) {
     }
 }
 
-/// The gravest slip in a value. A secret may have any letters.
+/// The most severe lint in a value. A secret may contain any characters.
 pub(super) fn of_value(file: &[u8], found: &Statement, is_secret: bool) -> Option<(usize, Lint)> {
     let of_letters = || match is_secret {
         true => None,

@@ -91,7 +91,7 @@ impl Finding {
         self
     }
 
-    /// The whole message: `TEXT (line 3 of FILE, character 7: CAUSE)`. A slip in the file comes
+    /// The whole message: `TEXT (line 3 of FILE, character 7: CAUSE)`. A lint in the file comes
     /// before other causes, because they follow from it.
     pub(super) fn explain(&self, source: Option<&Source>) -> String {
         let lint = source.and_then(|source| source.lint.as_ref());

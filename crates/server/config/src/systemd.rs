@@ -24,7 +24,7 @@ pub(super) struct Statement {
     pub continued_remark: Option<usize>,
 }
 
-/// A byte of a value.
+/// One byte of a variable's value, with its offset and quoting.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ValueByte {
     pub byte: u8,

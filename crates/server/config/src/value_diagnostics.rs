@@ -1,7 +1,8 @@
-//! Finds out why a value is wrong: a character that looks like another one, a list with other
-//! separators than commas, a word that is not among the choices.
+//! Diagnoses invalid option values: look-alike characters, lists that are not comma-separated, and
+//! words that are not among the choices.
 //!
-//! etcd's own texts, such as `invalid value`, often name a consequence. Start with [`of_refusal`].
+//! etcd's messages, such as `invalid value`, often report only a symptom. Start with
+//! [`of_refusal`].
 
 use go::quote;
 use transport::url::Url;

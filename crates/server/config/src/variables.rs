@@ -41,7 +41,7 @@ pub(super) fn read(
             _ => unknown.push((key, text)),
         }
     }
-    // Only now is it known which doors stay open.
+    // Only now is it known which access restrictions are missing.
     for (key, text) in unknown {
         unrecognized(given, key, text, file, report);
     }

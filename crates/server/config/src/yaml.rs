@@ -187,7 +187,7 @@ impl Reader<'_> {
         let source = values::source(self.path, key, row, node);
         match values::convert(row, node) {
             Ok(value) => {
-                // Another key of the same option may have closed a door.
+                // Another key for the same option may have restricted access.
                 let earlier = self.given.value(row.name).to_string();
                 let was_given = self.given.is_given(row.name);
                 self.given.set(row, value, Origin::File);
@@ -240,7 +240,7 @@ impl Reader<'_> {
         has_entries
     }
 
-    /// Reports in the order of the file. Only now is it known which doors stay open.
+    /// Reports in file order. Only now is it known which access restrictions are missing.
     fn finish(mut self, report: &mut Report) -> Given {
         let mut idle = std::mem::take(&mut self.idle);
         if idle.len() > IDLE_MAX {

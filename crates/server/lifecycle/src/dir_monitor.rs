@@ -1,7 +1,7 @@
-//! Notices that the directories of a running member were deleted, moved or replaced.
+//! Detects that a running member's directories were deleted, moved or replaced.
 //!
-//! Writes to an open file succeed after its name is gone. The member would go on acknowledging changes
-//! that no restart finds.
+//! Writes to an unlinked file still succeed. Without this check, the member would keep
+//! acknowledging changes that are lost at the next restart.
 
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The same while nothing is written.
 const PERIOD_IDLE: Duration = Duration::from_millis(750);
 
-/// The directories of the log and of the store.
+/// The directories that must stay in place while the member runs.
 pub(super) struct DirMonitor(Vec<Dir>);
 
 /// Whether a directory has its data. `None`: it can't be listed.

@@ -1,4 +1,4 @@
-//! Log lines of the start and the stop.
+//! Log messages for startup and shutdown.
 
 use config::{Config, InitialCheck};
 use go::show_duration;

@@ -1,4 +1,4 @@
-//! The step of a start that takes over the data directory of etcd.
+//! The startup step that migrates an etcd data directory in place.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Opens a member's data, and repairs it first if it is damaged.
+//! Opens a member's data, after repairing any corruption.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) struct Opener<'a> {
 }
 
 impl Opener<'_> {
-    /// Makes the repairs that need no decision, and adds their damage to `repaired`.
+    /// Makes the repairs that need no decision, and adds the repaired faults to `repaired`.
     pub(super) fn open(
         &self,
         repaired: &mut Vec<Fault>,

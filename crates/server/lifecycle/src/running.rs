@@ -290,8 +290,8 @@ impl Running {
     }
 }
 
-/// The rest of a stopped member. Dropping it waits for all threads, frees the memory, and unlocks the
-/// data directory.
+/// The resources of a stopped member. Dropping it joins all threads, frees the memory, and unlocks
+/// the data directory.
 pub struct StoppedMember {
     threads: Threads,
     data: Data,

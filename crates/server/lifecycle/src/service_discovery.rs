@@ -1,4 +1,5 @@
-//! A member's DNS server and service catalog. Both are clients of the member, over socket pairs.
+//! Runs service discovery inside a member. The DNS server and the catalog connect to the member as
+//! clients, over socket pairs.
 
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ fn credentials(config: &Config) -> Result<Credentials, OptionError> {
     })
 }
 
-/// The running server. Dropping it ends its thread.
+/// The running DNS and catalog server. Dropping it stops its thread.
 pub(super) struct ServiceDiscovery {
     server: Server,
     connections: Mutex<mpsc::Receiver<UnixStream>>,

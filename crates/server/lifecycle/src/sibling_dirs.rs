@@ -1,9 +1,9 @@
-//! Keeps a member from founding a cluster beside the data of an old one, or on half a restore.
+//! Refuses to bootstrap a cluster next to an existing data directory, or on an incomplete restore.
 //!
-//! Packages disagree about the data directory: Debian's has `/var/lib/etcd/default`, Red Hat's and ours
-//! `/var/lib/etcd/default.etcd`, upstream's unit and kubeadm `/var/lib/etcd`. A member with the wrong one
-//! would serve an empty store, often under the old cluster's id. Directories that an operator has named,
-//! such as those of several members on one machine, are no such neighbours.
+//! Packages use different data directories: Debian `/var/lib/etcd/default`, Red Hat and Quorate
+//! `/var/lib/etcd/default.etcd`, upstream's unit and kubeadm `/var/lib/etcd`. A member with the
+//! wrong one would serve an empty store, often under the old cluster ID. The check ignores
+//! directories that the operator has named, such as those of several members on one machine.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,8 @@
-//! The program that each other member runs, as far as it decides whether v2 keys may be written.
+//! Tracks which server version each peer runs, to decide whether v2 keys may be written.
 //!
-//! A member shows its program when it connects. That is also noted on disk: a member of etcd 3.6 may
-//! be down while this one starts, and a v2 entry would stop it for good when it comes back.
+//! A peer reports its version when it connects. Versions are also stored on disk: an etcd 3.6
+//! member may be down while this member starts, and a v2 entry would stop it permanently when it
+//! returns.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use storage::disk::OsDisk;
 pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate \
     cannot run in a cluster with them; stop that member, and start Quorate on its data directory";
 
+/// A peer's server and release, classified by its support for v2 entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerVersion {
     Quorate,
@@ -46,7 +48,7 @@ impl PeerVersion {
     }
 }
 
-/// The programs by member id.
+/// The last known version of each peer, by member ID.
 pub struct PeerVersions {
     member_dir: PathBuf,
     known: ArcSwap<BTreeMap<u64, PeerVersion>>,

@@ -1,4 +1,4 @@
-//! Digests of this member's data at the last marks of the log, for members that compare.
+//! Keeps this member's data digests at the latest comparison marks in the log, for peers to query.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 /// pushes out the oldest, whose comparison is then incomplete and is repeated.
 const MARKS_MAX: usize = 8;
 
-/// The last marks by raft index, oldest first.
+/// The digests at the latest comparison marks, with their Raft indexes, oldest first.
 #[derive(Default)]
 pub struct RecentDigests(watch::Sender<VecDeque<(u64, Hashing)>>);
 

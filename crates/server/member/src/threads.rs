@@ -8,7 +8,7 @@
 //!     +----answers----------------------/  |  \--Published--> watch hubs --> clients
 //!                                          +--StoreJob--> store --StoreDone--> apply
 //!                                          +--HashJob---> hash ---HashDone---> apply
-//!  any reader of a damaged record <--> scrub <--> another member
+//!  any reader of a corrupt record <--> scrub <--> another member
 //! ```
 //!
 //! A thread takes all waiting inputs, handles them, and passes on the results: this makes batches
@@ -625,7 +625,7 @@ fn run_store(
     member: &Member,
     waits: impl Fn(),
 ) {
-    // Damage of the catalog, until the next commit has replaced it.
+    // Corruption found in the catalog, until the next commit has replaced the file.
     let mut catalog_corruption = None;
     for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();

@@ -38,7 +38,7 @@ impl Verdict {
     }
 }
 
-/// The reason why a member gives no copy of its store to another one.
+/// The reason that a member refuses to send its store to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CopyRefusal {
     #[error("this member's data differs from the other members'")]

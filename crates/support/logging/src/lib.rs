@@ -130,7 +130,7 @@ impl Default for Rotation {
     }
 }
 
-/// A log line from the time before the log is open, or one with a level above error.
+/// A log message as a value, for use before the logger exists or at a level above error.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogRecord {
     /// Level of the line.

@@ -1,8 +1,7 @@
-//! A control group with a memory limit, for a server that must live within it.
+//! Runs a server in a cgroup with a memory limit.
 //!
-//! The group lies directly below the mount point of the memory controller, in version 1 or 2 of
-//! control groups. Making it needs the permission to write there, which usually only root has.
-//! Swap is off in it, so that the limit is one.
+//! The cgroup is a direct child of the memory controller's mount point, in cgroup v1 or v2.
+//! Creating it usually requires root. Swap is disabled, so that the limit is strict.
 
 use crate::servers::Spec;
 use anyhow::{Context, Result, bail};
@@ -15,7 +14,7 @@ use std::time::Duration;
 /// The groups of this process, for [`remove_all`].
 static GROUPS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// A control group. Dropping it removes it, so its processes must have ended before.
+/// A cgroup with a memory limit. Dropping it removes the cgroup, so its processes must exit first.
 #[derive(Debug)]
 pub struct MemoryCgroup {
     dir: PathBuf,

@@ -38,7 +38,7 @@ pub struct Spec {
     pub command: String,
 }
 
-/// Name, ports and cluster of one member.
+/// The name, ports and initial cluster with which one member starts.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
     /// Its name.

@@ -13,7 +13,7 @@ pub fn changed(samples: &[&[u8]], seed: u64) -> Vec<u8> {
     bytes
 }
 
-/// SplitMix64.
+/// A seeded SplitMix64 random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {

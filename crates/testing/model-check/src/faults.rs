@@ -1,4 +1,4 @@
-//! Crashes, restores and damage, and the cases that the protocol cannot detect.
+//! Crashes, restores and record faults, and the cases that the protocol cannot detect.
 
 use crate::model::{Event, Scenario, State, Step, require, spend};
 use crate::node::{Disk, Id, Node, Payload, count};

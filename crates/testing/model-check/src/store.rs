@@ -28,6 +28,7 @@ pub enum Latency {
     Timeout,
 }
 
+/// A fault injected into the witness's record.
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
 pub enum RecordFault {
     Deleted,

@@ -1,12 +1,12 @@
-//! All randomness of a simulated world: one generator per concern, so that a change in one does not
-//! shift the others.
+//! Seeded randomness for the simulator. Each concern has its own generator, so that a change to one
+//! does not shift the sequences of the others.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-/// A seeded generator for one concern (network, disk, clocks, workload, faults).
+/// A seeded random number generator for one concern: network, disk, clocks, workload or faults.
 ///
-/// Integers only: the draws must be the same on every machine.
+/// It yields only integers, so that every machine draws the same sequence.
 #[derive(Debug)]
 pub struct SeededRng(ChaCha8Rng);
 

@@ -33,7 +33,7 @@ pub struct Rank {
     pub priority: i64,
 }
 
-/// One observation of the cluster by its leader.
+/// The leader's view of itself and of the candidates for leadership at one time.
 #[derive(Clone, Debug)]
 pub struct Observation {
     /// Counts the voters that respond to Raft messages or to a probe. A voter that responds only to
@@ -84,7 +84,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Adds a survey, and returns the transfer that is due.
+    /// Adds an observation, and returns the transfer that is due.
     pub fn observe(&mut self, now: u64, observation: &Observation) -> Option<Transfer> {
         assert!(observation.leader.reach > 0, "the leader reaches itself");
         let earlier = std::mem::take(&mut self.streaks);

@@ -1,4 +1,4 @@
-//! Cuts the log in memory, and keeps what lagging followers still need.
+//! Compacts the in-memory Raft log, but retains the entries that lagging followers still need.
 
 use raft::{ProgressState, StateRole};
 

@@ -1,5 +1,5 @@
-//! A member with an empty log asks the others about its history before it takes part. The rules:
-//! [`crate::lost_log`].
+//! Checks whether a member with an empty log has lost it. The member asks its peers before it takes
+//! part in Raft. [`crate::lost_log`] has the rules.
 
 use proto::raftpb;
 use storage::planted;

@@ -66,8 +66,8 @@ pub enum Input<V> {
     Tick,
 }
 
-/// Check of a range that a client watches: a key and a range end in etcd's convention. Returns the
-/// reason for the client if it may not read the range, as in [`Input::Create`].
+/// Checks read access to a watched key and range end, in etcd's convention. On denial it returns
+/// the reason to send to the client, as in [`Input::Create`].
 pub struct AccessCheck(pub Box<RangeCheck>);
 
 /// See [`AccessCheck`].

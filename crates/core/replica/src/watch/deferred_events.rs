@@ -1,9 +1,9 @@
-//! Events that the hub has only measured. The server reads them piece by piece while the client
-//! reads, so that a revision of any size needs little memory.
+//! Watch events that the hub has measured but not loaded. The server reads them in chunks as the
+//! client consumes them, so a revision of any size needs little memory.
 //!
-//! An [`DeferredEvents`] holds no view, so a client that does not read keeps no old files or memory. In
-//! return, a compaction can overtake it. Then the response stays incomplete, and the server must end
-//! the stream. The client resumes after its last whole revision.
+//! [`DeferredEvents`] holds no view, so a stalled client pins no old files or memory. A compaction
+//! can therefore remove the events first. The server must then end the stream, and the client
+//! resumes after its last complete revision.
 
 use bytes::{Bytes, BytesMut};
 use proto::error;
@@ -30,7 +30,7 @@ pub(super) struct Extent {
     pub compacted: i64,
 }
 
-/// The events of a response that are still to be read from history.
+/// Events of a watch response that have yet to be loaded from history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeferredEvents {
     interest: InterestKey,
@@ -42,7 +42,7 @@ pub struct DeferredEvents {
     chunk_bytes: usize,
 }
 
-/// Some events of an [`DeferredEvents`].
+/// The result of one read from [`DeferredEvents`].
 #[derive(Debug)]
 pub struct EventChunk {
     /// Encoded as [`Message::events`](super::Message::events).

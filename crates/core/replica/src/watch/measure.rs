@@ -2,8 +2,8 @@
 //!
 //! The watchers that are due the revision stay behind meanwhile. For each of their interests the hub
 //! adds up the matching events, and keeps none of them. It takes previous versions by their length.
-//! After the last slice, a watcher with a match gets one message with an [`DeferredEvents`](super::DeferredEvents)
-//! part. The others get nothing.
+//! After the last slice, a watcher with a match gets one message with a
+//! [`DeferredEvents`](super::DeferredEvents) part. The others get nothing.
 //!
 //! The result stays with the interest. So a watcher whose stream had no credit does not cause a
 //! second scan.

@@ -22,7 +22,7 @@
 //!
 //! **Large revisions.** The hub never holds more than a slice of history, or a batch with a bounded
 //! part of its previous versions. It only *measures* events beyond that, and delivers a message
-//! with an [`DeferredEvents`] part. The server reads that part piece by piece while the client reads.
+//! with a [`DeferredEvents`] part. The server reads that part in chunks while the client reads.
 //!
 //! **Memory.** Messages in flight are limited per stream and in total ([`Limits`]). At a limit,
 //! watchers fall behind, and the hub drops no event. It ends the stream of a client that keeps

@@ -405,8 +405,8 @@ impl ApplyWorker {
         self.state.seal_early();
     }
 
-    /// A job that rewrites a damaged or mostly dead segment, or else compresses one with a sequence below
-    /// `ripe_below`. `None` if there is none, or while the store worker has another job.
+    /// A job that rewrites a corrupt or mostly dead segment, or else compresses one with a sequence
+    /// below `ripe_below`. `None` if there is none, or while the store worker has another job.
     pub fn rewrite(&mut self, live_share_max: f64, ripe_below: u64) -> Option<StoreJob> {
         if self.store_busy {
             return None;

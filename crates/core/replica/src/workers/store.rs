@@ -11,7 +11,7 @@ use crate::snapshots::Received;
 pub enum StoreJob {
     /// Make everything durable that was applied when the job was created.
     Checkpoint(CheckpointJob),
-    /// Copy the live data of a segment that is mostly dead, damaged, or not compressed yet.
+    /// Copy the live data of a mostly dead, corrupt or uncompressed segment.
     Rewrite(RewriteJob),
     /// Replace the store by a received snapshot.
     Replace(Box<Received>),
@@ -23,11 +23,11 @@ pub enum StoreJob {
 pub enum StoreDone {
     Checkpoint(CheckpointDone),
     Rewrite(Rewritten),
-    /// The disk had no room for the copy, or no member had a damaged record. The segment stays as it is.
+    /// The disk was full, or no member had a copy of a corrupt record. The segment is unchanged.
     RewriteAbandoned(Fault),
     /// The received snapshot has replaced the store.
     Replaced(Box<Received>, CheckpointDone),
-    /// The damage of the catalog. The next checkpoint replaces a damaged file.
+    /// Any corruption found in the catalog. The next checkpoint replaces a corrupt file.
     Scrubbed(Option<Fault>),
 }
 

@@ -46,7 +46,7 @@ enum Hash {
     Known(u32),
 }
 
-/// The key space as of the beginning of a compaction.
+/// A snapshot of the key space, taken when a compaction starts.
 pub(crate) struct CompactionSnapshot {
     pub index: Tree<History>,
     pub old_versions: Queue,

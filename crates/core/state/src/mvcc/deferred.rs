@@ -24,7 +24,7 @@ use crate::outcome::{ReadError, Response, header};
 /// waiters finds its owner at once.
 const KEY_BYTES: usize = 8;
 
-/// The key space in the middle of an entry.
+/// A snapshot of the key space, taken while a log entry is partly applied.
 #[derive(Clone)]
 pub(super) struct KeySpaceSnapshot {
     index: Tree<History>,

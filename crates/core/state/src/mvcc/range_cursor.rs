@@ -1,7 +1,7 @@
-//! The rest of a large range, which is read piece by piece while its answer is sent.
+//! Reads the remainder of a large range in chunks while the response is being sent.
 //!
-//! In the order of keys, only the next key is remembered. Other orders need a list, with 16 bytes
-//! for each pair.
+//! In key order, the cursor stores only the next key. Other sort orders need a list with 16 bytes
+//! per key-value pair.
 
 use std::ops::ControlFlow;
 
@@ -24,7 +24,7 @@ const PAIR_BYTES: usize = 64;
 /// Bytes of pairs that are measured at once.
 const MEASURED_BYTES: usize = 256 << 10;
 
-/// The last pairs of a large range. [`crate::ReadView::read_on`] reads them.
+/// Position in a partly read range. [`crate::ReadView::read_on`] returns the next pairs.
 #[derive(Clone, Debug, Default)]
 pub struct RangeCursor {
     /// The next versions.

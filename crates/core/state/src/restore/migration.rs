@@ -1,8 +1,8 @@
-//! The state of a member of etcd, from its data directory.
+//! Builds the state for an in-place migration from an etcd data directory.
 //!
-//! Up to 3.5 the backend file has keys, leases and users at one entry, while members, the cluster's
-//! version and the v2 keys are in a raft snapshot at an earlier one. A [`ClusterPart`] brings these up to
-//! the file's entry, and [`Importer::adopt`] joins both.
+//! Up to etcd 3.5, the backend file holds keys, leases and users as of one log entry. Members, the
+//! cluster version and the v2 keys are in a Raft snapshot of an earlier entry. A [`ClusterPart`]
+//! replays these up to the backend's entry, and [`Importer::adopt`] merges the two parts.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl ClusterPart {
     /// As a raft snapshot has them; without one, as before the first entry.
     ///
     /// # Errors
-    /// The snapshot's v2 store is damaged.
+    /// The snapshot's v2 store is corrupt.
     pub fn of_snapshot(snapshot: Option<&Snapshot>) -> Result<ClusterPart, Fault> {
         let mut importer = in_memory()?;
         if let Some(snapshot) = snapshot {
@@ -47,7 +47,7 @@ impl ClusterPart {
     /// `conf_state` replaces that of the file, which a restore leaves as it was.
     ///
     /// # Errors
-    /// A row is damaged.
+    /// A row is corrupt.
     pub fn of_backend(
         rows: &[(String, Bytes, Bytes)],
         applied: (u64, u64),

@@ -1,4 +1,4 @@
-//! Gives the data of a state to a new cluster, without copying its records.
+//! Reassigns an existing state to a new cluster without copying its records.
 
 use std::ops::ControlFlow;
 

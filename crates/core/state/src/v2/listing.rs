@@ -10,8 +10,8 @@ use crate::mvcc::tree::{End, Tree};
 /// Children that one search of the tree reads.
 const READ_AHEAD: usize = 32;
 
-/// The visible nodes below a directory, each with its depth (1 for a child): sorted, and parents
-/// before their children. It keeps the tree as it was.
+/// Iterates over a directory's visible descendants and their depths (1 for a child), in sorted
+/// pre-order. Later changes to the tree do not affect it.
 pub struct Descendants {
     nodes: Tree<Stored>,
     is_recursive: bool,

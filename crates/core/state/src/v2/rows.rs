@@ -162,7 +162,7 @@ impl Store {
     /// Rebuilds the tree from its rows, which must be sorted by key.
     ///
     /// # Errors
-    /// The key of a row that is damaged or unknown, and the reason.
+    /// The key of a corrupt or unknown row, and the reason.
     pub(crate) fn restore(
         rows: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
     ) -> Result<Store, (Vec<u8>, String)> {

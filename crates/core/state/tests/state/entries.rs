@@ -689,7 +689,7 @@ fn a_transaction_that_only_reads_is_answered_from_a_view() {
     );
 }
 
-/// Damaged and unusual requests give a response or a fault, never a panic.
+/// Malformed and unusual requests cause a response or a fault, never a panic.
 #[test]
 fn nothing_in_an_entry_makes_apply_panic() {
     let mut random = ChaCha8Rng::seed_from_u64(3);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
 
-/// A key or a value, or only its length.
+/// A key or value in a page: either its bytes or, for planning the layout, only its length.
 pub(super) trait Datum: Clone {
     fn of(bytes: &[u8]) -> Self;
     fn size(&self) -> usize;

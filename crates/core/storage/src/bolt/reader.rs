@@ -411,7 +411,7 @@ impl<'a> Walk<'a> {
 }
 
 /// Finds the valid meta with the higher transaction id. The second meta lies one page after the
-/// first. If the first is damaged, the page size is unknown, so every possible one is tried.
+/// first. If the first is corrupt, the page size is unknown, so every possible one is tried.
 fn find_meta(file: &dyn File, name: &str, len: u64) -> Result<Meta, Fault> {
     let first = read_meta(file, name, len, 0)?;
     let mut found = first.clone().ok();

@@ -1,4 +1,4 @@
-//! Tests: the reader returns what the writer wrote, and survives damaged and random files.
+//! Tests that the reader returns what the writer wrote, and survives corrupt and random files.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -192,7 +192,7 @@ fn corruption_is_an_error_or_other_rows_and_never_a_panic_or_a_loop() {
 }
 
 /// Changes a byte, a number or a page, mostly in the structure of the file. Then makes the metas
-/// valid again, so that the reader gets to the damage after them.
+/// valid again, so that the reader reaches the corruption after them.
 fn mutate(dice: &mut ChaCha8Rng, bytes: &mut Vec<u8>) {
     let pages = bytes.len() / PAGE_BYTES;
     let page = dice.next_u32() as usize % pages * PAGE_BYTES;

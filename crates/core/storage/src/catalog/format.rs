@@ -1,7 +1,7 @@
 //! The bytes of a catalog file: a header, then frames. `docs/formats/catalog.md` draws them.
 //!
 //! The head of a frame has its own checksum. So the length in it can be trusted before the payload
-//! is read, and a sound frame after a damaged one can be found. The checksum of the payload is
+//! is read, and an intact frame after a corrupt one can be found. The checksum of the payload is
 //! chained: it covers all payloads since the header, so a frame is valid only after exactly those
 //! frames.
 

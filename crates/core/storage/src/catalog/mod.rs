@@ -92,7 +92,7 @@ pub struct Catalog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     generation: u64,
-    /// `None` if the next commit must begin a generation: the file is damaged, or has an old format.
+    /// `None` if the next commit must start a generation: the file is corrupt or has an old format.
     log: Option<GenerationFile>,
     /// Offset of the end of the base, the frames that this generation began with.
     base_end: u64,
@@ -119,7 +119,7 @@ impl Catalog {
     /// directory and an empty catalog if there is none.
     ///
     /// # Errors
-    /// A [`Fault`] that names file and byte if anything but the last commit is damaged. A fault of
+    /// A [`Fault`] with the file and offset if anything but the last commit is corrupt. A fault of
     /// kind [`FaultKind::Gap`] if `dir` has segments but no catalog: a new, empty catalog would
     /// make them invalid.
     pub fn open(
@@ -218,7 +218,7 @@ impl Catalog {
         }
     }
 
-    /// Reads the file from the disk and returns its damage. The next commit then replaces it.
+    /// Rereads the file and returns any corruption. The next commit then replaces the file.
     pub fn scrub(&mut self) -> Option<Fault> {
         let path = log_path(&self.dir, self.generation);
         let corruption =
@@ -443,7 +443,7 @@ fn new_path(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("catalog-{generation:016x}.new"))
 }
 
-/// The file of a generation.
+/// The open file of one catalog generation.
 struct GenerationFile {
     file: Arc<dyn File>,
     writer: FrameWriter,

@@ -1,11 +1,11 @@
 //! Reads a catalog: chooses the generation, reads its frames, and decides whether its end is torn
-//! or damaged.
+//! or corrupt.
 //!
 //! Only the last commit can be torn, because each commit is synced before the next is written.
 //! - A bad frame with no sound frame after it is a commit that was never acknowledged. It is cut.
 //! - A bad frame with a sound frame after it was durable once. That is a fault.
 //!
-//! Damage to the very last commit looks like the first case. The member then starts from the commit
+//! A corrupt final commit looks like the first case. The member then starts from the commit
 //! before it and replays the raft log from there. If the log has already been cut further, the
 //! member stops because of the gap.
 

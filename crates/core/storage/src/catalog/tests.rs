@@ -186,7 +186,7 @@ fn a_flipped_bit_before_the_last_commit_is_a_fault_that_names_file_and_byte() {
                 "{fault}"
             );
         }
-        // Damage to the last commit looks like a torn commit: the one before it is recovered,
+        // A corrupt last commit looks like a torn one: its predecessor is recovered,
         // complete.
         Ok(recovered) => {
             let recovered = recovered.unwrap();

@@ -1,4 +1,4 @@
-//! Passes a data directory from etcd to Quorate, or back, all or nothing.
+//! Atomically converts a data directory from etcd to Quorate (migration), or back (rollback).
 //!
 //! The new files are written beside the old ones. Only files are moved in the log's directory,
 //! because it may be a mount point.
@@ -86,7 +86,7 @@ pub fn is_interrupted(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> {
     exists(disk, &layout.wal_dir().join(COMMITTED))
 }
 
-/// A data directory with a member, locked against both programs.
+/// A migration or rollback of a member's data directory. Holds the locks of both etcd and Quorate.
 pub struct Conversion {
     disk: Arc<dyn Disk>,
     layout: Layout,

@@ -1,6 +1,6 @@
-//! Short texts that a member keeps across restarts, beside its log and store.
+//! Marker files: short texts beside the log and the store that survive restarts.
 //!
-//! Each is replaced as a whole. `docs/formats/notes.md` has their formats.
+//! Each write replaces the whole file atomically. `docs/formats/notes.md` describes the formats.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use crate::disk::{self, Disk, Open};
 
 const BYTES_MAX: usize = 16 << 10;
 
-/// A file in the member's directory.
+/// A small file in the member directory that records one fact across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerFile {
     /// The reason why this member must not run. It is in the data directory if there is no member.

@@ -64,7 +64,7 @@ pub struct Faults {
     pub operations_left: Option<u64>,
 }
 
-/// Lack of room that also stops overwrites, syncs, renames and removals, as on ZFS or btrfs.
+/// A simulated full disk. As on ZFS or btrfs, even overwrites, syncs, renames and removals fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskFull {
     /// Changing operations and syncs that still succeed.

@@ -1,7 +1,7 @@
 //! etcd's write-ahead log.
 //!
-//! [`Log::read`] checks every record, and keeps only where the entries lie. A torn tail ends the log
-//! by etcd's rules; other damage is a fault. Source: upstream `server/storage/wal/`.
+//! [`Log::read`] checks every record, and keeps only where the entries lie. A torn tail ends the
+//! log by etcd's rules; other corruption is a fault. Source: upstream `server/storage/wal/`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ pub struct Log {
 
 type Opened = (PathBuf, Arc<dyn File>);
 
-/// The frame of an entry.
+/// Location of an entry's frame in etcd's WAL files.
 #[derive(Clone, Copy)]
 struct EntryLocation {
     term: u64,
@@ -62,7 +62,7 @@ impl Log {
     /// Reads the log in `dir`. `None`: it has no file of a log.
     ///
     /// # Errors
-    /// A file is damaged, missing, or can't be read.
+    /// A file is corrupt, missing or unreadable.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Log>, Fault> {
         let mut log = Log {
             identity: Identity {

@@ -24,7 +24,7 @@ fn path_of(snap_dir: &Path, index: u64, term: u64) -> PathBuf {
 /// Reads the snapshot of an entry. `None`: there is no such file.
 ///
 /// # Errors
-/// The file is damaged, or can't be read.
+/// The file is corrupt or unreadable.
 pub fn read(
     disk: &dyn Disk,
     snap_dir: &Path,

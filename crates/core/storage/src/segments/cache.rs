@@ -26,6 +26,7 @@ pub(super) struct Cache {
     line: Mutex<EvictionQueue>,
 }
 
+/// The cached blocks, in the order in which eviction considers them.
 #[derive(Debug, Default)]
 struct EvictionQueue {
     /// Sum of the sizes in `places`.

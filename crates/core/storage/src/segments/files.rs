@@ -32,9 +32,9 @@ pub(super) struct Handle {
     pub path: PathBuf,
     open: RwLock<Option<Arc<dyn File>>>,
     is_obsolete: AtomicBool,
-    /// The first damage that was found in it.
+    /// The first corruption found in this file.
     pub corruption: OnceLock<Fault>,
-    /// Number of the first damaged record that a reader has needed.
+    /// Number of the first corrupt record that a reader has needed.
     pub needed: OnceLock<u32>,
 }
 

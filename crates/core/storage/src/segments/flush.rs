@@ -379,7 +379,7 @@ pub(super) fn poisoned(poison: &OnceLock<Fault>, fault: Fault) -> Fault {
 }
 
 /// The footer of a segment that is being sealed. Live records that have left memory are read again.
-/// Dead ones get no key: no start looks at them, and if they are damaged, no member may have a copy.
+/// Dead ones get no key: no start looks at them, and if they are corrupt, no member may have a copy.
 fn build_footer(segment: &Segment, ledger: &Ledger) -> Result<Vec<u8>, Fault> {
     let mut footer = FooterWriter::new(segment.header);
     for block in &segment.blocks {

@@ -112,7 +112,7 @@ impl Header {
 pub(super) enum HeaderError {
     /// Written by a newer program.
     Version(u32),
-    /// Not a header, or a damaged one.
+    /// The header is missing or corrupt.
     Corrupt(&'static str),
     /// A sound header, but of another segment.
     Other(SegmentId),
@@ -219,7 +219,7 @@ pub(super) fn decode_record(
 }
 
 /// Bytes of this record according to its length field, without checking the checksum.
-/// [`super::verify()`] uses it to continue after damage.
+/// [`super::verify()`] uses it to continue past corruption.
 pub(super) fn claimed_record_bytes(bytes: &[u8]) -> Option<u64> {
     let payload = (bytes.len() >= RECORD_HEADER_BYTES).then(|| u32_at(bytes, 4))?;
     Some(RECORD_HEADER_BYTES as u64 + u64::from(payload))

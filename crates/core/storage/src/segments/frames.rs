@@ -27,7 +27,7 @@ const LEVEL: i32 = 1;
 /// Idle decompressors that are kept. Each has about 100 KiB.
 const IDLE_MAX: usize = 4;
 
-/// An offset without compression, and the same place in the file.
+/// Maps an uncompressed offset to its offset in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FrameOffset {
     plain: u32,
@@ -148,7 +148,7 @@ pub(super) fn add_size(sizes: &mut Vec<(u64, u64)>, (plain, stored): (u64, u64))
 /// The content and the stored size of the compressed frame with which `stored` begins.
 pub(super) fn unpack_first(stored: &[u8]) -> Option<(Bytes, usize)> {
     let bytes = zstd::zstd_safe::find_frame_compressed_size(stored).ok()?;
-    // As a stream, because the size that a damaged frame claims may be any.
+    // Decompress as a stream, because a corrupt frame may claim any size.
     let frame = zstd::stream::read::Decoder::with_buffer(&stored[..bytes]).ok()?;
     let mut plain = Vec::new();
     let most = (FRAME_BYTES + PAYLOAD_BYTES_MAX) as u64;
@@ -156,7 +156,7 @@ pub(super) fn unpack_first(stored: &[u8]) -> Option<(Bytes, usize)> {
     (plain.len() > bytes).then(|| (plain.into(), bytes))
 }
 
-/// Decompressors for all readers of a store. Making one costs more than a frame does.
+/// Decompressors shared by a store's readers. Creating one costs more than decompressing a frame.
 #[derive(Default)]
 pub(super) struct DecompressorPool(Mutex<Vec<Decompressor<'static>>>);
 
@@ -179,7 +179,7 @@ impl DecompressorPool {
     }
 }
 
-/// Compresses frames.
+/// A reusable zstd context for compressing frames.
 #[derive(Default)]
 pub(super) struct FrameCompressor(Option<Compressor<'static>>);
 

@@ -7,8 +7,8 @@
 //!
 //! A compaction only marks records as dead. Sealed segments that are mostly dead are rewritten
 //! without those records ([`Segments::rewrite`]), while appends and reads go on. A rewrite also
-//! compresses ([`Segments::pack`]), and replaces a file in which a reader or the scrub has found damage
-//! ([`Donor`]).
+//! compresses ([`Segments::pack`]), and replaces a file in which a reader or the scrub has found
+//! corruption ([`Donor`]).
 //!
 //! This module starts no thread: jobs are values, and the caller chooses where they run. It does
 //! not record how far its own files are valid: the catalog does ([`SegmentEnd`] in
@@ -188,7 +188,7 @@ struct Shared {
     cache: Cache,
     decompressors: DecompressorPool,
     donor: OnceLock<Arc<dyn Donor>>,
-    /// Number of files in which damage was found.
+    /// Number of files found to be corrupt.
     corrupt: AtomicU64,
 }
 
@@ -272,8 +272,8 @@ impl Segments {
     /// completely. `each` gets the description of every record that is not dead, in revision order.
     ///
     /// # Errors
-    /// A [`Fault`] that names the file, and the record if possible, if something that the commit names
-    /// is missing or damaged.
+    /// A [`Fault`] that names the file, and the record if possible, if something that the commit
+    /// names is missing or corrupt.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,

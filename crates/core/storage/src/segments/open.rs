@@ -112,7 +112,7 @@ impl Segments {
     /// sealed segments it reads only the footers.
     ///
     /// # Errors
-    /// A [`Fault`] if a footer or a record cannot be read or is damaged.
+    /// A [`Fault`] if a footer or a record is unreadable or corrupt.
     pub fn describe(&self, mut each: impl FnMut(&RecordMeta)) -> Result<(), Fault> {
         assert_eq!(
             self.frozen.len(),

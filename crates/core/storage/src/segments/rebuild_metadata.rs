@@ -1,7 +1,7 @@
-//! Writes a damaged header or footer again, for a store that is not open.
+//! Rebuilds a segment's corrupt header or footer while the store is closed.
 //!
-//! Both only describe the records, so no other member is needed. A header is right if the records have the
-//! checksums that follow from it. Only damaged bytes are replaced, so a crash does no harm.
+//! Both derive from the records, so no peer is needed. A rebuilt header is correct if the record
+//! checksums match it. Only corrupt bytes are overwritten, so a crash is harmless.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::{SegmentEnd, SegmentsOptions, Shared, frames};
 use crate::disk::{self, Disk, Open};
 use crate::fault::Fault;
 
-/// Mends the files that `ends` name, where all their records are sound. Returns the damage that is gone.
+/// Repairs each file in `ends` whose records are all intact. Returns the faults that it has
+/// repaired.
 ///
 /// # Errors
 /// A file can't be written.

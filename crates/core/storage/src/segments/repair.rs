@@ -1,7 +1,7 @@
-//! Reads records despite damage: what the file lacks comes from other members.
+//! Reads from corrupt files by fetching the affected records from peers.
 //!
 //! ```text
-//! a reader or the scrub finds damage --> the file is marked --> a rewrite replaces it
+//! a reader or the scrub finds corruption --> the file is marked --> a rewrite replaces it
 //!                 `--> a reader waits for the Donor's copy          `--> so does the rewrite
 //! ```
 //!
@@ -21,7 +21,7 @@ use crate::planted;
 
 /// The other members, as a source of records.
 pub trait Donor: Send + Sync {
-    /// Reports the first damage in a file. The owner of the store should ask for a rewrite now.
+    /// Reports the first corruption in a file. The store's owner should now request a rewrite.
     fn corrupt(&self, corruption: &Fault);
 
     /// Whether there are other members at all.
@@ -40,7 +40,7 @@ pub trait Donor: Send + Sync {
     );
 }
 
-/// What a reader does about a damaged record.
+/// A reader's policy for corrupt records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnCorruption {
     /// It can't go on without the record.

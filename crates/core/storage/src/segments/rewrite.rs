@@ -1,4 +1,4 @@
-//! Chooses sealed segments to write again: damaged ones, those that are mostly dead, and those that
+//! Chooses sealed segments to rewrite: corrupt ones, those that are mostly dead, and those that
 //! are not compressed yet.
 //!
 //! The new file has the sequence of the first segment it replaces, and the next generation. Small
@@ -21,7 +21,7 @@ const CROWD: usize = 8;
 const REST: u32 = 6;
 
 impl Segments {
-    /// Returns a job that rewrites a damaged segment, or else the sealed and flushed one with the
+    /// Returns a job that rewrites a corrupt segment, or else the sealed and flushed one with the
     /// smallest live share, if that is at most `live_share_max` (0 to 1). Segments without any live
     /// record need no job: they are dropped at once, and the next checkpoint removes their files.
     /// The same checkpoint removes files that a rewrite has replaced.
@@ -69,9 +69,9 @@ impl Segments {
         }
     }
 
-    /// Seals the unsealed segment if it is damaged, so that it can be rewritten after the next flush.
-    /// Returns whether it did. That flush needs all live records and is fatal without them, so a sole
-    /// member waits until the damaged one is dead.
+    /// Seals the open segment if it is corrupt, so that it can be rewritten after the next flush.
+    /// Returns whether it did. That flush needs all live records and is fatal without them, so a
+    /// sole member waits until the corrupt one is dead.
     pub fn seal_corrupt(&mut self) -> bool {
         assert_eq!(self.ledgers.len(), self.frozen.len(), "one for each");
         let (file, ledger) = (&self.unsealed().file, self.ledgers.last());
@@ -160,7 +160,7 @@ impl Segments {
         self.file_bytes = self.count_files();
     }
 
-    /// Ends a rewrite that failed, because the disk is full or a record is damaged. The store has not
+    /// Ends a rewrite that failed on a full disk or a corrupt record. The store has not
     /// changed.
     pub fn rewrite_abandoned(&mut self, fault: &Fault) {
         for at in self.end_rewrite() {

@@ -43,7 +43,7 @@ pub struct Rewritten {
 }
 
 impl Rewritten {
-    /// The damage in the files that this rewrite replaces.
+    /// The corruption in the files that this rewrite replaces.
     pub fn repaired(&self) -> impl Iterator<Item = &Fault> {
         let sources = self.job.sources.iter().filter(|_| self.segment.is_some());
         sources.filter_map(|source| source.segment.file.corruption.get())
@@ -80,7 +80,7 @@ impl Source {
             .step_by(segment.blocks.len().div_ceil(SAMPLES))
         {
             let length = FRAME_BYTES.min(block.bytes as usize);
-            // The scrub looks for damage.
+            // Detecting corruption is left to the scrub.
             if let Ok(sample) = segment.read_range(block.offset, length, block.first()) {
                 plain += length;
                 stored += packer.pack(&sample).map_or(length, |packed| packed.len());
@@ -100,9 +100,9 @@ impl RewriteJob {
     /// Writes the new file, syncs it and its directory. Checks every record that it copies.
     ///
     /// # Errors
-    /// If the disk is full, or no member has a copy of a damaged record ([`Fault::is_corruption`]), the
-    /// unfinished file is removed, and the caller must call [`Segments::rewrite_abandoned`]. Any other
-    /// [`Fault`] is final.
+    /// If the disk is full, or no member has a copy of a corrupt record ([`Fault::is_corruption`]),
+    /// the unfinished file is removed, and the caller must call [`Segments::rewrite_abandoned`].
+    /// Any other [`Fault`] is final.
     pub fn run(self) -> Result<Rewritten, Fault> {
         Segments::check_poison(&self.poison)?;
         if self.is_optional && !self.sources.iter().any(Source::gains) {

@@ -1,4 +1,4 @@
-//! Reads the files of a running store, so that damage is found while other members have sound copies.
+//! Scans a running store's files, to find corruption while peers still have intact copies.
 
 use super::block::Block;
 use super::open::Reader;
@@ -27,8 +27,8 @@ impl SegmentsView {
             .unwrap_or_default()
     }
 
-    /// Checks the first block that ends at or after `from`, on the disk itself. With the first block of
-    /// a file it checks header and footer. A damaged file is marked for a rewrite.
+    /// Checks the first block that ends at or after `from`, on the disk itself. With the first
+    /// block of a file it checks header and footer. A corrupt file is marked for a rewrite.
     pub fn scrub(&self, from: Revision) -> Scrubbed {
         let last_of = |block: &Block| block.revision(block.len() - 1).0;
         let is_past = |segment: &Segment| segment.last().is_some_and(|last| last < from);

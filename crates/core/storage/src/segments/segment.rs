@@ -30,7 +30,7 @@ pub(super) struct Segment {
     pub shared: Arc<Shared>,
 }
 
-/// Neighbouring records of one block, as bytes.
+/// The bytes of consecutive records in one block.
 pub(super) struct RecordRun {
     bytes: Bytes,
     /// Offset of the bytes in the block.
@@ -206,7 +206,7 @@ impl Segment {
     }
 
     /// Notes that a client's read took `bytes` of a block from the file, and brings the block into
-    /// the cache if that happens often. A block with a damaged record stays out, and the reader who
+    /// the cache if that happens often. A block with a corrupt record stays out, and the reader who
     /// needs this record gets the fault.
     pub(super) fn taken(&self, block: &Block, bytes: usize) {
         assert!(block.data.is_none(), "a hot block is read from its file");
@@ -248,7 +248,7 @@ impl Segment {
         Err(self.corrupt(offset, revision, what))
     }
 
-    /// The fault for a damaged record.
+    /// Builds the fault for a corrupt record.
     pub(super) fn corrupt(&self, offset: u64, revision: Revision, what: &str) -> Fault {
         Fault::new(
             FaultKind::Corrupted,

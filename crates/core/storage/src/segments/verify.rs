@@ -19,13 +19,13 @@ pub struct Verified {
     pub records: u64,
     /// Bytes of sound records.
     pub bytes: u64,
-    /// One fault for each damage, naming file, offset, record and revision. Empty if the store is
+    /// One fault per corruption, with its file, offset, record and revision. Empty if the store is
     /// sound.
     pub corruption: Vec<Fault>,
 }
 
 /// Checks the header, every record and the footer of each segment that `ends` (from the catalog's
-/// last commit) names. Continues after damage as far as possible. Changes nothing; reads one block
+/// last commit) names. Continues past corruption where possible. Changes nothing; reads one block
 /// at a time. `salt` is that of [`super::SegmentsOptions`].
 ///
 /// Calls `progress` from time to time with the results so far.

@@ -52,7 +52,7 @@ pub struct SegmentsView {
     pub(super) frozen: Arc<Vec<Arc<Segment>>>,
     pub(super) open: Arc<OpenBlock>,
     pub(super) open_len: usize,
-    /// The writer's. A read that finds damaged data sets it, too.
+    /// Shared with the writer. A read that finds corrupt data also sets it.
     pub(super) poison: Arc<OnceLock<Fault>>,
 }
 
@@ -75,7 +75,8 @@ impl SegmentsView {
         self.frozen.iter().map(|segment| bytes(segment)).sum()
     }
 
-    /// Lets this store and its successors take damaged records from `donor`. Only the first call counts.
+    /// Lets this store and its successors replace corrupt records from `donor`. Only the first call
+    /// has an effect.
     pub fn repair_from(&self, donor: Arc<dyn Donor>) {
         let _ = self.shared().donor.set(donor);
     }
@@ -90,7 +91,7 @@ impl SegmentsView {
     /// A hot record is returned from memory without copying; a cold one needs one read of the file.
     ///
     /// # Errors
-    /// A [`Fault`] that names file, offset and revision if the record cannot be read or is damaged, and
+    /// A [`Fault`] with file, offset and revision if the record is unreadable or corrupt, and
     /// no other member has a copy.
     pub fn read(&self, revision: Revision) -> Result<Option<Record>, Fault> {
         match self.locate(revision) {
@@ -114,8 +115,8 @@ impl SegmentsView {
         self.poison.get()
     }
 
-    /// The same records, for a reader that can do without them: its faults don't reach [`Self::fault`] of
-    /// other views. A damaged file is still marked for repair.
+    /// The same records, for a reader that can do without them: its faults don't reach
+    /// [`Self::fault`] of other views. A corrupt file is still marked for repair.
     #[must_use]
     pub fn detached(&self) -> SegmentsView {
         SegmentsView {
@@ -203,7 +204,7 @@ impl SegmentsView {
     }
 
     /// The sound records of `from..=to`, until they have `bytes_max`, for a member that lacks some.
-    /// Damage does not stop this member here.
+    /// Corruption found here does not stop the member.
     pub fn donate(&self, from: Revision, to: Revision, bytes_max: usize) -> Vec<Record> {
         let end = Revision {
             sub: to.sub.saturating_add(1),

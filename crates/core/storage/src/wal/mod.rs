@@ -7,9 +7,9 @@
 //! that were not, in order.
 //!
 //! It never retries a failed write or sync: from then on every call returns the same fault. It
-//! never guesses about damage: it cuts a torn tail, and for anything else it refuses to open and
-//! says where the damage is ([`salvage`] and [`replace`] repair it). It never reads a clock and never starts a thread: the caller runs the
-//! preparation of a spare segment ([`SpareJob`]) elsewhere.
+//! never guesses about corruption: it truncates a torn tail, and otherwise refuses to open and
+//! reports the location ([`salvage`] and [`replace`] repair it). It never reads a clock and never
+//! starts a thread: the caller runs the preparation of a spare segment ([`SpareJob`]) elsewhere.
 //!
 //! # How it hangs together
 //!
@@ -22,7 +22,7 @@
 //! - Every record carries the checksum of the record before it and the *tag* of its segment. So
 //!   neither a stale record of a recycled file nor a record after a torn one can pass as the next.
 //! - Every record says up to which byte its segment was synced when the record was written. If a
-//!   later record says that the place of a bad record was synced, the bad record is damage;
+//!   later record says that the offset of a bad record was synced, that record is corrupt;
 //!   otherwise it is a torn tail. The module `recover` has the full rules.
 //! - A segment gets its name only after its opening (header, hard state, marker) and the whole
 //!   previous segment are synced. So each segment can be read without the older ones, and only the

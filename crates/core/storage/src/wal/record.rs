@@ -71,7 +71,7 @@ pub(super) struct Header {
     pub(super) checksum: u32,
 }
 
-/// The header of a segment. It is the segment's first record.
+/// The first record of a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
@@ -329,10 +329,10 @@ impl Kind {
     }
 }
 
-/// Reasons for not accepting an opening.
+/// The reason that a WAL segment's header is invalid.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SegmentHeaderError {
-    /// Not one of our files, or damaged.
+    /// The file is foreign or corrupt.
     Corrupt,
     /// One of our files, in a format version unknown to this program.
     Format(u32),

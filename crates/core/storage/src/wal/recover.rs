@@ -1,6 +1,6 @@
-//! Reads a log back from its files, and decides whether its end is torn or damaged.
+//! Reads a log back from its files, and decides whether its tail is torn or corrupt.
 //!
-//! # Torn or damaged
+//! # Torn or corrupt
 //!
 //! The last segment's chain of records ends where no valid record follows. The bytes there are one
 //! of three things:
@@ -8,10 +8,10 @@
 //! - Nothing: zeros, or stale bytes of a recycled file.
 //! - Torn: remains of writes that were never acknowledged. A crash leaves any subset of their
 //!   sectors, in any order. They are cut.
-//! - Damaged: the record was durable and is no longer readable. Cutting it would silently lose
+//! - Corrupt: the record was durable and is no longer readable. Truncating it would silently lose
 //!   acknowledged data, so the log refuses to open.
 //!
-//! Each of these rules recognizes damage. A crash alone cannot produce any of them:
+//! Each of these rules detects corruption. A crash alone cannot trigger any of them:
 //!
 //! 1. A later record of the same segment is intact and says that the bad place was synced before
 //!    that record was written.
@@ -22,8 +22,8 @@
 //!    missing sector is still zero.
 //!
 //! One case is not detected: the last record was acknowledged, has no record after it, and is
-//! damaged exactly as if it were torn (a whole sector lost; in a recycled segment less is enough).
-//! As soon as the next commit index is written after the record, rule 1 covers it.
+//! corrupted exactly as if it were torn (a whole sector lost; in a recycled segment less is
+//! enough). As soon as the next commit index is written after the record, rule 1 covers it.
 
 pub(super) mod salvage;
 
@@ -139,7 +139,7 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Fault> {
     });
     match openings.next() {
         None => Err(Fault::gap(dir.display(), "the WAL has no segment")),
-        // A repair needs the identity of a damaged log.
+        // A repair needs the identity even of a corrupt log.
         Some(Err(fault)) if Fault::is_corruption(&fault) => {
             openings.find_map(Result::ok).ok_or(fault)
         }
@@ -330,7 +330,7 @@ impl<'a> Scanner<'a> {
         Ok(opening)
     }
 
-    /// The header was durable before the file got its name, so a bad one is damage.
+    /// The header was durable before the file got its name, so a bad one means corruption.
     fn first_record(&mut self) -> Result<SegmentHeader, Fault> {
         let head = self.get(0, HEADER_BYTES.min(self.window.file_bytes as usize))?;
         // Recognize a log of etcd, which begins with a frame length and a record of type 4
@@ -462,7 +462,7 @@ impl<'a> Scanner<'a> {
         at + HEADER_BYTES as u64 + u64::from(header.payload_bytes) <= self.window.file_bytes
     }
 
-    /// Decides whether the bytes after the chain are nothing, torn, or damage (a fault). See the
+    /// Decides whether the bytes after the chain are unused, torn, or corrupt (a fault). See the
     /// module's documentation.
     fn judge_tail(&mut self, segment: &Segment, last_index: u64) -> Result<Tail, Fault> {
         let tag = segment.chain.tag;
@@ -525,7 +525,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Searches after the end of the chain for records of this segment, and for one that proves
-    /// damage (rule 1).
+    /// corruption (rule 1).
     fn search(&mut self, segment: &Segment, tag: u32) -> Result<Found, Fault> {
         let mut found = Found::Nothing;
         let mut effort = self.window.file_bytes.saturating_mul(SEARCH_EFFORT);
@@ -676,7 +676,8 @@ impl Log {
                 entry.term()
             ));
         }
-        // A catalog whose last commit is damaged opens with the one before, and needs the entries since.
+        // If its last commit is corrupt, a catalog opens with the previous one, and needs the
+        // entries since.
         if let Some(before) = self.marker.as_ref().filter(|old| old.index < marker.index) {
             forget_covered(&mut self.entries, before.index);
         }

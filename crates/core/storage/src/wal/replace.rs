@@ -1,4 +1,4 @@
-//! Puts a new log in the place of a damaged one.
+//! Replaces a corrupt log with a new one.
 //!
 //! The new segment is complete before it gets its name, and leaves a hole behind the old sequences. So
 //! after a crash the log is either the new one, or is refused and repaired again.

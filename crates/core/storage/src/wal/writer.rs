@@ -166,8 +166,8 @@ impl Wal {
 
     /// Opens the log in `dir` and returns its content.
     ///
-    /// A torn tail is cut: everything after the last good record is overwritten with zeros.
-    /// Records that a killed process wrote but did not sync are synced before this returns. Damage
+    /// A torn tail is cut: everything after the last good record is overwritten with zeros. Records
+    /// that a killed process wrote but did not sync are synced before this returns. Corruption
     /// anywhere else, a missing segment, or an unknown format is a fault that names file, byte,
     /// record and last good index; nothing is changed then.
     pub fn open(
@@ -252,7 +252,7 @@ impl Wal {
         recover::verify(disk, dir)
     }
 
-    /// Whether `dir` holds a log, perhaps a damaged one.
+    /// Whether `dir` holds a log, even a corrupt one.
     pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, Fault> {
         match disk.list(dir) {
             Ok(names) => Ok(names

@@ -1,4 +1,4 @@
-//! Permissions and errors of a repository in a directory.
+//! Tests file permissions and error reports of the directory backend.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -6,7 +6,7 @@ use crate::recent_uploads::RecentUploads;
 use crate::tail::Tail;
 use crate::{Finding, History, Now, Point, Problem, Timeline};
 
-/// The line that a leader writes.
+/// The leader's upload position in its timeline.
 pub(super) struct Cursor {
     pub(super) timeline: Timeline,
     /// The next upload starts after this point.
@@ -16,15 +16,15 @@ pub(super) struct Cursor {
     /// See [`crate::LogSegment::begins`].
     pub(super) begins: bool,
     pub(super) run: Run,
-    /// The newest base.
+    /// The newest full backup.
     pub(super) full_backup: Option<Point>,
     pub(super) full_backup_recipients: u32,
     pub(super) restorable: Option<Point>,
-    /// Index of the newest base that was proven, and the time of the last proof by [`Now::mono_ms`].
+    /// Index of the newest verified full backup, and the [`Now::mono_ms`] of the last restore test.
     pub(super) verified: u64,
     pub(super) verified_ms: Option<u64>,
     pub(super) corruption: Option<Problem>,
-    /// Index of the last finding, and of the last one in the store. Older bases don't count.
+    /// Indexes of the last finding and of the last uploaded one. Older full backups do not count.
     finding: u64,
     pub(super) stored_finding: u64,
 }
@@ -111,13 +111,13 @@ impl Cursor {
         self.phase == Phase::Streaming
     }
 
-    /// Whether the newest base is older than a finding.
+    /// Whether the newest full backup predates a finding.
     pub(super) fn is_suspect(&self) -> bool {
         self.full_backup
             .is_some_and(|full_backup| full_backup.index < self.finding)
     }
 
-    /// Takes the last finding. Returns whether it is new, and calls for a base.
+    /// Records the last finding. Returns whether it is new and requires a full backup.
     pub(super) fn suspect(&mut self, finding: Finding) -> bool {
         let is_new = finding.index > self.finding;
         self.finding = self.finding.max(finding.index);
@@ -162,7 +162,7 @@ impl Cursor {
         self.assert_invariants();
     }
 
-    /// The store has lost what came after `good`. Only a base after `index` helps.
+    /// The store has lost the data after `good`. Only a full backup after `index` repairs that.
     pub(super) fn lost(&mut self, good: Option<Point>, index: u64) {
         (self.full_backup, self.restorable) = (None, good);
         self.written = RecentUploads::default();

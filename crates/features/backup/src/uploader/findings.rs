@@ -1,4 +1,5 @@
-//! Notices the alarms after which a new base is due. Every member does, because it may be the next leader.
+//! Detects alarms that require a new full backup. Every member does so, because it may become
+//! leader.
 
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;

@@ -1,5 +1,5 @@
-//! Acts on a leader's listing: chooses the timeline, notices lost objects and other writers, and
-//! plans the cleanup.
+//! Reconciles the leader's state with a repository scan: chooses the timeline, detects lost objects
+//! and other writers, and plans the cleanup.
 
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
@@ -103,7 +103,7 @@ impl Uploader {
     fn check_for_loss(&mut self, inventory: &Inventory, history: &History, now: Now) {
         let good = history.restorable();
         if good.is_none() && inventory.omitted.horizon.is_some() {
-            // The log since the last base has more objects than an inventory holds.
+            // The log since the last full backup has more objects than an inventory holds.
             let cursor = self.state.cursor_mut().expect("it has a timeline");
             cursor.lost(None, self.tail.last.index);
         } else if good.map(|p| p.index) < self.schedule.expected.map(|p| p.index) {

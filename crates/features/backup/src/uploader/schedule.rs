@@ -54,7 +54,7 @@ pub(super) struct Schedule {
     pub(super) abandoned: Option<(u64, u32)>,
     /// Cleanups in a row that failed or deleted nothing.
     pub(super) tidy_failures: u32,
-    /// Time of the first failure of a base that is still due, and the last reason.
+    /// Time of the first failure of a full backup that is still due, and the last error.
     pub(super) overdue: Option<(u64, String)>,
     pub(super) full_backup_pause_ms: u64,
     full_backup_took_ms: u64,
@@ -63,20 +63,20 @@ pub(super) struct Schedule {
     /// Start of the running task.
     pub(super) began: u64,
     pub(super) full_backup_not_before: u64,
-    /// Time of the newest base, and [`crate::tail::Tail::total_bytes`] then.
+    /// Time of the newest full backup, and [`crate::tail::Tail::total_bytes`] at that time.
     pub(super) full_backup_stored: (u64, u64),
-    /// The same for the running base, and whether it is to be proven.
+    /// The same for the running full backup, and whether it needs a restore test.
     pub(super) basing: (u64, bool),
     /// Index and time of the newest hashes.
     pub(super) hashed: (u64, u64),
     /// The data to hash when the store has the log up to there.
     pub(super) to_hash: Option<(Point, Arc<ReadView>)>,
-    /// The newest base is ours, and waits for its proof.
+    /// This member took the newest full backup, and has yet to test it.
     pub(super) is_fresh: bool,
     pub(super) restore_test_not_before: u64,
-    /// Bases before this index are known to be damaged.
+    /// Full backups before this index are known to be corrupt.
     pub(super) intact_from: u64,
-    /// The reason why the last proof could not be made.
+    /// The reason that the last restore test could not run.
     pub(super) restore_test_error: Option<String>,
     /// The difference of the two clocks.
     clock_offset: Option<i64>,
@@ -174,7 +174,8 @@ impl Schedule {
         self.overdue.insert((since, failed.why.text())).1.clone()
     }
 
-    /// The first damage in an hour is repaired at once. A store that keeps losing objects must wait.
+    /// The first corruption in an hour is repaired at once. Repairs back off if the store keeps
+    /// losing objects.
     pub(super) fn corrupt(&mut self, now: Now) {
         let last = self.corrupt_at.replace(now.mono_ms);
         if last.is_some_and(|last| now.mono_ms < last + HOUR_MS) {

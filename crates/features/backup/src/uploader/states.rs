@@ -3,9 +3,9 @@
 //! ```text
 //!                                            ┌──────────── Uploading ────────────┐
 //!           elected           timeline chosen│           full backup stored      │
-//! Follower ────────► Listing ───────────────►│ NeedsBase ──────────► Streaming   │
-//!    ▲                │  ▲                   │           ◄──────────             │
-//!    │                │  │ new term, or a    │        gap, damage, alarm         │
+//! Follower ────────► Listing ───────────────►│ NeedsFullBackup ────► Streaming   │
+//!    ▲                │  ▲                   │                 ◄────             │
+//!    │                │  │ new term, or a    │      gap, corruption, alarm       │
 //!    │                │  │ foreign repository└──────┬─────────┬──────────────────┘
 //!    │                │  └──────────────────────────┘         │
 //!    └────────────────┴──────────── deposed ──────────────────┘

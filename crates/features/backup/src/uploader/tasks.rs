@@ -1,4 +1,4 @@
-//! Schedules the work besides the log: listings, bases, hashes, proofs and clean-ups.
+//! Schedules all work except log uploads: scans, full backups, hashes, restore tests and cleanups.
 
 use super::{Now, State, Uploader, UploaderEvent};
 use crate::cleanup::Cleaned;
@@ -6,9 +6,9 @@ use crate::jobs::{FailedFullBackup, FullBackupJob, Outcome, Work};
 use crate::recent_uploads::RecentUploads;
 use crate::{Done, HOUR_MS, Kind, Object, Point, Problem, Scope, StoreErrorKind, Task};
 
-/// Hashes are recorded soon after a base, then less and less often.
+/// Hashes are recorded soon after a full backup, then at growing intervals.
 const HASHES_AFTER_MS: (u64, u64) = (5_000, 600_000);
-/// Pause after a proof that could not be made, or that has found damage again.
+/// Backoff after a restore test that could not run, or that found corruption again.
 const RESTORE_TEST_PAUSE_MS: u64 = HOUR_MS / 6;
 /// Pause after finding another cluster's repository.
 const FOREIGN_PAUSE_MS: u64 = 60_000;
@@ -177,7 +177,7 @@ impl Uploader {
         self.behind_since = Some(self.behind_since.map_or(since, |old| old.min(since)));
     }
 
-    /// Replaces what the store has lost by a new base.
+    /// Schedules a full backup to replace the data that the store has lost.
     pub(super) fn corrupt(&mut self, problem: Problem, now: Now) {
         let cursor = self.state.cursor_mut().expect("a result of this epoch");
         cursor.lost(problem.good, self.tail.last.index);

@@ -1,4 +1,4 @@
-//! The agent's copy of the keys on disk. `docs/formats/agent.md` has the format.
+//! The agent's on-disk cache of service keys. `docs/formats/agent.md` describes the format.
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -31,6 +31,7 @@ struct Copy {
     keys: Vec<(Key, Bytes, Lifetime)>,
 }
 
+/// Exclusive access to the agent's on-disk cache.
 pub(crate) struct CacheFile {
     folder: PathBuf,
     user: String,

@@ -16,7 +16,7 @@ const WANTED_MAX: usize = 256;
 /// Least time between two questions about one lease.
 const ASK_EVERY_MS: u64 = 1_000;
 
-/// The cause that ends a key.
+/// Determines when a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime {
     Lasting,

@@ -1,5 +1,5 @@
-//! Keeps answers that took long to make, until their keys change. So a query costs the same for ten
-//! instances and for ten thousand.
+//! Caches expensive DNS answers until their keys change, so a query costs the same for ten
+//! instances as for ten thousand.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,6 +20,7 @@ struct Kept {
     index: u64,
 }
 
+/// Cached DNS answers by record type and name.
 pub(super) struct AnswerCache {
     by_kind: BTreeMap<u16, BTreeMap<Box<str>, Kept>>,
     bytes: usize,

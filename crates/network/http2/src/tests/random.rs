@@ -11,7 +11,7 @@ const ROUNDS: u64 = 1_000;
 /// Fewer than the server remembers, so that none of them can break the connection.
 const STREAMS_MAX: u32 = 80;
 
-/// SplitMix64.
+/// A seeded SplitMix64 random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {

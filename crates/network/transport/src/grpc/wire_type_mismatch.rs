@@ -1,9 +1,8 @@
-//! Decodes requests with fields whose wire type differs from the schema's. Go skips such fields
-//! like unknown ones, but the library refuses the whole message.
+//! Decodes requests in which a field's wire type differs from the schema. Go skips such a field as
+//! unknown, but `prost` rejects the whole message.
 //!
-//! This module does not know the schema. Each field alone is a valid message, so it asks the
-//! library for each one whether it can be decoded. A field that contains others is split in the
-//! same way. Only requests that the library refused get here.
+//! This fallback runs only for rejected requests, and needs no schema. A single field is itself a
+//! valid message, so each field is decoded separately. Nested messages are split in the same way.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field};

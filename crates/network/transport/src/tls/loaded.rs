@@ -16,7 +16,7 @@ use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_th
 use super::{Anonymous, JOIN_PROTOCOL, Role};
 use pki::x509::{Certificate, Roots};
 
-/// Settings that do not change while the member runs.
+/// TLS settings that are fixed while the member runs, unlike the reloadable files.
 #[derive(Clone, Debug)]
 pub struct TlsSettings {
     pub role: Role,

@@ -23,7 +23,7 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Limit for the validity, because X.509 dates end with the year 9999.
 const YEARS_MAX: u64 = 1000;
 
-/// Paths of a certificate and its key.
+/// File paths of a self-signed certificate and its private key.
 #[derive(Debug)]
 pub struct CertPaths {
     pub certificate: PathBuf,

@@ -24,7 +24,7 @@ pub const CIPHER_SUITES: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// Versions and cipher suites that may be negotiated.
+/// The permitted TLS versions and cipher suites.
 #[derive(Clone, Debug)]
 pub struct CryptoPolicy {
     pub provider: Arc<CryptoProvider>,

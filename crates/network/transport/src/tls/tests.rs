@@ -1,5 +1,5 @@
 //! Tests both ends of a connection against each other, with generated certificates, and the parsing
-//! of damaged files.
+//! of corrupt files.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -489,7 +489,7 @@ fn what_is_wrong_with_a_file_is_told_with_its_name() {
     );
 }
 
-/// Files with random damage must be loaded or refused, never cause a panic.
+/// Randomly corrupted files must be loaded or rejected, and never cause a panic.
 #[test]
 fn corrupt_files_are_refused_and_never_a_panic() {
     let authority = Authority::new("one");
@@ -549,7 +549,7 @@ fn corrupt_files_are_refused_and_never_a_panic() {
     }
     assert!(refused > rounds / 4, "{refused}");
 
-    // Damage the DER below the base64 too, where lengths may be wrong.
+    // Also corrupt the DER inside the base64, to produce wrong lengths.
     let der = |pem: &[u8]| {
         use rustls::pki_types::pem::PemObject as _;
         let list = CertificateRevocationListDer::from_pem_slice(pem);

@@ -32,7 +32,7 @@ impl Cluster {
     }
 }
 
-/// The keys at one moment.
+/// A source of keys at one revision: the live cluster or a restored backup.
 #[derive(Clone, Copy)]
 pub(super) enum KeySource<'a> {
     /// At this revision; 0 is the newest.

@@ -4,7 +4,7 @@ use archive::Listing;
 
 use super::times::show;
 
-/// Returns whether the names in one of several copies show damage.
+/// Returns whether the listing of one of several copies shows corruption.
 pub(super) fn compare(Listing { all, copies }: &Listing) -> bool {
     if copies.len() == 1 {
         return false;

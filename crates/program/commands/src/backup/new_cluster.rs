@@ -1,11 +1,12 @@
-//! The identity of a restored cluster. Its members are restored apart, and must arrive at the same one.
+//! Derives the identity of a restored cluster. Each member is restored separately, and all must
+//! compute the same identity.
 
 use backup::{Inventory, Point, Restored, Timeline};
 use state::membership::Member;
 
 use super::bump::Bump;
 
-/// The new cluster.
+/// The members and the revision bump of the cluster that a restore creates.
 pub(super) struct NewCluster {
     pub(super) members: Vec<Member>,
     pub(super) own: u64,
@@ -26,8 +27,8 @@ impl NewCluster {
         timeline.restored_cluster_id(&ids.chain([at.index, bump]).collect::<Vec<_>>())
     }
 
-    /// Refuses to guess when the other members have started already. Their line changes the newest point
-    /// and the usual bump, so the same command would found a second cluster.
+    /// Refuses to guess if the other members have already started. Their timeline changes the
+    /// newest point and the usual bump, so the same command would found a second cluster.
     pub(super) fn refuse_late(
         &self,
         inventory: &Inventory,
@@ -45,7 +46,7 @@ impl NewCluster {
         ))
     }
 
-    /// The number of the newest line and the flags of its restore, if that was the same command.
+    /// The newest timeline's number and restore flags, if the same command created it.
     fn earlier(
         &self,
         inventory: &Inventory,

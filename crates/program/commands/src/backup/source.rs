@@ -26,7 +26,7 @@ const CLOCKS_MS: u64 = 3_000;
 pub(crate) struct Source {
     pub(crate) archive: Archive,
     pub(crate) inventory: Inventory,
-    /// The names in one copy show damage, which `inventory` may hide.
+    /// The listing of one copy shows corruption, which `inventory` may hide.
     pub(super) has_corrupt_copy: bool,
     /// See [`archive::Listing`].
     pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
@@ -233,7 +233,7 @@ impl Source {
         }
     }
 
-    /// Checks that it has the line of this number, or any line.
+    /// Checks that the repository has the timeline with this number or, without one, any timeline.
     pub(super) fn with_timeline(self, number: Option<u32>) -> Result<Source, CommandError> {
         let timelines = &self.inventory.timelines;
         let why = match number {

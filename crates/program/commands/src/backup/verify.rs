@@ -88,7 +88,8 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     Err(format!("{failed} failed verification. Together the copies are complete, so pass all of them to a restore").into())
 }
 
-/// Prints the findings in one line, or in all. `corrupt` is the error for damage.
+/// Prints the findings for one timeline or for all. `corrupt` is the error to return for
+/// corruption.
 fn test_restore(
     source: &Source,
     wanted: Option<u32>,
@@ -96,7 +97,7 @@ fn test_restore(
     corrupt: &str,
 ) -> Result<(), CommandError> {
     let (mut problems, mut locked) = (0, 0);
-    // Numbers of the last line, and of the last one with a base.
+    // Numbers of the last timeline, and of the last one with a full backup.
     let (mut last, mut full_backup_stored) = (None, None);
     for (timeline, history) in &source.inventory.timelines {
         if wanted.is_some_and(|number| number != timeline.number) {

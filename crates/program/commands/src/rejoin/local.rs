@@ -23,7 +23,7 @@ use crate::unit::Unit;
 
 const INTERRUPTED: &str = "interrupted; run this again to resume";
 
-/// The member's configuration, and the user and the service that it runs with.
+/// The member on this machine: its configuration, system user and systemd unit.
 pub(crate) struct LocalMember {
     pub(crate) config: Config,
     /// The service, if the configuration is that of the service.

@@ -1,4 +1,4 @@
-//! The location of a managed member: `etcd.service`, or the directory of `--dir`.
+//! Locates a managed member's installation: `etcd.service`, or the directory given by `--dir`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -21,7 +21,7 @@ const STATE: &str = "setup.json";
 const DEFAULTS: &str = "etcdctl.conf";
 const USE_DIR: &str = "or pass --dir DIR to run the member in the foreground";
 
-/// Locked against a second `init` or `join`.
+/// A managed member's files and service, locked against a concurrent `init` or `join`.
 pub(crate) struct Installation {
     pub(crate) dir: Dir,
     pub(crate) conf: PathBuf,

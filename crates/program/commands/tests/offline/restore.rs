@@ -1,4 +1,4 @@
-//! `snapshot restore` makes a data directory with the same rows and new members. From a damaged
+//! `snapshot restore` makes a data directory with the same rows and new members. From a corrupt
 //! file it makes nothing.
 
 use std::ops::{ControlFlow, RangeInclusive};

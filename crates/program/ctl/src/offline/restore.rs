@@ -121,7 +121,7 @@ fn say_added(member: &Member, cluster_id: u64) {
     );
 }
 
-/// The initial state of the new member, besides the rows of the file.
+/// The parts of a restored member's initial state that do not come from the snapshot file.
 struct NewCluster {
     identity: Identity,
     members: Vec<Member>,
@@ -174,7 +174,7 @@ fn fill_store(store: &Path, new_cluster: &NewCluster, reader: &Reader) -> Result
     };
     let disk = Arc::new(OsDisk);
     // The catalog must exist before the first segment. A directory with segments and without a
-    // catalog counts as damaged.
+    // catalog counts as corrupt.
     let (mut catalog, _) = Catalog::open(disk.clone(), store)?;
     let mut importer = Importer::new(Params::default(), disk, store, options)?;
     let mut newest = 0;

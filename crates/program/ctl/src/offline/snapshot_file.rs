@@ -167,7 +167,7 @@ pub(crate) fn feed<E: From<String>>(
     refused.map_or(Ok(()), Err)
 }
 
-/// Carries a storage fault out of a walk over the file, whose other errors mean a damaged file.
+/// Carries a storage fault out of a walk over the file, whose other errors mean corruption.
 pub(crate) struct Stop(pub(crate) Fault);
 
 impl From<String> for Stop {

@@ -1,4 +1,5 @@
-//! What `lock` and `elect` share: a lease that is kept alive, and the signals that end a wait.
+//! Session handling shared by `lock` and `elect`: lease renewal, and the signals that cancel a
+//! wait.
 
 use std::io;
 

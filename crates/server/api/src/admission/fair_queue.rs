@@ -58,7 +58,7 @@ struct Waiting {
     turn: oneshot::Sender<QueuePermit>,
 }
 
-/// Permission to go on. The next call passes when this is dropped.
+/// A permit from a [`FairQueue`]. Dropping it admits the next call.
 pub(crate) struct QueuePermit {
     turns: Rc<FairQueue>,
     weight: usize,

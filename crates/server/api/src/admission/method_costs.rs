@@ -1,4 +1,4 @@
-//! The costs that follow from a method's row in the table ([`proto::growth`]).
+//! Admission costs that the method table declares ([`proto::growth`]).
 //!
 //! They cover the small tables: users, roles, members and alarms. Keys, leases and watchers are
 //! admitted where their size is known.

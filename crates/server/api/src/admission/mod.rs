@@ -1,4 +1,4 @@
-//! The one door for load: [`admit`] gives a client a [`Permit`] for a [`Cost`], or the reason why not.
+//! Admission control: [`admit`] gives a client a [`Permit`] for a [`Cost`], or the reason why not.
 //!
 //! Only a permit lets a request reach the replica, or a large message stay in memory. A new limit on
 //! clients is a variant of [`Cost`], its rule in [`try_admit`], and a row of [`Overload`].
@@ -15,7 +15,7 @@
 //! | [`Cost::LongRange`] | one on each thread | waits for its turn |
 //! | [`Cost::Response`] | a fair share of the memory for responses | waits; refused after 30 s |
 //!
-//! Behind the door, some work has places of its own: hashes and snapshots, which other members ask
+//! After admission, some work has its own limits: hashes and snapshots, which other members ask
 //! for too (`member::calls::long_calls`), and passwords. The hubs bound the events of watches
 //! (`replica::watch`), and `transport` the connections and what they buffer.
 

@@ -21,7 +21,7 @@ use crate::message::{Encoded, Requests, Response, Responses};
 /// yet, and many requests that never end would leave no memory for writes.
 const ARRIVAL: Duration = Duration::from_secs(1);
 
-/// The messages of a client, while they arrive.
+/// The stream of gRPC messages received from a client.
 pub(crate) struct IncomingMessages {
     messages: Messages,
     /// Ready when the message that has begun must give way. Most are there at once, and need none.

@@ -51,6 +51,7 @@ struct KeepAlives {
     failed: Option<Error>,
 }
 
+/// A lease renewal in flight.
 struct PendingRenewal {
     id: i64,
     /// Made before the renewal, so that its revision may be too old, but never too new.

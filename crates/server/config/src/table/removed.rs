@@ -1,5 +1,4 @@
-//! Rows of options that were removed before etcd 3.7. We accept most of them, so that old
-//! configurations work.
+//! Options removed before etcd 3.7. Most are still accepted, so that old configurations work.
 
 use super::Row;
 use super::Status::{Gate, Ignored, Renamed, Works};

@@ -1,4 +1,4 @@
-//! Tests that a name without effect stops the start if it would have restricted access.
+//! Tests that startup fails if an ignored name was meant to restrict access.
 
 use super::super::access_options::ACCESS_OPTIONS;
 use super::super::{Outcome, table};

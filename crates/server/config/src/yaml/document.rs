@@ -48,7 +48,7 @@ pub(super) struct Scalar {
     pub verbatim: Option<Position>,
 }
 
-/// The type of a scalar.
+/// The resolved type of a YAML scalar.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum ScalarType {
     Null,

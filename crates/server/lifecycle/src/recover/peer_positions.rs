@@ -1,4 +1,4 @@
-//! Asks every known peer URL for its member list and the end of its log.
+//! Queries every known peer URL for its member list and last log position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -24,7 +24,7 @@ pub enum Reply {
     Silent(String),
 }
 
-/// The reply at each peer URL.
+/// Each peer's reply to the position query, by peer URL.
 #[derive(Clone, Debug, Default)]
 pub struct PeerPositions(pub BTreeMap<String, Reply>);
 

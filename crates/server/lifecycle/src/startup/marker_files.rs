@@ -1,4 +1,4 @@
-//! The findings that outlive a process: a fence, and the last use of `--force-new-cluster`.
+//! Reads and writes the startup marker files: the fence, and the last use of `--force-new-cluster`.
 //!
 //! `docs/formats/notes.md` has their formats.
 
@@ -83,7 +83,7 @@ impl Fence {
     }
 }
 
-/// The lines of the note: version, peer URLs, boot id, and the inode, which differs in a copy.
+/// The marker file's lines: version, peer URLs, boot ID, and the inode, which differs in a copy.
 fn forced_now(config: &Config) -> [String; 4] {
     let boot = machine::host::boot_id().unwrap_or_default();
     let inode = crate::member_dir(config)

@@ -1,10 +1,10 @@
 //! Decides whether a member may start, and how. A member that may have the wrong history never serves.
 //!
 //! ```text
-//!   directory, options --> decision::decide <--> survey: questions to the other members
+//!   directory, options --> decision::decide <--> peer_probe: questions to the other members
 //!                               |
 //!        Starter::open: bootstrap, join, repair, force, or refuse      before any thread runs
-//!        Guard:         run, or refuse and store a fence (`notes`)     before raft, and ever after
+//!        Guard:         run, or refuse and store a fence marker        before raft, and ever after
 //! ```
 //! Decision 0010 has the reasons, and the cases that can't be noticed. With
 //! `--initial-cluster-state=auto`, the module `auto` chooses the identity first.

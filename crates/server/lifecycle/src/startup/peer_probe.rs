@@ -1,4 +1,4 @@
-//! Asks the other members the questions of the decision.
+//! Probes the other members for the facts that the startup decision needs.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -18,7 +18,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for the history, for which the other member calls back and may wait for a quorum.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The members of this cluster that respond.
+/// The result of probing this cluster's peer URLs.
 #[derive(Default)]
 pub(super) struct PeerProbe {
     /// Peer URLs at which a member has responded, also one that is starting.

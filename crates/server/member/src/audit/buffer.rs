@@ -1,5 +1,7 @@
-//! What a thread notes of the calls that it answers: enough to make lines of it later, and no more.
-//! Memory that goes from one processor to another is slow.
+//! Per-thread buffer of audit records.
+//!
+//! A record holds only the data needed to format its line later, because moving memory between CPU
+//! cores is slow.
 
 use proto::methods::Method;
 use transport::Caller;
@@ -11,17 +13,17 @@ use super::entry::push_client;
 pub(crate) const NOTES_MAX: usize = 512;
 const TEXTS_MAX: usize = 32 << 10;
 
-/// Calls of one thread, in the order of their ends.
+/// One thread's audit records, in the order in which the calls completed.
 #[derive(Default)]
 pub(crate) struct AuditBuffer {
     /// Calls before these that have no line.
     pub dropped: u64,
     records: Vec<AuditRecord>,
-    /// The texts of the notes, one after the other.
+    /// The concatenated texts of the records.
     texts: Vec<u8>,
 }
 
-/// One call.
+/// The fixed-size part of a completed call's record. Its texts are in the [`AuditBuffer`].
 #[derive(Clone, Copy)]
 pub(crate) struct AuditRecord {
     /// The end of the call, in microseconds since 1970.
@@ -29,7 +31,7 @@ pub(crate) struct AuditRecord {
     pub api: Api,
     /// Whether the call succeeded. Otherwise its fields contain the result, and complete the line.
     pub is_ok: bool,
-    /// Length of the text about the client. 0: it is the one of the note before.
+    /// Length of the client's description. 0: the same client as in the previous record.
     client: u16,
     /// Length of the text with the other fields.
     fields: u32,
@@ -101,7 +103,7 @@ impl AuditBuffer {
         self.texts.clear();
     }
 
-    /// The notes with the texts about the client and the other fields.
+    /// The records, each with its client's description and its other fields.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&AuditRecord, &[u8], &[u8])> {
         let (mut client, mut texts) = (&[][..], &self.texts[..]);
         self.records.iter().map(move |record| {

@@ -1,4 +1,4 @@
-//! What a line of the audit log says about a call.
+//! Collects the fields of one call's audit log entry.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -16,8 +16,8 @@ pub(super) const OPERATIONS_MAX: usize = 8 << 10;
 /// Memory that is kept for the next line. Most need no more.
 const LINE_BYTES: usize = 320;
 
-/// A line of the audit log, which is complete when the call has ended. If it is dropped before, the
-/// client has gone, and the outcome is unknown to it.
+/// The audit log entry of a call in flight. If it is dropped before the call completes, the client
+/// has disconnected without learning the outcome.
 pub struct AuditEntry {
     batch: Rc<Batch>,
     caller: Rc<Caller>,

@@ -1,10 +1,11 @@
 //! The audit log: one JSON line for each call of a client that reads or changes data, or that
 //! administers the cluster.
 //!
-//! The thread that answers a call notes what it is about ([`AuditEntry`]). Such [`AuditBuffer`] gather in the
-//! thread's [`Batch`], which goes to the [`Writer`], a thread of its own, so no call waits for the
-//! file. At most [`BATCHES_MAX`] batches wait for that. If the file does not take them, calls go on
-//! without a line: such lines are counted, and the log itself says how many are missing and where.
+//! The thread that handles a call describes it in an [`AuditEntry`]. Records collect in an
+//! [`AuditBuffer`] in the thread's [`Batch`], which goes to the [`Writer`], a thread of its own, so
+//! no call waits for the file. At most [`BATCHES_MAX`] batches wait for that. If the file does not
+//! take them, calls go on without a line: such lines are counted, and the log itself says how many
+//! are missing and where.
 
 mod buffer;
 mod entry;
@@ -91,7 +92,7 @@ impl AuditLog {
 
     /// Writes what waits, and ends the thread. Waits at most a second for that.
     pub fn close(&self) {
-        // Threads that still answer clients pass on their last notes.
+        // Threads that still serve clients flush their last records.
         std::thread::sleep(2 * BATCH_TIME);
         let (written, all) = bounded(1);
         let close = Message::Close(written);
@@ -116,13 +117,13 @@ impl Drop for AuditLog {
 pub struct Batch {
     log: Arc<AuditLog>,
     records: RefCell<AuditBuffer>,
-    /// The client of the last note.
+    /// The client of the last record.
     client: RefCell<Option<Rc<Caller>>>,
-    /// Notified of the first note.
+    /// Notified when the first record is added.
     begun: Notify,
     /// Memory for the next line.
     spare: Cell<Vec<u8>>,
-    /// Calls without a line since the last notes that went.
+    /// Calls dropped since the last buffer was sent.
     dropped: Cell<u64>,
     clock: Cell<Option<Clock>>,
 }
@@ -165,7 +166,7 @@ impl Batch {
         }
     }
 
-    /// Passes the notes to the writer.
+    /// Sends the buffered records to the writer.
     fn pass_on(&self) {
         let dropped = self.dropped.take();
         if dropped == 0 && self.records.borrow().is_empty() {

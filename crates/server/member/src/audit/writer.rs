@@ -60,7 +60,7 @@ impl Writer {
     }
 }
 
-/// Lines on their way to the file.
+/// Formats audit records as lines, and buffers them for the destination.
 pub(crate) struct LineWriter {
     destination: Destination,
     dropped: Arc<Counter>,

@@ -1,4 +1,4 @@
-//! The log lines of backups.
+//! Turns the uploader's events into log messages.
 
 use std::time::Duration;
 

@@ -32,7 +32,7 @@ pub struct LongCalls {
     ranges: Arc<Semaphore>,
 }
 
-/// Permit for a hash, held until it is computed.
+/// Limits concurrent hash requests. Hold it until the hash is computed.
 pub struct HashPermit {
     _turn: OwnedSemaphorePermit,
     _place: OwnedSemaphorePermit,

@@ -122,7 +122,7 @@ pub struct Streams {
     state: RefCell<State>,
     /// Notified when a stream begins to owe credit.
     owing: Notify,
-    /// Credit for the loans that were dropped.
+    /// Credit released by dropped [`CreditGuard`]s.
     repayments: Arc<Repayments>,
 }
 
@@ -145,7 +145,7 @@ struct Queue {
     waker: Option<Waker>,
     hub: usize,
     owed: Owed,
-    /// Messages in loans that were not repaid yet.
+    /// Messages whose [`CreditGuard`] has not returned their credit yet.
     lent: usize,
 }
 
@@ -340,7 +340,8 @@ pub struct Stream {
     held_up: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
-/// Keeps messages counted against the limits of their hub. Drop it when they have left the member.
+/// Withholds flow-control credit for watch messages from their hub. Drop it once they have been
+/// sent.
 pub struct CreditGuard {
     repayments: Arc<Repayments>,
     stream: StreamId,

@@ -57,7 +57,7 @@ pub struct Metrics {
     pub deletes: Counter,
     pub txns: Counter,
 
-    /// Files in which damage was found, and those of them that were replaced.
+    /// Files found to be corrupt, and those of them that were replaced.
     pub corrupt_files: Counter,
     pub repaired_files: Counter,
     /// Passes of the scrub that have ended, and the bytes of all its steps.

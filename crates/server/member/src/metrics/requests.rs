@@ -184,7 +184,7 @@ impl Drop for CountedRange<'_> {
     }
 }
 
-/// Runs a function when it is dropped before [`CancelGuard::disarm`].
+/// Runs a callback if a call is canceled, that is, dropped before [`CancelGuard::disarm`].
 pub struct CancelGuard<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> CancelGuard<F> {

@@ -136,7 +136,7 @@ impl Transfers {
     }
 }
 
-/// Guard of [`Transfers::begin`].
+/// Counts a transfer as in flight from [`Transfers::begin`] until it is dropped.
 pub struct TransferGuard<'a>(&'a Transfers);
 
 impl Drop for TransferGuard<'_> {

@@ -206,7 +206,7 @@ impl ReplicaHandle {
         *self.driver.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Stops the member if a read has found damaged data. Threads that read can't do that.
+    /// Stops the member if a read has found corrupt data. Reader threads cannot do so themselves.
     fn look_at_data(&self, alarm: &Alarm) {
         let driver = self.lock();
         let view = driver.as_ref().map(|driver| driver.member.view.load_full());
@@ -463,7 +463,7 @@ fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Messag
     );
 }
 
-/// Answers, sorted by the thread that sends them, so that each thread is woken once.
+/// Responses grouped by the thread that sends them, so that each thread is woken only once.
 pub(super) struct ResponseBatch {
     /// One list for each connection thread. `others` is for internal calls.
     shards: Vec<Vec<(Ticket, calls::Outcome)>>,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use storage::disk::{Disk, File, Lock, Open};
 
-/// Writes and syncs of a thread since its last call of [`take_io_stats`].
+/// A thread's disk writes and syncs since it last called [`take_io_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IoStats {
     pub written_bytes: u64,

@@ -37,7 +37,7 @@ pub(super) enum ScrubInput {
         (Revision, Revision),
         Sender<Result<Records, RequestError>>,
     ),
-    /// A file was marked as damaged.
+    /// A file was marked as corrupt.
     Corrupt,
     Stop,
 }
@@ -118,7 +118,7 @@ impl Donor for Peers {
     }
 }
 
-/// Counts and logs the first damage of a file.
+/// Counts and logs the first corruption in a file.
 pub(super) fn log_corruption(member: &Member, corruption: &Fault) {
     member.metrics.corrupt_files.inc();
     tracing::error!(

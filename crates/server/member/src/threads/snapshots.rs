@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 use super::apply::{ApplyHandle, ApplyInput};
 use super::{Alarm, ReplicaHandle};
 
-/// Reasons why a snapshot was not taken. The sender gets an error, and its raft sends another one.
+/// The reason that an incoming snapshot was rejected. The sender receives an error, and Raft
+/// retries.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("another snapshot is being installed")]
@@ -37,7 +38,7 @@ pub enum SnapshotError {
     OfferError(Fault),
 }
 
-/// Takes bucket, key and value of a row. Returns `Break` if it wants no more rows.
+/// A callback for each row's bucket, key and value. It returns `Break` to stop.
 pub(crate) type RowVisitor<'a> = dyn FnMut(&str, &[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Receives snapshots from other members.
@@ -82,7 +83,7 @@ impl SnapshotReceiver {
 
     /// Stores the snapshot that `message` announces, and passes it to the replica, which installs
     /// it if it is of use. `rows` passes on all rows; it returns a fault if they are incomplete or
-    /// damaged. `has_v2` says whether the sender keeps a v2 store. Blocks until all rows are
+    /// corrupt. `has_v2` says whether the sender keeps a v2 store. Blocks until all rows are
     /// durable, so don't call it on an async thread.
     ///
     /// # Errors
@@ -175,7 +176,7 @@ impl SnapshotReceiver {
     }
 
     /// Stops this member if the fault is one of our disk, not of the snapshot. A file that can't be
-    /// read back counts as one that arrived damaged.
+    /// read back counts as corrupted in transit.
     fn judge(&self, fault: Fault) -> SnapshotError {
         if ends_member(&fault) && fault.kind() != FaultKind::ReadFailed {
             self.alarm.raise(fault.clone());

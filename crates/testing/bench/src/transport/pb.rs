@@ -72,8 +72,8 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Iterates over the fields of a message. Stops silently at damage: the load generator then misses
-/// a value and counts an error.
+/// Iterates over a message's fields. Stops silently at malformed data: the load generator then
+/// misses a value and counts an error.
 pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {

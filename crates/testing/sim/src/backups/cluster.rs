@@ -86,6 +86,7 @@ pub(super) fn with_context<T>(
     })
 }
 
+/// The simulated member, as backup tasks see it.
 struct BackupHost<'a> {
     store: &'a FaultyStore,
     member_id: u64,

@@ -265,7 +265,7 @@ fn restore(
         })
 }
 
-/// Restores a point of the newest line that has it, and compares its rows. Returns its index.
+/// Restores a point from the newest timeline that has it, and compares the rows. Returns its index.
 fn check_restore(cluster: &Cluster, target: TargetPoint) -> Result<usize, String> {
     let mut outcome = Err("the store is empty".to_owned());
     for timeline in inventory(cluster).timelines.keys().rev() {

@@ -178,7 +178,7 @@ fn the_name_of_a_full_backup_has_the_revision_of_its_rows() {
     }
 }
 
-/// Damages a piece in the middle, and waits for the next proof.
+/// Corrupts a log segment in the middle, and waits for the next restore test.
 fn assert_found_early(corruption: impl Fn(&Cluster, Object, LogSegment), finding: &str) {
     let mut cluster = cluster();
     work(&mut cluster, 30);
@@ -242,7 +242,7 @@ fn a_log_that_leads_to_another_revision_is_found_before_the_day_of_the_restore()
     assert_found_early(rename, "restores revision");
 }
 
-/// Two days, and so two bases with a log after each.
+/// Runs for two days, which yields two full backups with a log after each.
 fn two_days() -> Cluster {
     let mut cluster = cluster();
     work(&mut cluster, 10);
@@ -287,7 +287,7 @@ fn a_full_backup_that_has_lost_an_object_is_replaced_once() {
         }
         let status = cluster.status(0);
         assert_eq!((status.corruptions, status.corruption), (1, None));
-        // The log leads on past the damage, but later proofs are not about it.
+        // The log continues past the corruption, but later restore tests do not cover it.
         let (timeline, first) = (status.timeline.unwrap(), status.full_backup.unwrap().index);
         assert_eq!(problems_from(&cluster, timeline, first), []);
     }

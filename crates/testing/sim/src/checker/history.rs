@@ -140,7 +140,7 @@ pub enum Outcome {
     V2(V2Response),
 }
 
-/// The answer to a request of the v2 API.
+/// The recorded response to a v2 API request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum V2Response {
     /// The node that was read or changed.

@@ -1,10 +1,10 @@
-//! Bit rot: one bit flips in a file of a member.
+//! Injects bit rot by flipping one bit in a member's file.
 //!
-//! The member must never serve the damaged data, and must recover by itself ([`super::repair`]).
+//! The member must never serve corrupt data, and must repair itself ([`super::repair`]).
 //!
-//! - A record of a sealed segment may rot on any number of members, as long as one keeps a sound copy.
-//! - Any other byte may rot in members that the others can do without: it stops a start.
-//! - The member of a cluster of one may be lost. Everything that its clients saw until then must be right.
+//! A record in a sealed segment may be corrupted on any number of members, as long as one copy
+//! stays intact. Corruption of any other byte prevents a start, so it only hits members that the
+//! cluster can spare. A sole member may be lost, but all its earlier responses must be correct.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -41,7 +41,7 @@ impl World {
         if !rotten.flip_bit(path, offset, bit as u8) {
             return;
         }
-        // In the newest log segment, damage may look like a torn write (see [`storage::wal`]).
+        // In the newest log segment, corruption may look like a torn write (see [`storage::wal`]).
         let is_newest_log = files.iter().rfind(|file| file.starts_with(WAL)) == Some(&name);
         if is_newest_log && (machine.life.is_some() || wal::read(&rotten, Path::new(WAL)).is_ok()) {
             return;
@@ -102,7 +102,7 @@ impl World {
         after.len() < before.len() && before.difference(&after).all(|lost| copies.contains(lost))
     }
 
-    /// Checks that the scrub has found and repaired all damage in a store.
+    /// Checks that the scrub has found and repaired all corruption in a store.
     pub(super) fn corruption_in_store(&self, member: usize) -> Option<Fault> {
         let machine = &self.machines[member];
         if machine.rotten.is_empty() || self.machines.len() == 1 {
@@ -118,7 +118,7 @@ impl World {
             .pop()
     }
 
-    /// Whether the fault comes from injected damage that nothing can repair. If so, the member is lost.
+    /// Whether the fault stems from injected, irreparable corruption. If so, the member is lost.
     pub(super) fn is_lost_to(&mut self, member: usize, fault: &Fault) -> bool {
         let machine = &self.machines[member];
         if machine.is_wiped {

@@ -1,5 +1,5 @@
-//! The liveness phase, without faults. Within bounded time the cluster must recover, every member
-//! must reach the same state, and every watcher must reach the end.
+//! The final, fault-free phase of a run. Within a time limit, the cluster must recover, all members
+//! must converge, and every watcher must catch up.
 
 use proto::etcdserverpb as pb;
 use state::quota;
@@ -245,7 +245,7 @@ impl World {
             let id = machine.id;
             let (kv_hash, hash) = match (view.hash_kv(0), view.hash()) {
                 (Ok(kv_hash), Ok(hash)) => (kv_hash, hash),
-                // The member notices only now that its files are damaged.
+                // The member detects its corrupt files only now.
                 _ if machine.has_rotted && self.machines.len() == 1 => continue,
                 (Err(error), _) => return Err(format!("member {id}: {error}")),
                 (_, Err(error)) => return Err(format!("member {id}: {error}")),

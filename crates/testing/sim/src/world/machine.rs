@@ -48,9 +48,9 @@ pub(super) struct Machine {
     /// The files with a flipped bit, and whether there ever was one.
     pub rotten: BTreeSet<String>,
     pub has_rotted: bool,
-    /// An entry that was proposed after its log was found damaged.
+    /// An entry proposed after its log was found to be corrupt.
     pub barrier: Option<u64>,
-    /// The member has noticed that its files are damaged or missing. It will not start again.
+    /// The member has detected corrupt or missing files. It will not start again.
     pub is_lost: bool,
     /// Its disk was emptied after it had taken part.
     pub is_wiped: bool,
@@ -136,7 +136,7 @@ pub(super) struct Life {
 }
 
 impl Machine {
-    /// Whether its disk is damaged or was emptied, noticed or not.
+    /// Whether its disk was corrupted or wiped, even if it has not detected that.
     pub fn is_impaired(&self) -> bool {
         !self.rotten.is_empty() || self.is_lost || self.is_wiped
     }

@@ -20,12 +20,12 @@
 //! | `etcd` | a time in which etcd 3.7 belongs to the cluster |
 //! | `members` | members that are added, promoted, removed |
 //! | `witness` | two members and a witness: its store, the operator, and the checks |
-//! | `faults`, `rot` | faults, and when they happen |
+//! | `faults`, `bit_rot` | faults, and when they happen |
 //! | `rollback` | a member that outlives a rollback of the others |
-//! | `repair` | the scrub, and copies for damaged members |
+//! | `repair` | the scrub, and copies for members with corrupt data |
 //! | `reports` | reports to members that others are gone, true or false |
 //! | `ledger` | invariants checked at every step |
-//! | `ending` | the liveness phase, and the comparison at the end |
+//! | `liveness` | the liveness phase, and the comparison at the end |
 
 mod bit_rot;
 mod clients;
@@ -137,7 +137,7 @@ enum Moment {
     Kill,
 }
 
-/// Ends of faults.
+/// An event that ends an injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heal {
     /// The member starts again.

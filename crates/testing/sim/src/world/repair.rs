@@ -38,7 +38,7 @@ pub(super) struct Repairs {
 struct Shared {
     /// The views of the running members.
     views: BTreeMap<usize, ReadView>,
-    /// Damage that members have found since the last tick.
+    /// Corruption that members have found since the last tick.
     found: Vec<(usize, Fault)>,
 }
 

@@ -1,7 +1,7 @@
 //! Clients that watch. Each has one stream with several watchers, reads at its own pace, and
 //! resumes after a break.
 //!
-//! A *wish* is a range that a client follows over the whole run. A watcher is one attempt at it.
+//! A *spec* is a range that a client follows over the whole run. A watcher is one attempt at it.
 //! When an attempt ends, the next one starts after the events received so far, as in etcd's
 //! clients.
 
@@ -32,7 +32,7 @@ struct WatchClient {
     specs: Vec<WatchSpec>,
 }
 
-/// A range that a client follows.
+/// The range and options of a simulated client's watch, kept across reconnects.
 struct WatchSpec {
     key: Bytes,
     range_end: Bytes,
@@ -445,7 +445,7 @@ impl World {
         self.watch_all(client, id);
     }
 
-    /// Creates a wish: from now on, from the past, from the last compaction, or from a future
+    /// Creates a spec: from now on, from the past, from the last compaction, or from a future
     /// revision.
     fn spec(&mut self, client: usize, stream: u64) {
         let (newest, compacted, keys) = (
@@ -454,7 +454,7 @@ impl World {
             self.plan.keys,
         );
         if self.watching.clients[client].specs.len() == SPECS_MAX {
-            // Drop an old wish that has no watcher. Only the last one can go, because streams refer
+            // Drop an old spec that has no watcher. Only the last one can go, because streams refer
             // to wishes by index.
             let specs = &mut self.watching.clients[client].specs;
             let Some(old) = specs.iter().position(|spec| spec.record.is_none()) else {
@@ -597,7 +597,7 @@ impl World {
         }
     }
 
-    /// Whether every wish has a watcher and no message is on its way.
+    /// Whether every spec has a watcher and no message is on its way.
     pub(super) fn watchers_are_quiet(&self) -> bool {
         let streams = self
             .watching

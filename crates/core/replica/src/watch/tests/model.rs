@@ -8,6 +8,7 @@
 use super::*;
 use proto::etcdserverpb::watch_create_request::FilterType;
 
+/// A seeded random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {

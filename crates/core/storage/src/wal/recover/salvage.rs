@@ -1,4 +1,4 @@
-//! Reads the sound end of a damaged log.
+//! Reads the intact tail of a corrupt log.
 //!
 //! A hard state replaces all earlier ones, and a record of entries everything from its first index on.
 //! So whatever a lost record held does not matter if later records have a hard state, and all entries
@@ -23,7 +23,7 @@ pub struct Salvaged {
     pub entries: Vec<Entry>,
 }
 
-/// What the records since the last damage say.
+/// The state built from the records after the last corruption.
 #[derive(Default)]
 struct Known {
     hard_state: Option<HardState>,
@@ -33,8 +33,8 @@ struct Known {
     entries: Vec<Entry>,
 }
 
-/// The end of the log in `dir`, for a store that has applied the entry `applied`. `None` if the damage
-/// may have taken something that this member has promised.
+/// The tail of the log in `dir`, for a store that has applied the entry `applied`. `None` if the
+/// corruption may have taken something that this member has promised.
 pub fn salvage(disk: &dyn Disk, dir: &Path, applied: u64) -> Option<Salvaged> {
     let mut names = disk.list(dir).ok()?;
     names.retain(|name| matches!(Name::parse(name), Name::Segment { .. }));
@@ -78,7 +78,7 @@ pub fn salvage(disk: &dyn Disk, dir: &Path, applied: u64) -> Option<Salvaged> {
 }
 
 impl Scanner<'_> {
-    /// Reads all records. Behind damage it forgets what it knew, and goes on.
+    /// Reads all records. After corruption, it resets its state and continues.
     fn intact_end(
         &mut self,
         opening: &SegmentHeader,

@@ -1,4 +1,4 @@
-//! A damaged log is salvaged only if nothing is lost, and its replacement survives any crash.
+//! A corrupt log is salvaged only if nothing is lost, and its replacement survives any crash.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Metrics of parts of etcd that do not exist here. They stay at zero, so that queries and alerts
-//! about missing series work as with etcd.
+//! Placeholder metrics for etcd components that Quorate lacks. They are always zero, so that
+//! queries and alerts on absent series behave as with etcd.
 
 use transport::metrics::Histogram;
 

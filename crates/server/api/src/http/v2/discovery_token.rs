@@ -1,7 +1,7 @@
-//! `GET /new?size=N`: creates the list of a new cluster for its discovery, and answers with its URL.
+//! `GET /new?size=N`: creates a discovery token for a new cluster, and returns its URL.
 //!
-//! As on `discovery.etcd.io`. etcd itself has no such path; there an operator writes the key with the
-//! size.
+//! This route imitates `discovery.etcd.io`. etcd itself lacks it, so there the operator writes the
+//! size key manually.
 
 use std::hash::{BuildHasher as _, RandomState};
 

@@ -1,4 +1,4 @@
-//! Responses of the v2 API: their headers, and the two shapes of errors.
+//! Builds v2 API responses, including their headers and both error formats.
 //!
 //! Source: upstream 3.4 `etcdserver/api/v2error/error.go`, `etcdserver/api/v2http/httptypes/errors.go`.
 

@@ -55,7 +55,7 @@ impl PreconditionError {
     }
 }
 
-/// This member's identity, as its headers show it.
+/// The identity that this member sends in peer protocol headers.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalIdentity {
     pub member_id: u64,

@@ -115,7 +115,7 @@ pub(crate) fn index_of(message: &Message) -> u64 {
     metadata.map_or(0, |metadata| metadata.index())
 }
 
-/// Body of a request, read piece by piece.
+/// Reads a request body in chunks, with a timeout.
 struct ChunkReader {
     body: Incoming,
     rest: Bytes,
@@ -214,8 +214,8 @@ async fn save(
         .unwrap_or_else(|_| Err("member stopping".to_owned()))
 }
 
-/// The body as the thread receives it. `None` marks the end. If the channel closes without
-/// it, the sender broke off.
+/// The snapshot thread's end of the body channel. `None` marks the end of the body. If the channel
+/// closes earlier, the sender has aborted.
 struct BodyReceiver {
     inbox: mpsc::Receiver<Option<Bytes>>,
     bytes: u64,

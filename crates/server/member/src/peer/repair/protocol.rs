@@ -21,7 +21,7 @@ pub(crate) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-fro
 /// Header that is `true` if the sender takes only data that a majority has just confirmed.
 pub(crate) const CONFIRMED_ONLY: HeaderName = HeaderName::from_static("x-quorate-confirmed-only");
 
-/// What a member asks for.
+/// The data that a member requests from a peer to repair corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairRequest {
     /// Both ends are included.

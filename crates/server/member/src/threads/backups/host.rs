@@ -1,4 +1,4 @@
-//! Gives the tasks of backups what they need from the member, and keeps a proof from harming it.
+//! Connects backup tasks to the member, and limits the resources that a restore test takes from it.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -13,17 +13,18 @@ use storage::human::size;
 use crate::Member;
 use crate::backups::{Backups, random};
 
-/// The directory of a proof, in that of the member.
+/// The working directory of restore tests, inside the member directory.
 const RESTORE_TEST_DIR: &str = "backup-proof.tmp";
-/// Memory of a proof, besides its index; and that of a key, besides its record.
+/// Memory overhead of a restore test beyond its index, and of a key beyond its record.
 const RESTORE_TEST_BYTES: u64 = 12 << 20;
 const KEY_BYTES: u64 = 128;
-/// A proof leaves this much of the disk to the member.
+/// A restore test leaves this much disk space free for the member.
 const DISK_RESERVE: u64 = 256 << 20;
 const ELSEWHERE: &str =
     "run `quorate backup verify` on another machine, and set --backup-verify=false";
 const STOPPED: &str = "this member has stopped uploading";
 
+/// Gives one backup task access to the member.
 pub(super) struct BackupHost<'a> {
     pub(super) backups: &'a Backups,
     pub(super) member: &'a Weak<Member>,
@@ -32,9 +33,9 @@ pub(super) struct BackupHost<'a> {
     pub(super) epoch: u64,
 }
 
-/// Removes what a proof has left, also one that was killed.
+/// Removes the files of a finished or interrupted restore test.
 pub fn clear_restore_test(member_dir: &Path) {
-    // The next proof reports a failure.
+    // The next restore test reports any failure.
     let _ = std::fs::remove_dir_all(member_dir.join(RESTORE_TEST_DIR));
 }
 

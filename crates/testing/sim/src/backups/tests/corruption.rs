@@ -67,8 +67,8 @@ fn puts(cluster: &mut Cluster, seconds: u64) -> u64 {
     cluster.log.len() as u64 - 1
 }
 
-/// Node 0 leads with wrong data, and has made a base of it. With `has_older`, a right base is before that.
-/// Returns the index of the wrong base.
+/// Node 0 leads with wrong data, and has taken a full backup. With `has_older`, a correct one
+/// precedes it. Returns the index of the wrong full backup.
 fn with_wrong_full_backup([right, wrong]: &[Request; 2], has_older: bool) -> (Cluster, u64) {
     let mut cluster = cluster();
     cluster.options.tests_restores = false;

@@ -20,7 +20,7 @@ impl World {
         // Pauses and requests outlast the faults.
         self.run_until(self.now_us + 2 * TIMEOUT_US);
         let pair = self.wait_until_ready()?;
-        // Damage that is not found yet may stop a member at any time.
+        // Undetected corruption may stop a member at any time.
         if pair.iter().any(|at| self.machines[*at].is_impaired()) {
             return None;
         }

@@ -25,7 +25,7 @@ pub(super) struct Witnesses {
     removed: BTreeMap<u64, u64>,
     /// The highest commit index, and the last term in which a leader advanced it.
     committed: (u64, u64),
-    /// Consecutive turns in which the operator found the only current copy of the log damaged.
+    /// Consecutive turns in which the operator found the only current copy of the log corrupt.
     stranded_turns: u64,
     /// The member that must not restart during the failover check.
     pub held_down: Option<usize>,

@@ -8,7 +8,7 @@ use state::membership::{Membership, Witness};
 use crate::world::World;
 use crate::world::members::MACHINES_MAX;
 
-/// Turns after which the operator gives up a cluster whose only current copy is damaged.
+/// Turns after which the operator abandons a cluster whose only current copy is corrupt.
 const STRANDED_TURNS_MAX: u64 = 20;
 
 pub(super) fn voters(known: &Membership) -> Vec<u64> {
