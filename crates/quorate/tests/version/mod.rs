@@ -38,11 +38,8 @@ fn the_program_reports_its_version_and_commit() {
 }
 
 #[test]
+#[ignore = "ci: needs git"]
 fn checkouts_and_archives_know_their_commit() {
-    if Command::new("git").arg("--version").output().is_err() {
-        eprintln!("skipped: git is not installed");
-        return;
-    }
     let directory = tempfile::tempdir().expect("a directory");
     let root = directory.path();
     shell(

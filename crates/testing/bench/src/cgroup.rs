@@ -143,11 +143,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "ci: needs root"]
     fn a_process_above_the_limit_is_killed_and_one_below_it_is_not() {
-        let group = match MemoryCgroup::create(16 << 20) {
-            Ok(group) => group,
-            Err(why) => return eprintln!("skipped: {why:#}"),
-        };
+        let group = MemoryCgroup::create(16 << 20).expect("a cgroup");
         let dir = group.dir.clone();
         let succeeds = |mib: u32| {
             // The shell keeps the whole text in memory.

@@ -4,7 +4,6 @@
 //! alone and cargo had no reason to build the server. For a missing program it returns an `Err`
 //! with the command that installs it.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -54,17 +53,8 @@ pub fn etcd_reference() -> Result<Program, String> {
     }
 }
 
-/// A program below the peers' folder. `QUORATE_ASKERS` names a file to which the name of the test is
-/// added, so that CI can run these tests once more without peers.
+/// A program below the peers' folder.
 pub fn peer(folder: &str, program: &str) -> Result<Program, String> {
-    if let (Some(list), Some(test)) = (
-        std::env::var_os("QUORATE_ASKERS"),
-        std::thread::current().name(),
-    ) {
-        let list = std::fs::File::options().append(true).open(list);
-        let added = list.and_then(|mut list| list.write_all(format!("{test}\n").as_bytes()));
-        added.expect("QUORATE_ASKERS names a file");
-    }
     let path = peers_folder().join(folder).join(program);
     if !path.is_file() {
         return Err(format!(
@@ -78,12 +68,12 @@ pub fn peer(folder: &str, program: &str) -> Result<Program, String> {
     })
 }
 
-/// A binary of this workspace that cargo built beside the server, such as `quorate-bench`.
+/// A binary of this workspace that cargo built with the tests, such as `quorate-bench`.
 pub fn beside_quorate(name: &str) -> Result<Program, String> {
-    let path = quorate()?.path.with_file_name(name);
+    let path = profile_folder().join(name);
     if !path.is_file() {
         return Err(format!(
-            "{} is not there (cargo build --release --workspace)",
+            "{} is not there (cargo test --workspace builds it)",
             path.display()
         ));
     }

@@ -1,29 +1,19 @@
-//! What suites share: their settings, and the line that says why one did not run.
+//! The settings that suites share.
 //!
-//! With only the Rust toolchain, most peers and clients are missing. A suite then passes and prints
-//! `SKIPPED <suite>: <reason>`. With `QUORATE_REQUIRE_ALL=1`, as in CI, it fails instead. So "all
-//! passed" never hides an empty run, and CI needs root, for namespaces and mounts.
+//! A test that lacks a program or a privilege fails. It is never skipped, because the test runner
+//! would count it as passed.
 
 use std::io::Write;
 
-/// Prints why `suite` does not run. Panics if `QUORATE_REQUIRE_ALL` is set.
+/// Fails a test whose prerequisite is missing.
 pub fn skip(suite: &str, reason: &str) {
-    assert!(
-        !required(),
-        "{suite} could not run, and QUORATE_REQUIRE_ALL is set: {reason}"
-    );
-    note(&format!("SKIPPED {suite}: {reason}"));
+    panic!("{suite} cannot run: {reason}");
 }
 
 /// Prints a line from a passing test. The test runner hides the `println!` output of passing tests,
 /// but not this.
 pub fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
-}
-
-/// Whether a skipped suite is a failure.
-pub fn required() -> bool {
-    std::env::var_os("QUORATE_REQUIRE_ALL").is_some_and(|value| value == "1")
 }
 
 /// The number in environment variable `name`, or `default`. Panics if the value is not a number.
@@ -36,12 +26,13 @@ pub fn number(name: &str, default: u64) -> u64 {
     }
 }
 
-/// A new seed for each run, or the one in `QUORATE_SEED`. The caller prints it.
+/// `QUORATE_SEED`, or the seed that CI derives from the commit, or a new one. The caller prints it.
 pub fn seed() -> u64 {
     let clock = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(1, |d| d.as_millis() as u64);
-    number("QUORATE_SEED", clock % 1_000_000_007)
+    let default = number("QUORATE_COMMIT_SEED", clock);
+    number("QUORATE_SEED", default % 1_000_000_007)
 }
 
 /// A small deterministic generator (SplitMix64), the same on every platform.
@@ -88,17 +79,13 @@ macro_rules! test_threads {
     };
 }
 
-/// `let x = need!("suite", expr)`: the value of an `Ok`. For an `Err`, prints why the suite is
-/// skipped and returns from the test.
+/// `let x = need!("suite", expr)`: the value of an `Ok`. An `Err` fails the test.
 #[macro_export]
 macro_rules! need {
     ($suite:expr, $found:expr) => {
         match $found {
             Ok(found) => found,
-            Err(reason) => {
-                $crate::suite::skip($suite, &reason.to_string());
-                return;
-            }
+            Err(reason) => panic!("{} cannot run: {reason}", $suite),
         }
     };
 }

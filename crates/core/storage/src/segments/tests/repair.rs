@@ -200,6 +200,7 @@ fn headers_and_footers_are_made_again_from_sound_records_only() {
 #[test]
 #[cfg(target_os = "linux")]
 #[allow(clippy::disallowed_methods, reason = "reads the kernel's I/O counters")]
+#[ignore = "ci: needs a temporary directory on a block device"]
 fn a_scrub_reads_everything_from_the_device() {
     use crate::disk::{Disk as _, Open, OsDisk};
     let device_bytes = |work: &dyn Fn()| {
@@ -222,9 +223,8 @@ fn a_scrub_reads_everything_from_the_device() {
         .and_then(|()| probe.sync())
         .unwrap();
     probe.uncache(0, 2 << 20);
-    if device_bytes(&|| assert!(probe.read_at(0, &mut [0]).is_ok())) == 0 {
-        return eprintln!("skipped: this file system counts no device reads");
-    }
+    let probed = device_bytes(&|| assert!(probe.read_at(0, &mut [0]).is_ok()));
+    assert!(probed > 0, "this file system counts no device reads");
     let options = SegmentsOptions {
         segment_bytes: 64 << 20,
         ..small()
