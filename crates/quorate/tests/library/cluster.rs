@@ -35,6 +35,7 @@ async fn start_all(configs: &[Config; 3]) -> [Server; 3] {
 
 #[tokio::test]
 async fn three_members_share_their_keys_and_one_catches_up_after_a_stop() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let configs = configs(folder.path(), loopback(71));
     let [a, b, c] = start_all(&configs).await;
@@ -62,6 +63,7 @@ async fn three_members_share_their_keys_and_one_catches_up_after_a_stop() {
 
 #[tokio::test]
 async fn a_removed_member_ends_and_says_so() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let configs = configs(folder.path(), loopback(72));
     let configs = configs.map(|config| config.set("strict-reconfig-check", "false"));
@@ -88,6 +90,7 @@ async fn a_removed_member_ends_and_says_so() {
 
 #[tokio::test]
 async fn a_member_without_a_quorum_is_not_ready_and_its_stop_ends_the_calls_that_wait() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let [config, ..] = configs(folder.path(), loopback(73));
     let server = Server::start(config).expect("it starts");

@@ -11,6 +11,10 @@ use std::time::Duration;
 use quorate::messages::WatchCreateRequest;
 use quorate::{Config, Server};
 
+/// Held by each test that runs members in this process. Together they would exceed a limit of 256
+/// open files, the default on macOS.
+static EXCLUSIVE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Waits far longer than anything takes.
 async fn soon<T>(future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(30), future).await;

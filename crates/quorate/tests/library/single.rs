@@ -13,6 +13,7 @@ use super::{ready, soon, watch_of};
 
 #[tokio::test]
 async fn the_chosen_ports_are_served_and_advertised() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let server = ready(Config::local(folder.path())).await;
     let list = server.client().call(MemberListRequest::default()).await;
@@ -33,6 +34,7 @@ async fn the_chosen_ports_are_served_and_advertised() {
 
 #[tokio::test]
 async fn the_client_writes_reads_and_reports_etcds_errors() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start(Config::local(folder.path())).expect("it starts");
     let client = server.client();
@@ -81,6 +83,7 @@ async fn the_client_writes_reads_and_reports_etcds_errors() {
 
 #[tokio::test]
 async fn a_lease_lives_while_it_is_kept_alive() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let config = Config::local(folder.path()).set("election-timeout", "500");
     let server = ready(config).await;
@@ -106,6 +109,7 @@ async fn a_lease_lives_while_it_is_kept_alive() {
 
 #[tokio::test]
 async fn the_client_needs_no_certificate_but_a_user() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let config = Config::local(folder.path())
         .set("listen-client-urls", "https://127.0.0.1:0")
@@ -138,6 +142,7 @@ async fn the_client_needs_no_certificate_but_a_user() {
 
 #[tokio::test]
 async fn a_stop_does_not_wait_for_idle_clients_and_ends_their_watches() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let server = ready(Config::local(folder.path()).set("unsafe-no-fsync", "true")).await;
     let client = server.client();
@@ -155,6 +160,7 @@ async fn a_stop_does_not_wait_for_idle_clients_and_ends_their_watches() {
 
 #[tokio::test]
 async fn a_setter_replaces_the_value_of_a_file() {
+    let _exclusive = super::EXCLUSIVE.lock().await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("etcd.yml");
     let any = "http://127.0.0.1:0";
