@@ -181,7 +181,7 @@ async fn prepare(
 ) -> Result<(), String> {
     let Witness { id, url } = witness.clone();
     let written = store.write(&Record::new(id), expected.as_deref()).await;
-    let advice = "check its write permission, and that the store supports conditional writes";
+    let advice = "a witness needs write permission and atomic conditional writes";
     written.map_err(|why| attributed(member, format!("{why}; {advice}")))?;
     ask(member, partner, Check::Probe { id, url }, PROBE_TIMEOUT).await?;
     match store
