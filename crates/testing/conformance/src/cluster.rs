@@ -1,28 +1,38 @@
 //! A cluster of server processes: Quorate, etcd, or a mix. Each member has its own directory, and
 //! listens on loopback ports or in its own network namespace.
 //!
-//! [`Plan::start`] returns a running cluster. With [`Cluster::unstarted`] the test starts each
-//! member itself, with flags of its choice.
+//! [`Plan`] is the builder, and [`Parameters`] are its features. With [`Cluster::unstarted`] the
+//! test starts each member itself, with flags of its choice.
 //!
 //! Dropping a [`Cluster`] kills its processes by their ids, then removes its disks and namespaces,
 //! also after a panic. If the test is failing, it also prints the end of each member's log.
 
 pub mod admin;
+mod clients;
 pub mod disk;
 pub mod line;
+mod managed;
 mod member;
 pub mod network;
+mod parameters;
+mod plan;
 
+pub use clients::ROOT_USER;
 pub use member::Member;
+pub use parameters::{Bootstrap, Parameters};
+pub use plan::{ETCD, Plan};
 
+use crate::certs::{Authority, Folder};
 use crate::cluster::disk::Disk;
 use crate::cluster::network::Network;
 use crate::ctl::{Answer, Ctl};
 use crate::grpc;
 use crate::programs::Program;
-use crate::server::{free_ports, http_get};
+use crate::server::free_ports;
+use crate::witness::Store;
 use rustix::process::Signal;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
+use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -47,91 +57,34 @@ pub fn joining(cluster: &str) -> [&str; 4] {
     ]
 }
 
-/// The cluster to start.
-pub struct Plan {
-    programs: Vec<Program>,
-    flags: Vec<String>,
-    network: Option<Network>,
-    disk: Disk,
-}
-
-impl Plan {
-    /// One member for each program, on loopback ports.
-    pub fn new(programs: &[Program]) -> Plan {
-        Plan {
-            programs: programs.to_vec(),
-            flags: Vec::new(),
-            network: None,
-            disk: Disk::Folder,
-        }
-    }
-
-    /// Further flags for every member.
-    pub fn flags<S: Into<String>>(mut self, flags: impl IntoIterator<Item = S>) -> Plan {
-        self.flags.extend(flags.into_iter().map(Into::into));
-        self
-    }
-
-    /// Every member in a namespace of this network.
-    pub fn network(mut self, network: Network) -> Plan {
-        self.network = Some(network);
-        self
-    }
-
-    /// The kind of disk for every member's data.
-    pub fn disk(mut self, disk: Disk) -> Plan {
-        self.disk = disk;
-        self
-    }
-
-    /// Starts the cluster and waits until every member serves.
-    pub fn start(self) -> Result<Cluster, String> {
-        let mut cluster = Cluster::empty(1)?;
-        (cluster.flags, cluster.disk, cluster.network) = (self.flags, self.disk, self.network);
-        for program in &self.programs {
-            let member = cluster.new_member(program)?;
-            cluster.members.push(member);
-        }
-        let founders = cluster.initial_cluster();
-        for member in &mut cluster.members {
-            member.set_initial_cluster(&founders, "new");
-            member.spawn(&cluster.flags)?;
-        }
-        for index in 0..cluster.members.len() {
-            cluster.wait_ready(index)?;
-        }
-        Ok(cluster)
-    }
-}
-
 /// A cluster of processes. A member is named by its index. A removed member keeps its index, which
 /// is never used again.
 pub struct Cluster {
     pub members: Vec<Member>,
+    /// The store of the witness.
+    pub store: Option<Store>,
+    /// The backup repository. A change takes effect at a member's next start.
+    pub backup_url: Option<String>,
+    /// Certificates, backups, and files of the test.
+    pub files: Folder,
+    parameters: Parameters,
     flags: Vec<String>,
+    quorate_flags: Vec<String>,
+    init_arguments: String,
+    environment: Vec<(&'static str, String)>,
+    serves_dns: bool,
+    authority: Option<Authority>,
     disk: Disk,
     network: Option<Network>,
     /// The number in the next member's name.
     next_number: usize,
-    scratch: tempfile::TempDir,
 }
 
 impl Cluster {
-    fn empty(next_number: usize) -> Result<Cluster, String> {
-        let scratch = tempfile::TempDir::with_prefix("quorate-cluster-");
-        Ok(Cluster {
-            members: Vec::new(),
-            flags: Vec::new(),
-            disk: Disk::Folder,
-            network: None,
-            next_number,
-            scratch: scratch.map_err(|e| format!("creating a scratch directory: {e}"))?,
-        })
-    }
-
     /// Members `m0`, `m1`, and so on, on free loopback ports. Starts none of them.
     pub fn unstarted(program: &Program, count: usize) -> Cluster {
-        let mut cluster = Cluster::empty(0).expect("an empty cluster");
+        let mut cluster = Cluster::empty(Parameters::plain(count));
+        cluster.next_number = 0;
         for _ in 0..count {
             let member = cluster.new_member(program).expect("a member");
             cluster.members.push(member);
@@ -150,9 +103,7 @@ impl Cluster {
 
     /// Starts a member with additional flags, which apply to this start only. Does not wait.
     pub fn start_with(&mut self, member: usize, flags: &[&str]) {
-        let mut all = self.flags.clone();
-        all.extend(flags.iter().map(ToString::to_string));
-        self.members[member].spawn(&all).expect("the member starts");
+        self.spawn(member, flags).expect("the member starts");
     }
 
     /// Starts all members as a new cluster and waits until each serves.
@@ -168,7 +119,7 @@ impl Cluster {
 
     /// Whether `/health` returns 200.
     pub fn is_healthy(&self, member: usize) -> bool {
-        let reply = http_get(self.members[member].socket(), "/health");
+        let reply = self.get(member, "/health");
         reply.is_ok_and(|reply| reply.status == 200)
     }
 
@@ -304,7 +255,15 @@ impl Cluster {
 
     /// Starts a member again on its own data. Does not wait.
     pub fn start(&mut self, member: usize) -> Result<(), String> {
-        self.members[member].spawn(&self.flags)
+        self.spawn(member, &[])
+    }
+
+    fn spawn(&mut self, member: usize, flags: &[&str]) -> Result<(), String> {
+        let mut command = self[member].command();
+        if !self[member].is_managed() {
+            command.args(self.options(member));
+        }
+        self[member].spawn_command(command.args(flags))
     }
 
     /// Later starts of the member run another program, with the same flags.
@@ -339,11 +298,11 @@ impl Cluster {
     /// Waits until `/health` answers 200. Then there is a leader, and reads work.
     pub fn wait_ready(&mut self, member: usize) -> Result<(), String> {
         let until = Instant::now() + TIMEOUT;
-        let member = &mut self.members[member];
         while Instant::now() < until {
-            if http_get(member.socket(), "/health").is_ok_and(|reply| reply.status == 200) {
+            if self.is_healthy(member) {
                 return Ok(());
             }
+            let member = &mut self.members[member];
             if member.has_ended() {
                 return Err(format!(
                     "{} ended before it served:\n{}",
@@ -353,6 +312,7 @@ impl Cluster {
             }
             std::thread::sleep(LOOK);
         }
+        let member = &self.members[member];
         Err(format!(
             "{} did not serve within {TIMEOUT:?}:\n{}",
             member.name,
@@ -376,9 +336,10 @@ impl Cluster {
         .map_err(|failure| format!("adding {url}: {failure}"))?;
         let initial = format!("{},{}={url}", self.initial_cluster(), member.name);
         member.set_initial_cluster(&initial, "existing");
-        member.spawn(&self.flags)?;
         self.members.push(member);
-        Ok(self.members.len() - 1)
+        let added = self.members.len() - 1;
+        self.start(added)?;
+        Ok(added)
     }
 
     /// Promotes a learner as soon as the leader finds that it has caught up, and waits until it
@@ -616,58 +577,55 @@ impl Cluster {
 
     /// The value of `--initial-cluster` that lists all members.
     pub fn initial_cluster(&self) -> String {
-        let present = self.present().into_iter().map(|index| {
-            let member = &self.members[index];
-            format!("{}={}", member.name, member.peer_url())
-        });
-        present.collect::<Vec<_>>().join(",")
+        self.cluster_of(&self.present())
+    }
+
+    /// The value of `--initial-cluster` that lists these members.
+    pub fn cluster_of(&self, members: &[usize]) -> String {
+        let entry = |index: &usize| format!("{}={}", self[*index].name, self[*index].peer_url());
+        members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
     fn new_member(&mut self, program: &Program) -> Result<Member, String> {
-        let name = format!("m{}", self.next_number);
+        let mut member = Member::new(&format!("m{}", self.next_number), program);
         self.next_number += 1;
-        let (host, [client, peer], namespace) = match &mut self.network {
-            Some(network) => {
-                let host = network.add_host()?;
-                let namespace = Some(network.namespace(host));
-                (network.address(host), [CLIENT_PORT, PEER_PORT], namespace)
-            }
-            None => (Ipv4Addr::LOCALHOST, free_ports(), None),
-        };
-        let folder = self.scratch.path().join(&name);
-        std::fs::create_dir(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
-        let disk = self.disk.mount(&folder)?;
-        Ok(Member {
-            log: self.scratch.path().join(format!("{name}.log")),
-            name,
-            program: program.clone(),
-            host,
-            client,
-            peer,
-            namespace,
-            folder,
-            disk,
-            bootstrap_flags: Vec::new(),
-            child: None,
-            removed: false,
-        })
+        if let Some(network) = &mut self.network {
+            let host = network.add_host()?;
+            member.namespace = Some(network.namespace(host));
+            member.host = network.address(host);
+            member.client = CLIENT_PORT;
+            member.peer = PEER_PORT;
+        }
+        if self.parameters.tls {
+            member.client_scheme = "https";
+            member.peer_scheme = "https";
+        }
+        if self.serves_dns {
+            let [port] = free_ports();
+            member.dns = Some(port);
+        }
+        member.environment.clone_from(&self.environment);
+        member.disk = self.disk.mount(&member.folder)?;
+        Ok(member)
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            member.kill();
-            if std::thread::panicking() {
-                eprintln!(
-                    "--- {} ({}) ends with:\n{}",
-                    member.name,
-                    member.program.name,
-                    member.log_tail()
-                );
-            }
-        }
+impl Index<usize> for Cluster {
+    type Output = Member;
+
+    fn index(&self, member: usize) -> &Member {
+        &self.members[member]
     }
+}
+
+impl IndexMut<usize> for Cluster {
+    fn index_mut(&mut self, member: usize) -> &mut Member {
+        &mut self.members[member]
+    }
+}
+
+fn is_etcd(program: &Program) -> bool {
+    program.name.starts_with("etcd")
 }
 
 /// Runs a system tool. Returns its output, or its error message if it fails.

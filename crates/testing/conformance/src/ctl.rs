@@ -6,10 +6,10 @@
 pub mod lines;
 
 use crate::programs::Program;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// Time limit for a command that ends by itself. After it the command is killed, and its exit code
@@ -90,17 +90,7 @@ impl Ctl {
             .take()
             .expect("piped")
             .write_all(input.as_bytes());
-        let pid = Pid::from_child(&child);
-        let (ended, watchdog) = channel::<()>();
-        std::thread::spawn(move || {
-            // The code below has not reaped the process yet, so the id is still its own.
-            if watchdog.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                let _ = kill_process(pid, Signal::KILL);
-            }
-        });
-        let done = child.wait_with_output().expect("etcdctl ends");
-        drop(ended);
-        Answer::from(done)
+        crate::process::finish(child, TIMEOUT)
     }
 
     /// Starts a command that prints until it is stopped, such as `watch`.

@@ -1,18 +1,18 @@
-//! A TLS client with the files that the product has written. It never retries.
+//! A TLS client that reads its certificate from files. It never retries.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::sync::Arc;
 
-use conformance::certs::Issued;
-use conformance::grpc::{self, Failure, Grpc};
-use conformance::server::{HttpReply, parse_reply};
+use crate::certs::Issued;
+use crate::cluster::{Member, TIMEOUT};
+use crate::grpc::{self, Failure, Grpc};
+use crate::server::{HttpReply, parse_reply};
 use proto::etcdserverpb as pb;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-
-use super::*;
 
 pub const JOIN_PROTOCOL: &str = "quorate-join/1";
 
@@ -29,12 +29,16 @@ impl Identity {
         Identity::load(dir, ["ca.crt", "client.crt", "client.key"])
     }
 
-    pub fn peer(node: &Node) -> Identity {
-        Identity::load(&node.path("m/pki"), ["peer-ca.crt", "peer.pem", "peer.pem"])
+    pub fn peer(member: &Member) -> Identity {
+        Identity::load(
+            &member.path("m/pki"),
+            ["peer-ca.crt", "peer.pem", "peer.pem"],
+        )
     }
 
     pub fn load(dir: &Path, names: [&str; 3]) -> Identity {
-        let [trusted, certificate, key] = names.map(|name| read(dir.join(name)));
+        let [trusted, certificate, key] =
+            names.map(|name| std::fs::read_to_string(dir.join(name)).expect(name));
         Identity {
             trusted,
             shown: Some(Issued { certificate, key }),
@@ -64,7 +68,7 @@ impl Identity {
         roots.add_parsable_certificates(trusted.flatten());
         let builder = ClientConfig::builder().with_root_certificates(roots);
         let mut config = match &self.shown {
-            Some(shown) => builder.with_client_cert_resolver(conformance::tls::certified(shown)),
+            Some(shown) => builder.with_client_cert_resolver(crate::tls::certified(shown)),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = protocols
@@ -83,7 +87,7 @@ impl Identity {
         body: &str,
     ) -> io::Result<HttpReply> {
         let socket = TcpStream::connect(to)?;
-        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_nodelay(true)?;
         let session = ClientConnection::new(self.config(self.protocols), to.ip().into());
         let mut stream = StreamOwned::new(session.expect("a session"), socket);
@@ -120,16 +124,16 @@ impl Identity {
     }
 
     /// Writes a key over a new connection.
-    pub fn put(&self, node: &Node, key: &str) -> Result<(), Failure> {
-        grpc::block_on(async { put(&self.connect(node.client).await?, key).await })
+    pub fn put(&self, member: &Member, key: &str) -> Result<(), Failure> {
+        grpc::block_on(async { put(&self.connect(member.socket()).await?, key).await })
     }
 
     /// Whether the member, which must be running, closes the connection without a response.
-    pub fn is_locked_out(&self, node: &Node) -> bool {
-        let root = node.identity("m/admin");
-        assert_eq!(root.status(node.client, "GET /version"), Some(200));
+    pub fn is_locked_out(&self, member: &Member) -> bool {
+        let root = member.identity("m/admin");
+        assert_eq!(root.status(member.socket(), "GET /version"), Some(200));
         root.showing(self)
-            .status(node.client, "GET /version")
+            .status(member.socket(), "GET /version")
             .is_none()
     }
 }

@@ -10,10 +10,11 @@
 //! - [`ctl`]: runs `etcdctl`
 //! - [`dns`]: a DNS server, for programs that find each other by it
 //! - [`snapshots`]: runs the tools for snapshot files
-//! - [`cluster`]: clusters of real processes, and the faults they meet
+//! - [`cluster`]: the cluster builder, its processes, and the faults they meet
+//! - [`process`]: other commands, in the foreground or the background
 //! - [`witness`], [`seaweedfs`]: two members with a witness, and an S3 server
 //! - [`history`]: clients whose histories are checked
-//! - [`certs`], [`tls`]: certificates and a TLS client
+//! - [`certs`], [`tls`], [`identity`]: certificates and TLS clients
 //! - [`suite`]: settings of a run; makes a suite print why it did not run
 //! - [`wait`]: waits for a condition
 //!
@@ -44,6 +45,9 @@ pub mod dns;
 pub mod grpc;
 #[cfg(target_os = "linux")]
 pub mod history;
+#[cfg(target_os = "linux")]
+pub mod identity;
+pub mod process;
 pub mod programs;
 pub mod proxies;
 pub mod seaweedfs;

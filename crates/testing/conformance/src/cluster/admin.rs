@@ -1,6 +1,7 @@
 //! An operator's requests to a cluster. Each uses a connection of its own.
 
 use crate::grpc::{self, Failure, Grpc, block_on};
+use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -13,7 +14,7 @@ const CALL: Duration = Duration::from_secs(10);
 
 /// Repeats a request until it succeeds or `timeout` is over. Members that have just started reject
 /// many requests for a while.
-pub fn persist<T>(timeout: Duration, ask: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+pub fn persist<T, E>(timeout: Duration, ask: impl Fn() -> Result<T, E>) -> Result<T, E> {
     let until = Instant::now() + timeout;
     loop {
         match ask() {
@@ -60,6 +61,16 @@ pub fn put(address: SocketAddr, key: &str, value: Vec<u8>) -> Result<(), Failure
         ..Default::default()
     };
     call(address, grpc::PUT, &request)
+}
+
+/// The value of a key, by a linearizable read.
+pub fn get(address: SocketAddr, key: &str) -> Result<Option<Bytes>, Failure> {
+    let request = pb::RangeRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    };
+    let mut response: pb::RangeResponse = call(address, grpc::RANGE, &request)?;
+    Ok(response.kvs.pop().map(|kv| kv.value))
 }
 
 /// Compacts the history up to the newest revision, and waits for the index.

@@ -1,149 +1,26 @@
-//! A member that runs with `--dir m`, in a working directory and on ports of its own.
+//! Members that `quorate init` or `quorate join` runs, with `--dir m` in their working directory.
+//!
+//! Spaces separate the words of each `line`. Every function panics if it fails or times out.
 
-use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use super::Member;
+use crate::identity::Identity;
+use crate::process::{LIMIT, ok, run, words};
+use crate::{programs, wait};
+use serde_json::Value;
+use std::net::Ipv4Addr;
 
-use conformance::server::{free_ports, shell_status};
-use tempfile::{NamedTempFile, TempDir};
-
-use super::*;
-
-/// A background process, which is killed with SIGKILL when it is dropped.
-pub struct Process {
-    pub child: Child,
-    log: NamedTempFile,
-}
-
-impl Process {
-    pub fn spawn(command: &mut Command) -> Process {
-        let log = NamedTempFile::new().expect("a file");
-        let file = || log.as_file().try_clone().expect("a descriptor");
-        let child = command
-            .stdout(file())
-            .stderr(file())
-            .spawn()
-            .expect("it starts");
-        Process { child, log }
+impl Member {
+    /// A machine at 127.0.0.`host` that belongs to no cluster yet.
+    pub fn at(host: u8) -> Member {
+        let program = programs::quorate().expect("the program");
+        let mut member = Member::new(&format!("host{host}"), &program);
+        member.host = Ipv4Addr::new(127, 0, 0, host);
+        member
     }
 
-    pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).expect("a log")).into_owned()
-    }
-
-    pub fn status(&mut self) -> Option<i32> {
-        self.child.try_wait().expect("a status").map(shell_status)
-    }
-
-    /// The output once it has `text`. `Err`: the process has ended without it.
-    #[track_caller]
-    pub fn until(&mut self, text: &str) -> Result<String, String> {
-        wait::for_answer(LIMIT, text, || match (self.status(), self.log()) {
-            (_, log) if log.contains(text) => Some(Ok(log)),
-            (status, log) => status.map(|_| Err(log)),
-        })
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<_> = log.lines().collect();
-            eprintln!(
-                "--- output:\n{}",
-                lines[lines.len().saturating_sub(15)..].join("\n")
-            );
-        }
-    }
-}
-
-pub struct Node {
-    pub process: Option<Process>,
-    pub client: SocketAddr,
-    pub peer: SocketAddr,
-    /// A command that runs the member's command.
-    pub wrapper: String,
-    /// The last `init` or `join`.
-    line: String,
-    home: TempDir,
-}
-
-/// Members at 127.0.0.1, 127.0.0.2 and so on. `flags` are for `init`.
-pub fn cluster<const N: usize>(flags: &str) -> [Node; N] {
-    let mut nodes = std::array::from_fn(|index| Node::new(index as u8 + 1));
-    let (first, others) = nodes.split_first_mut().expect("a member");
-    first.start(&format!("init {flags}"));
-    for node in others {
-        node.join(first);
-    }
-    nodes
-}
-
-impl Node {
-    pub fn new(host: u8) -> Node {
-        let [client, peer] = free_ports().map(|port| ([127, 0, 0, host], port).into());
-        Node {
-            process: None,
-            client,
-            peer,
-            wrapper: String::new(),
-            line: String::new(),
-            home: tempfile::tempdir().expect("a directory"),
-        }
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.home.path().join(name)
-    }
-
-    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.path(name), content).expect("a file");
-    }
-
-    pub fn delete(&self, dir: &str) {
-        fs::remove_dir_all(self.path(dir)).expect("a directory");
-    }
-
-    /// Runs `program` in the working directory. Spaces separate the words of `wrapper` and `line`.
-    pub fn wrapped(&self, wrapper: &str, program: &Path, line: &str) -> Command {
-        let words = |text: &str| {
-            text.split(' ')
-                .filter(|word| !word.is_empty())
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        };
-        let mut command = Command::new("env");
-        command.args(words(wrapper)).arg(program).args(words(line));
-        command
-            .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.current_dir(&self.home).stdin(Stdio::null());
-        command
-    }
-
-    /// A command with a time limit.
-    pub fn tool(&self, program: impl AsRef<Path>, line: &str) -> Command {
-        self.wrapped("timeout 120", program.as_ref(), line)
-    }
-
-    pub fn quorate(&self, line: &str) -> Command {
-        self.tool(programs::quorate().expect("the program").path, line)
-    }
-
-    #[track_caller]
-    pub fn ok(&self, line: &str) -> String {
-        ok(&mut self.quorate(line))
-    }
-
-    #[track_caller]
-    pub fn fails(&self, line: &str, cause: &str) {
-        let answer = run(&mut self.quorate(line));
-        assert!(
-            answer.code != 0 && answer.err.contains(cause),
-            "{line}: {answer:?}"
-        );
+    /// Whether `init` or `join` starts this member.
+    pub fn is_managed(&self) -> bool {
+        !self.setup_command.is_empty()
     }
 
     /// Runs `etcdctl` with the generated defaults.
@@ -154,11 +31,11 @@ impl Node {
     }
 
     /// The connection flags for the client files in `dir`.
-    pub fn flags(&self, dir: &str) -> String {
+    pub fn client_flags(&self, dir: &str) -> String {
         format!(
             "--endpoints https://{} --cacert {dir}/ca.crt --cert {dir}/client.crt --key \
              {dir}/client.key",
-            self.client
+            self.socket()
         )
     }
 
@@ -206,34 +83,33 @@ impl Node {
             .to_owned()
     }
 
-    /// Starts `init` or `join` with this member's directory and address. The file `stdin` is its
-    /// input, if that exists.
+    /// Later starts run this `init` or `join` command, with the member's directory and address.
+    pub fn set_command(&mut self, line: &str) {
+        let line = format!(
+            "{line} --dir m --address {} --client-port {} --peer-port {}",
+            self.host, self.client, self.peer
+        );
+        self.setup_command = words(&line).map(str::to_owned).collect();
+        self.client_scheme = "https";
+        self.peer_scheme = "https";
+    }
+
+    /// Starts `init` or `join`. The file `stdin` is its input, if that exists.
     pub fn spawn(&mut self, line: &str) {
-        let (address, client, peer) = (self.peer.ip(), self.client.port(), self.peer.port());
-        self.line =
-            format!("{line} --dir m --address {address} --client-port {client} --peer-port {peer}");
+        self.set_command(line);
         self.respawn();
     }
 
     /// Kills the member, and starts the same command again.
     pub fn respawn(&mut self) {
         self.kill();
-        let program = programs::quorate().expect("the program").path;
-        let mut command = self.wrapped(&self.wrapper, &program, &self.line);
-        if let Ok(input) = fs::File::open(self.path("stdin")) {
-            command.stdin(input);
-        }
-        self.process = Some(Process::spawn(&mut command));
-    }
-
-    pub fn running(&mut self) -> &mut Process {
-        self.process.as_mut().expect("it was started")
+        self.spawn_command(&mut self.command()).expect("it starts");
     }
 
     /// The output, once the member is ready or the command has ended.
     #[track_caller]
     pub fn outcome(&mut self) -> Result<String, String> {
-        self.running().until("To use the cluster")
+        self.until_logged("To use the cluster")
     }
 
     #[track_caller]
@@ -254,14 +130,15 @@ impl Node {
     }
 
     #[track_caller]
-    pub fn join(&mut self, member: &Node) -> String {
+    pub fn join(&mut self, member: &Member) -> String {
         self.start(&format!("join {}", member.token()))
     }
 
     #[track_caller]
     pub fn refuses(&mut self, line: &str, cause: &str) {
         self.spawn(line);
-        assert_has(&self.outcome().expect_err(line), cause);
+        let output = self.outcome().expect_err(line);
+        assert!(output.contains(cause), "no {cause:?} in:\n{output}");
         assert_eq!(self.until_exit(), 1, "{line}");
     }
 
@@ -275,13 +152,9 @@ impl Node {
         self.start("join");
     }
 
-    pub fn kill(&mut self) {
-        self.process = None;
-    }
-
     #[track_caller]
     pub fn until_exit(&mut self) -> i32 {
-        let status = wait::for_answer(LIMIT, "the exit", || self.running().status());
+        let status = wait::for_answer(LIMIT, "the exit", || self.exit_status());
         self.kill();
         status
     }

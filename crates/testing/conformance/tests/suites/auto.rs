@@ -23,7 +23,10 @@ fn tool(launch: Launch) -> Option<String> {
 fn founders_wait_for_each_other_and_a_lost_volume_needs_no_command() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..3);
     hosts.start(0..2);
-    hosts.await_reason(0, &format!("{} does not respond", hosts.peer_url(2)));
+    hosts.await_reason(
+        0,
+        &format!("{} does not respond", hosts.cluster[2].peer_url()),
+    );
     hosts.listed = 1..3;
     hosts.start(2..3);
     hosts.await_reason(0, "a different --initial-cluster");
@@ -57,7 +60,10 @@ fn an_unknown_member_joins_despite_crashes_and_stays_out_once_removed() {
     }
     hosts.start(1..3);
     let ids = hosts.verify(3);
-    admin::persist(LIMIT, || admin::member_remove(hosts.at[0].client, ids[2])).expect("a removal");
+    admin::persist(LIMIT, || {
+        admin::member_remove(hosts.cluster.address(0), ids[2])
+    })
+    .expect("a removal");
     hosts.await_exit(2..3);
     hosts.start(2..3);
     hosts.await_log(2, "permanently removed");
@@ -91,7 +97,7 @@ fn a_running_member_that_is_not_listed_prevents_a_bootstrap_and_is_joined() {
     hosts.start(2..3);
     (0..2).for_each(|host| hosts.await_reason(host, "has no quorum"));
     hosts.kill(2..3);
-    tool(hosts.launch(2, &["recover", "--yes"])).expect("a recovery");
+    hosts.recover(2);
     hosts.start(2..3);
     hosts.verify(3);
 }
@@ -102,25 +108,25 @@ fn two_lost_volumes_of_three_wait_for_recover_and_former_members_stay_out() {
     hosts.start(0..3);
     hosts.verify(3);
     hosts.kill(0..2);
-    let old_volume = hosts.files.path("old");
-    std::fs::rename(hosts.data_dir(0), &old_volume).expect("a directory");
+    let old_volume = hosts.cluster.files.path("old");
+    std::fs::rename(hosts.cluster.data_dir(0), &old_volume).expect("a directory");
     hosts.wipe(1..2);
     hosts.start(0..2);
     hosts.await_reason(0, "quorate recover");
     hosts.await_log(1, "quorate recover");
     hosts.kill(2..3);
-    tool(hosts.launch(2, &["recover", "--yes"])).expect("a recovery");
+    hosts.recover(2);
     hosts.start(2..3);
     hosts.verify(3);
 
     hosts.wipe(0..1);
-    std::fs::rename(old_volume, hosts.data_dir(0)).expect("a directory");
+    std::fs::rename(old_volume, hosts.cluster.data_dir(0)).expect("a directory");
     wait::until(LIMIT, "the old member sees the new leader", || {
         hosts.await_ready(1..3);
         hosts.kill(0..1);
         hosts.start(0..1);
         wait::for_answer(LIMIT, "a decision", || {
-            let log = hosts.running[&0].log();
+            let log = hosts.cluster[0].last_log();
             let waits = log.contains("this member's data is of cluster");
             (waits || log.contains("serving peer traffic")).then_some(waits)
         })
@@ -131,13 +137,13 @@ fn two_lost_volumes_of_three_wait_for_recover_and_former_members_stay_out() {
 fn empty_founders_never_bootstrap_over_backups_and_can_restore_them() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..3);
     let keygen = need!(SUITE, programs::peer("age", "age-keygen"));
-    let key_file = hosts.files.text("key");
+    let key_file = hosts.cluster.files.text("key");
     let output = tool(Launch::new(&keygen).bare().flags(["-o", &key_file])).expect("a key");
     let recipient = output
         .split_whitespace()
         .find(|word| word.starts_with("age1"));
     // A file in place of the repository.
-    let repository = hosts.files.put("backups", "");
+    let repository = hosts.cluster.files.put("backups", "");
     hosts.flags = vec![
         format!("--backup-url=file://{repository}"),
         format!("--backup-recipients={}", recipient.expect("a public key")),
@@ -168,12 +174,13 @@ fn empty_founders_never_bootstrap_over_backups_and_can_restore_them() {
 
 /// Waits until the current revision is restorable, and returns it.
 fn await_backup(hosts: &Hosts) -> i64 {
-    let revision = admin::persist(LIMIT, || admin::revision(hosts.at[0].client)).expect("a read");
+    let revision =
+        admin::persist(LIMIT, || admin::revision(hosts.cluster.address(0))).expect("a read");
     let name = "quorate_backup_restorable_revision ";
     wait::until(LIMIT, name, || {
-        let mut pages = hosts.at[..3]
+        let mut pages = hosts.metrics[..3]
             .iter()
-            .flat_map(|at| http_get(at.metrics, "/metrics"));
+            .flat_map(|at| http_get(*at, "/metrics"));
         pages.any(|page| {
             let value = page
                 .body
@@ -197,14 +204,13 @@ fn with_authentication_only_declared_and_confirmed_addresses_join() {
     hosts.wipe(1..2);
     hosts.start(1..2);
     hosts.await_ready(0..3);
-    assert!(admin::put(hosts.at[1].client, "anonymous", Vec::new()).is_err());
+    assert!(admin::put(hosts.cluster.address(1), "anonymous", Vec::new()).is_err());
 
-    let body =
-        json!({"id": 7, "peer_urls": [hosts.peer_url(2)], "founders": [], "is_pristine": true});
+    let body = json!({"id": 7, "peer_urls": [hosts.cluster[2].peer_url()], "founders": [], "is_pristine": true});
     wait::until(LIMIT, "a request for a running member is rejected", || {
         let post = |host: usize| {
             http(
-                hosts.at[host].peer,
+                hosts.cluster[host].peer_socket(),
                 "POST",
                 "/members/join",
                 &body.to_string(),
@@ -217,16 +223,12 @@ fn with_authentication_only_declared_and_confirmed_addresses_join() {
     });
 
     hosts.start(3..4);
-    let peer_urls = format!("--peer-urls={}", hosts.peer_url(3));
+    let peer_urls = format!("--peer-urls={}", hosts.cluster[3].peer_url());
     hosts.await_reason(3, &format!("etcdctl member add NAME --learner {peer_urls}"));
-    let endpoints = format!("--endpoints={}", hosts.at[0].client);
+    let add = format!("--user=root:secret member add db-3 --learner {peer_urls}");
     wait::until(LIMIT, "member add", || {
-        let ctl =
-            Launch::new(&hosts.program)
-                .bare()
-                .flags(["etcdctl", &endpoints, "--user=root:secret"]);
-        tool(ctl.flags(["member", "add", "db-3", "--learner", &peer_urls])).is_some()
-            || hosts.data_dir(3).join("member").exists()
+        hosts.cluster.try_etcdctl(0, &add).code == 0
+            || hosts.cluster.data_dir(3).join("member").exists()
     });
     hosts.await_ready(0..4);
 }
@@ -235,19 +237,18 @@ fn with_authentication_only_declared_and_confirmed_addresses_join() {
 fn a_member_added_to_an_etcd_cluster_joins_and_gets_promoted() {
     let quorate = need!(SUITE, programs::quorate());
     let mut hosts = Hosts::new(need!(SUITE, programs::etcd("etcd-3.5.1")), 0..1);
-    hosts.state = "new";
     hosts.start(0..1);
-    (hosts.program, hosts.state) = (quorate, "auto");
+    hosts.cluster.switch_to(1, &quorate);
     hosts.start(1..2);
     hosts.await_reason(1, "`etcdctl member add`");
-    let add = || admin::member_add(hosts.at[0].client, &hosts.peer_url(1), true);
+    let add = || admin::member_add(hosts.cluster.address(0), &hosts.cluster[1].peer_url(), true);
     admin::persist(LIMIT, add).expect("a learner");
     hosts.await_ready(1..2);
 }
 
 #[test]
 fn contradictory_options_stop_the_start_with_their_remedy() {
-    let hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..1);
+    let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..1);
     for (flags, remedy) in [
         ("--auto-restore", "requires --backup-url"),
         (
@@ -258,13 +259,12 @@ fn contradictory_options_stop_the_start_with_their_remedy() {
         ("--kubernetes-statefulset=db", "use the host db-0.SERVICE"),
         ("--name=db0", "make the entry match --name"),
     ] {
-        let ended = hosts.launch(0, &[]).flags(flags.split(' ')).run_to_end();
+        let ended = hosts.run_to_end(0, &Vec::from_iter(flags.split(' ')));
         assert!(
-            ended.shell_status() == 1 && ended.output.contains(remedy),
-            "{flags}: {}",
-            ended.output
+            ended.code == 1 && ended.err.contains(remedy),
+            "{flags}: {ended:?}"
         );
-        assert!(!hosts.data_dir(0).exists());
+        assert!(!hosts.cluster.data_dir(0).exists());
     }
 }
 
@@ -272,7 +272,7 @@ fn contradictory_options_stop_the_start_with_their_remedy() {
 fn a_read_replica_joins_stays_a_learner_and_blocks_no_voter() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..1);
     hosts.flags = vec!["--read-replica".into()];
-    let refusal = hosts.launch(0, &[]).run_to_end().output;
+    let refusal = hosts.run_to_end(0, &[]).err;
     assert!(refusal.contains("list only the voters"), "{refusal}");
     hosts.start(1..2);
     hosts.flags.clear();
@@ -280,7 +280,7 @@ fn a_read_replica_joins_stays_a_learner_and_blocks_no_voter() {
     let replica = hosts.verify(2)[1];
     hosts.start(2..3);
     hosts.verify(3);
-    let members = admin::persist(LIMIT, || admin::member_list(hosts.at[1].client));
+    let members = admin::persist(LIMIT, || admin::member_list(hosts.cluster.address(1)));
     for member in members.expect("the members") {
         assert_eq!(member.is_learner, member.id == replica, "{member:?}");
     }

@@ -55,25 +55,17 @@ impl Scene {
     /// `flags` and `ctl_flags` are for TLS; without any, both ports are plain.
     fn new(ours: &Program, flags: &[String], ctl_flags: &[String]) -> Scene {
         let mut cluster = Cluster::unstarted(ours, 2);
-        let scheme = if flags.is_empty() { "http:" } else { "https:" };
-        let initial = cluster.initial_cluster().replace("http:", scheme);
-        let clients = cluster
-            .members
-            .iter()
-            .map(|one| format!("{scheme}//{}", one.socket()));
-        let clients: Vec<_> = clients.collect();
-        for (member, client) in clients.iter().enumerate() {
-            let peer = cluster.members[member].peer_url().replace("http:", scheme);
-            let own = [
-                format!("--initial-cluster={initial}"),
-                format!("--listen-peer-urls={peer}"),
-                format!("--initial-advertise-peer-urls={peer}"),
-                format!("--listen-client-urls={client}"),
-                format!("--advertise-client-urls={client}"),
-            ];
-            let all: Vec<_> = own.iter().chain(flags).map(String::as_str).collect();
-            cluster.start_with(member, &all);
+        let scheme = if flags.is_empty() { "http" } else { "https" };
+        for member in &mut cluster.members {
+            member.client_scheme = scheme;
+            member.peer_scheme = scheme;
+            member.flags = flags.to_vec();
         }
+        let initial = cluster.initial_cluster();
+        for member in 0..2 {
+            cluster.start_with(member, &["--initial-cluster", &initial]);
+        }
+        let clients = [0, 1].map(|member| cluster[member].client_url());
         let header = |client: &String| {
             let put = || {
                 Ctl::ours(ours, client)

@@ -1,35 +1,22 @@
 //! `--read-replica`. The suites `auto` and `secure` test the other ways to add one.
 
-use std::net::SocketAddr;
-
-use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
+use conformance::cluster::{Cluster, Parameters, Plan, TIMEOUT, admin};
 use conformance::ctl::Ctl;
 use conformance::server::{Launch, http, http_get, metric};
 use conformance::{need, programs, wait};
 
 const SUITE: &str = "read replicas";
 
-/// Adds a member through member 0, and returns its client address.
-fn add_replica(cluster: &mut Cluster) -> SocketAddr {
-    let replica = cluster.add_unstarted();
-    let url = cluster.members[replica].peer_url();
-    let add = || admin::member_add(cluster.address(0), &url, true);
-    admin::persist(TIMEOUT, add).expect("a learner");
-    let initial = cluster.initial_cluster();
-    cluster.start_with(
-        replica,
-        &[&joining(&initial)[..], &["--read-replica"]].concat(),
-    );
-    cluster.wait_ready(replica).expect("it serves");
-    cluster.address(replica)
-}
-
 #[test]
 fn a_replica_serves_every_api_and_no_stale_read() {
     let ours = need!(SUITE, programs::quorate());
-    let mut cluster = Cluster::unstarted(&ours, 1);
-    cluster.bootstrap(&[]);
-    let (voter, replica) = (cluster.address(0), add_replica(&mut cluster));
+    let parameters = Parameters {
+        read_replicas: 1,
+        ..Parameters::plain(1)
+    };
+    let mut cluster = Plan::with(parameters).start().expect("a cluster");
+    let voter = cluster.address(0);
+    let replica = cluster.address(1);
     let ctl = Ctl::ours(&ours, replica.to_string());
     let run = |line: &str| ctl.run(&line.split(' ').collect::<Vec<_>>());
     let ok = |line: &str| {
@@ -99,11 +86,11 @@ fn replicas_leave_room_for_one_learner_and_can_be_converted() {
     cluster.wait_log(0, "--read-replica cannot bootstrap");
     cluster.wait_end(0).expect("an exit");
     cluster.bootstrap(&[]);
-    add_replica(&mut cluster);
-    add_replica(&mut cluster);
+    cluster.add_replica().expect("a replica");
+    cluster.add_replica().expect("a replica");
     cluster.kill(2);
-    let initial = cluster.initial_cluster();
-    cluster.start_with(2, &joining(&initial));
+    cluster[2].is_replica = false;
+    cluster.start(2).expect("it starts");
     cluster.id(2).expect("it runs as an ordinary learner");
     let next = cluster.add_unstarted();
     let url = cluster.members[next].peer_url();

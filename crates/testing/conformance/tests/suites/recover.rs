@@ -45,7 +45,7 @@ impl Scene {
             scratch,
         };
         (0..count).for_each(|member| scene.start(member));
-        scene.ctl(0, "put before loss");
+        scene.cluster.etcdctl(0, "put before loss");
         (0..count).for_each(|member| scene.has(member, "before"));
         scene
     }
@@ -78,19 +78,11 @@ impl Scene {
         members.iter().for_each(|member| self.cluster.kill(*member));
     }
 
-    fn try_ctl(&self, member: usize, line: &str) -> Answer {
-        let ctl = Ctl::ours(&self.ours, self.cluster.address(member).to_string());
-        ctl.run(&line.split(' ').collect::<Vec<_>>())
-    }
-
-    fn ctl(&self, member: usize, line: &str) -> String {
-        let succeeds = || Some(self.try_ctl(member, line)).filter(|answer| answer.code == 0);
-        wait::for_answer(TIMEOUT, line, succeeds).out
-    }
-
     fn has(&self, member: usize, key: &str) {
         assert!(
-            self.ctl(member, &format!("get {key}")).starts_with(key),
+            self.cluster
+                .etcdctl(member, &format!("get {key}"))
+                .starts_with(key),
             "{key}"
         );
     }
@@ -111,16 +103,7 @@ impl Scene {
 
     /// Writes the member's current options to a file, and returns a command that reads them.
     fn command(&self, member: usize, line: &str) -> Command {
-        let one = &self.cluster.members[member];
-        let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
-        let own = [
-            format!("--name={}", one.name),
-            format!("--data-dir={}", one.data_dir().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-        ];
+        let own = self.cluster[member].basic_flags();
         let variable = |flag: String| {
             let (name, value) = flag[2..].split_once('=').expect("a value");
             format!("ETCD_{}={value}\n", name.to_uppercase().replace('-', "_"))
@@ -214,7 +197,8 @@ fn a_survivor_is_recovered_and_a_returning_majority_disturbs_nothing() {
     scene.has(0, "before");
     assert!(
         scene
-            .try_ctl(0, "get before --rev=2")
+            .cluster
+            .try_etcdctl(0, "get before --rev=2")
             .err
             .contains("compacted")
     );
@@ -224,13 +208,13 @@ fn a_survivor_is_recovered_and_a_returning_majority_disturbs_nothing() {
     scene.run(1, "recover --yes", 1, "already recovered");
 
     (0..3).for_each(|member| scene.start(member));
-    scene.ctl(1, "put stale write");
+    scene.cluster.etcdctl(1, "put stale write");
     wait::until(
         TIMEOUT,
         "the old cluster is refused by the repository",
         || (1..3).any(|member| scene.cluster.log(member).contains("backups of cluster")),
     );
-    scene.ctl(0, "put after recovery");
+    scene.cluster.etcdctl(0, "put after recovery");
     scene.await_backup(0);
 
     for (member, code) in [(1, 3), (2, 0)] {
@@ -243,11 +227,11 @@ fn a_survivor_is_recovered_and_a_returning_majority_disturbs_nothing() {
         scene.run(member, line, code, "Start it");
         scene.start(member);
         if code == 3 {
-            scene.ctl(member, "endpoint status");
+            scene.cluster.etcdctl(member, "endpoint status");
             scene.run(member, line, 0, "Promoted");
         }
         scene.has(member, "after");
-        assert_eq!(scene.ctl(member, "get stale"), "");
+        assert_eq!(scene.cluster.etcdctl(member, "get stale"), "");
     }
 }
 
@@ -261,7 +245,8 @@ fn the_longest_log_wins_with_its_uncommitted_entries_and_at_new_addresses() {
         scene.kill(&[1, 2, 3]);
         assert_ne!(
             scene
-                .try_ctl(0, "put uncommitted x --command-timeout=300ms")
+                .cluster
+                .try_etcdctl(0, "put uncommitted x --command-timeout=300ms")
                 .code,
             0
         );
@@ -297,8 +282,8 @@ fn the_longest_log_wins_with_its_uncommitted_entries_and_at_new_addresses() {
     );
     scene.start(0);
     scene.has(0, "uncommitted");
-    scene.ctl(0, "get before --rev=2");
-    let list = scene.ctl(0, "member list");
+    scene.cluster.etcdctl(0, "get before --rev=2");
+    let list = scene.cluster.etcdctl(0, "member list");
     assert!(list.lines().count() == 1 && list.contains(&scene.cluster.members[0].peer_url()));
 }
 
@@ -307,7 +292,7 @@ fn newer_backups_replace_outdated_missing_or_corrupt_data() {
     let ours = need!(SUITE, programs::quorate());
     let mut scene = Scene::new(&ours, &ours, 3, &BACKUPS);
     scene.cluster.stop(0).expect("it stops");
-    scene.ctl(1, "put later write");
+    scene.cluster.etcdctl(1, "put later write");
     scene.await_backup(1);
 
     // This member is empty, and only the backups list the others.
@@ -463,7 +448,7 @@ fn members_leave_as_long_as_a_quorum_remains() {
     let ours = need!(SUITE, programs::quorate());
     let mut scene = Scene::new(&ours, &ours, 3, &["--election-timeout=2000"]);
     scene.cluster.stop(2).expect("it stops");
-    scene.ctl(0, "put with two");
+    scene.cluster.etcdctl(0, "put with two");
     scene.run(0, "leave", 1, "would have no quorum");
     scene.run(2, "leave", 0, "2 voters and tolerates no failure");
     scene.run(2, "leave", 0, "already removed");
@@ -476,7 +461,14 @@ fn members_leave_as_long_as_a_quorum_remains() {
         assert!(dir.join("aside.1/member").exists() && !dir.join("member").exists());
     }
     scene.run(1 - leader, "leave", 1, "last voter");
-    assert_eq!(scene.ctl(1 - leader, "member list").lines().count(), 1);
+    assert_eq!(
+        scene
+            .cluster
+            .etcdctl(1 - leader, "member list")
+            .lines()
+            .count(),
+        1
+    );
 }
 
 #[test]

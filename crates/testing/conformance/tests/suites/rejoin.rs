@@ -43,7 +43,7 @@ impl Scene {
     fn founded(ours: &Program, program: &Program, count: usize) -> Scene {
         let mut scene = Scene::new(ours, Cluster::unstarted(program, count));
         scene.cluster.bootstrap(&[]);
-        scene.ctl(0, "put before loss");
+        scene.cluster.etcdctl(0, "put before loss");
         scene.wait_published();
         scene
     }
@@ -55,28 +55,9 @@ impl Scene {
         });
     }
 
-    fn ctl(&self, member: usize, line: &str) -> String {
-        let ctl = Ctl::ours(
-            &self.ours,
-            self.cluster.members[member].socket().to_string(),
-        );
-        let words: Vec<_> = line.split(' ').collect();
-        let succeeds = || Some(ctl.run(&words)).filter(|answer| answer.code == 0);
-        wait::for_answer(TIMEOUT, line, succeeds).out
-    }
-
     /// All options of the last member.
     fn options(&self) -> Vec<String> {
-        let one = &self.cluster.members[self.last];
-        let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
-        let own = [
-            format!("--name={}", one.name),
-            format!("--data-dir={}", one.data_dir().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-        ];
+        let own = self.cluster[self.last].basic_flags();
         [&own[..], &self.flags].concat()
     }
 
@@ -147,8 +128,11 @@ impl Scene {
         let own = self.own();
         assert!(own.id != old.id && !own.is_learner, "{own:?}");
         assert_eq!(self.members().len(), self.cluster.members.len());
-        assert_eq!(self.ctl(self.last, "get before"), "before\nloss\n");
-        self.ctl(self.last, "put after rejoin");
+        assert_eq!(
+            self.cluster.etcdctl(self.last, "get before"),
+            "before\nloss\n"
+        );
+        self.cluster.etcdctl(self.last, "put after rejoin");
     }
 }
 
@@ -180,13 +164,13 @@ fn a_member_with_data_is_replaced_only_on_request_and_its_data_stays() {
     scene.cluster.start_with(0, &[&initial]);
     scene.cluster.start_with(1, &[&initial]);
     scene.start();
-    scene.ctl(2, "put before loss");
+    scene.cluster.etcdctl(2, "put before loss");
     scene.wait_published();
     let old = scene.own();
 
     scene.refuses(&["--set-aside"], "the member is alive");
     scene.cluster.kill(2);
-    scene.ctl(0, "put without it");
+    scene.cluster.etcdctl(0, "put without it");
     scene.refuses(&[], "start it as usual");
     let other = format!(
         "--data-dir={}",
@@ -237,7 +221,7 @@ fn a_run_that_ends_at_any_step_is_finished_by_the_next_for_the_owner_of_the_dire
     scene.interrupt("Removed member", Signal::KILL);
     scene.interrupt("Added member", Signal::KILL);
     scene.interrupt("Started it", Signal::KILL);
-    scene.ctl(0, "put with two");
+    scene.cluster.etcdctl(0, "put with two");
     // On a busy machine the last signal may have come after the promotion.
     if scene.own().is_learner {
         let variable = |flag: &String| {
@@ -270,11 +254,11 @@ fn the_second_of_two_members_is_promoted_only_while_its_service_runs() {
     scene.cluster.start_with(0, &["--force-new-cluster"]);
     scene.cluster.wait_ready(0).expect("ready");
     scene.rejoin(&[], 3, "still a learner");
-    scene.ctl(0, "put still alone");
+    scene.cluster.etcdctl(0, "put still alone");
     let learner = scene.own();
     scene.rejoin(&[], 3, "Resuming with learner");
     scene.start();
-    scene.ctl(1, "endpoint status");
+    scene.cluster.etcdctl(1, "endpoint status");
     scene.rejoin(&[], 0, &format!("Promoted member {:x}", learner.id));
     scene.is_back(&old);
 }
@@ -305,7 +289,7 @@ fn a_cluster_that_knows_no_learners_is_left_as_it_is() {
     let ours = need!(SUITE, programs::quorate());
     let mut scene = Scene::founded(&ours, &need!(SUITE, programs::etcd("etcd-3.3")), 3);
     scene.lose();
-    scene.ctl(0, "put without it");
+    scene.cluster.etcdctl(0, "put without it");
     scene.refuses(&[], "does not support learners");
 }
 
@@ -330,7 +314,7 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
         scene.cluster.start_with(member, &flags);
     }
     for member in 0..3 {
-        scene.ctl(member, "put before loss");
+        scene.cluster.etcdctl(member, "put before loss");
     }
     // Only a checkpoint cuts the log, and a leader keeps what a lost member may lack.
     let checkpoints = |member: usize| {
@@ -339,13 +323,13 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     };
     let before = [0, 1].map(checkpoints);
     wait::until(TIMEOUT, "a checkpoint of the other two", || {
-        scene.ctl(2, "put before loss");
+        scene.cluster.etcdctl(2, "put before loss");
         (0..2).all(|member| checkpoints(member) > before[member])
     });
     let old = scene.own();
-    scene.ctl(0, "user add root:secret");
-    scene.ctl(0, "user grant-role root root");
-    scene.ctl(0, "auth enable");
+    scene.cluster.etcdctl(0, "user add root:secret");
+    scene.cluster.etcdctl(0, "user grant-role root root");
+    scene.cluster.etcdctl(0, "auth enable");
     scene.lose();
 
     scene.rejoin(&[], 1, "specify a user");
@@ -353,7 +337,7 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
     let mut command = scene.command(&["--user", "root", "--log-level=debug"]);
     command.env("ETCDCTL_PASSWORD", "secret");
     ends(&mut command, 0, "received and saved database snapshot");
-    scene.ctl(0, "--user=root:secret auth disable");
+    scene.cluster.etcdctl(0, "--user=root:secret auth disable");
     scene.start();
     scene.is_back(&old);
 }
@@ -362,9 +346,9 @@ fn with_tls_and_users_a_member_comes_back_by_a_snapshot() {
 fn auto_promote_prints_the_variables_and_then_waits_for_the_learner() {
     let ours = need!(SUITE, programs::quorate());
     let mut scene = Scene::founded(&ours, &ours, 1);
-    scene.ctl(0, "user add root:secret");
-    scene.ctl(0, "user grant-role root root");
-    scene.ctl(0, "auth enable");
+    scene.cluster.etcdctl(0, "user add root:secret");
+    scene.cluster.etcdctl(0, "user grant-role root root");
+    scene.cluster.etcdctl(0, "auth enable");
     scene.last = scene.cluster.add_unstarted();
     let ctl = Ctl::ours(&ours, scene.cluster.members[0].socket().to_string());
     let url = format!("--peer-urls={}", scene.cluster.members[1].peer_url());
@@ -381,7 +365,7 @@ fn auto_promote_prints_the_variables_and_then_waits_for_the_learner() {
     let adding = ctl.follow(&[&add[..], &["--learner"]].concat());
     let lines = adding.lines(6);
     assert_eq!(lines[5], "ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
-    let members = |scene: &Scene| scene.ctl(0, "--user=root:secret member list");
+    let members = |scene: &Scene| scene.cluster.etcdctl(0, "--user=root:secret member list");
     assert!(members(&scene).contains("true"), "it is a learner");
     let initial = scene.cluster.initial_cluster();
     scene.cluster.start_with(1, &joining(&initial));

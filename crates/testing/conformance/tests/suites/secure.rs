@@ -3,10 +3,8 @@
 mod access;
 mod certificates;
 mod clients;
-mod identity;
 mod interrupted;
 mod joining;
-mod node;
 mod operator;
 mod recovery;
 mod renewal;
@@ -18,12 +16,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use conformance::ctl::Answer;
+use conformance::cluster::{Member, Parameters, Plan};
+use conformance::identity::{self, Identity};
+use conformance::process::{Process, ok, run};
 use conformance::{need, programs, wait};
 use serde_json::{Value, json};
-
-use identity::Identity;
-use node::{Node, Process, cluster};
 
 const SUITE: &str = "secure clusters";
 const LIMIT: Duration = Duration::from_secs(90);
@@ -33,16 +30,11 @@ fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in:\n{text}");
 }
 
-/// The standard output of a command that must succeed.
-#[track_caller]
-fn ok(command: &mut Command) -> String {
-    let answer = run(command);
-    assert_eq!(answer.code, 0, "{command:?}: {answer:?}");
-    answer.out
-}
-
-fn run(command: &mut Command) -> Answer {
-    command.output().expect("it starts").into()
+/// Members at 127.0.0.1, 127.0.0.2 and so on. `flags` are for `init`.
+fn cluster<const N: usize>(flags: &str) -> [Member; N] {
+    let plan = Plan::with(Parameters::managed(N)).init_arguments(flags);
+    let mut members = plan.start().expect("a cluster").members.into_iter();
+    std::array::from_fn(|_| members.next().expect("a member"))
 }
 
 #[track_caller]

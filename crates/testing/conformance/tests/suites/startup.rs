@@ -30,7 +30,7 @@ impl Scene {
         let cluster = Cluster::unstarted(&ours, 1);
         let mut scene = Scene { ours, cluster };
         scene.start(0, &[]);
-        scene.ctl(0, "put k old");
+        scene.cluster.etcdctl(0, "put k old");
         scene
     }
 
@@ -44,7 +44,8 @@ impl Scene {
     fn grow(&mut self) {
         let new = self.cluster.add_unstarted();
         let url = self.cluster.members[new].peer_url();
-        self.ctl(0, &format!("member add m{new} --peer-urls={url}"));
+        self.cluster
+            .etcdctl(0, &format!("member add m{new} --peer-urls={url}"));
         let initial = self.cluster.initial_cluster();
         self.cluster
             .start_with(new, &[&joining(&initial)[..], &[QUICK]].concat());
@@ -66,30 +67,13 @@ impl Scene {
         self.cluster.wait_ready(member).expect("ready");
     }
 
-    fn stop(&mut self, member: usize) {
-        self.cluster.signal(member, Signal::TERM).expect("running");
-        self.cluster.wait_end(member).expect("an exit");
-    }
-
-    fn socket(&self, member: usize) -> SocketAddr {
-        self.cluster.members[member].socket()
-    }
-
-    /// Repeats a command of `etcdctl` until it succeeds.
-    fn ctl(&self, member: usize, line: &str) -> String {
-        let ctl = Ctl::ours(&self.ours, self.socket(member).to_string());
-        let words: Vec<_> = line.split(' ').collect();
-        let succeeds = || Some(ctl.run(&words)).filter(|answer| answer.code == 0);
-        wait::for_answer(TIMEOUT, line, succeeds).out
-    }
-
     fn members(&self, asked: usize) -> usize {
-        self.ctl(asked, "member list").lines().count()
+        self.cluster.etcdctl(asked, "member list").lines().count()
     }
 
     /// Starts a member that must refuse with `reason`, while a client keeps trying to read from it.
     fn never_serves(&mut self, member: usize, flags: &[&str], reason: &str) {
-        let (socket, has_ended) = (self.socket(member), AtomicBool::new(false));
+        let (socket, has_ended) = (self.cluster.address(member), AtomicBool::new(false));
         let before = self.cluster.log(member).len();
         let read = proto::etcdserverpb::RangeRequest {
             key: "k".into(),
@@ -138,26 +122,7 @@ impl Scene {
     }
 
     fn rejoin(&self, member: usize, flags: &[&str]) -> Answer {
-        self.with_options("rejoin", member, flags)
-    }
-
-    fn with_options(&self, name: &str, member: usize, flags: &[&str]) -> Answer {
-        let one = &self.cluster.members[member];
-        let (client, peer) = (format!("http://{}", one.socket()), one.peer_url());
-        let mut command = Command::new(&self.ours.path);
-        command
-            .env_clear()
-            .env("QUORATE_ETCDCTL_CONF", "")
-            .arg(name);
-        command.args([
-            format!("--name={}", one.name),
-            format!("--data-dir={}", one.data_dir().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-        ]);
-        command.args(flags).output().expect("it starts").into()
+        self.cluster.run_with_options(member, "rejoin", flags)
     }
 
     fn copy_data(&self, from: usize, to: &std::path::Path) {
@@ -180,7 +145,10 @@ impl Scene {
 
     fn snapshot(&self, folder: &tempfile::TempDir) -> std::path::PathBuf {
         let file = folder.path().join("snapshot");
-        save(&Ctl::ours(&self.ours, self.socket(0).to_string()), &file);
+        save(
+            &Ctl::ours(&self.ours, self.cluster.address(0).to_string()),
+            &file,
+        );
         file
     }
 }
@@ -205,7 +173,7 @@ fn a_founder_that_lost_its_directory_stays_down_until_it_rejoins() {
             (1..count).for_each(|member| scene.spawn(member, &[]));
             (1..count).for_each(|member| scene.cluster.wait_ready(member).expect("ready"));
             scene.follow_advice(0, &[]);
-            assert_eq!(scene.ctl(0, "get k"), "k\nold\n");
+            assert_eq!(scene.cluster.etcdctl(0, "get k"), "k\nold\n");
         }
     }
 }
@@ -223,11 +191,11 @@ fn a_founder_is_recognized_by_its_peer_url_after_its_ids_have_changed() {
         (0..3).for_each(|member| scene.cluster.wait_ready(member).expect("ready"));
         scene.cluster.kill(0);
         scene.cluster.wipe(0).expect("wiped");
-        scene.ctl(1, "put k new");
+        scene.cluster.etcdctl(1, "put k new");
         scene.spawn(0, &[]);
         assert_eq!(scene.cluster.wait_end(0).expect("an exit"), 1);
         scene.follow_advice(0, &[]);
-        assert_eq!(scene.ctl(0, "get k"), "k\nnew\n");
+        assert_eq!(scene.cluster.etcdctl(0, "get k"), "k\nnew\n");
     }
 }
 
@@ -249,10 +217,12 @@ fn a_founder_that_expects_peers_listens_before_its_first_client() {
     scene.cluster.wait_ready(0).expect("ready");
     let new = scene.cluster.add_unstarted();
     let url = scene.cluster.members[new].peer_url();
-    scene.ctl(0, &format!("member add m1 --peer-urls={url}"));
+    scene
+        .cluster
+        .etcdctl(0, &format!("member add m1 --peer-urls={url}"));
     let initial = format!("{},m1={url}", &flags[1]["--initial-cluster=".len()..]);
     scene.cluster.start_with(new, &joining(&initial));
-    scene.ctl(new, "put k v");
+    scene.cluster.etcdctl(new, "put k v");
     scene.cluster.kill(0);
     scene.cluster.wipe(0).expect("wiped");
     scene.never_serves(0, &flags, "has started alone, but it belongs to a cluster");
@@ -266,7 +236,7 @@ fn founders_that_lost_their_directories_do_not_bootstrap_again_while_the_rest_is
         ours,
     };
     scene.cluster.bootstrap(&[]);
-    scene.ctl(0, "put k old");
+    scene.cluster.etcdctl(0, "put k old");
     let initial = format!("--initial-cluster={}", scene.cluster.initial_cluster());
     for member in [1, 2] {
         scene.cluster.kill(member);
@@ -288,7 +258,7 @@ fn a_founder_with_a_copy_from_before_its_cluster_grew_stops() {
     let mut scene = Scene::founder(need!(SUITE, programs::quorate()));
     let folder = tempfile::tempdir().expect("a folder");
     let copy = folder.path().join("copy");
-    scene.stop(0);
+    scene.cluster.stop(0).expect("an exit");
     scene.copy_data(0, &copy);
     scene.start(0, &[]);
     (0..2).for_each(|_| scene.grow());
@@ -298,13 +268,13 @@ fn a_founder_with_a_copy_from_before_its_cluster_grew_stops() {
     scene.spawn(0, &[]);
     assert_eq!(scene.cluster.wait_end(0).expect("an exit"), 1);
     scene.never_serves(0, &[], "an earlier start has fenced this member");
-    scene.ctl(1, "put k new");
+    scene.cluster.etcdctl(1, "put k new");
 }
 
 #[test]
 fn a_leftover_force_flag_does_no_harm() {
     let mut scene = Scene::founder(need!(SUITE, programs::quorate()));
-    scene.stop(0);
+    scene.cluster.stop(0).expect("an exit");
     scene.start(0, &[FORCE]);
     // Together with the member, the other one is a quorum.
     scene.grow();
@@ -314,10 +284,10 @@ fn a_leftover_force_flag_does_no_harm() {
     // The others have a quorum.
     scene.grow();
     scene.cluster.kill(0);
-    scene.ctl(1, "put k new");
+    scene.cluster.etcdctl(1, "put k new");
     scene.start(0, &[FORCE]);
     assert_eq!(
-        (scene.members(0), scene.ctl(0, "get k")),
+        (scene.members(0), scene.cluster.etcdctl(0, "get k")),
         (3, "k\nnew\n".to_owned())
     );
     scene.cluster.wait_log(0, "ignoring --force-new-cluster");
@@ -349,16 +319,16 @@ fn a_leftover_force_flag_does_no_harm() {
 #[test]
 fn the_force_flag_clones_a_running_cluster_and_works_a_second_time() {
     let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 3);
-    scene.stop(2);
+    scene.cluster.stop(2).expect("an exit");
     let clone = scene.cluster.add_unstarted();
     scene.copy_data(2, &scene.cluster.members[clone].data_dir());
     // First while the original is down, then beside it.
     for original_runs in [false, true] {
         scene.start(clone, &[FORCE]);
         assert_eq!(scene.members(clone), 1);
-        scene.ctl(clone, "put k clone");
+        scene.cluster.etcdctl(clone, "put k clone");
         assert_eq!(
-            (scene.members(0), scene.ctl(0, "get k")),
+            (scene.members(0), scene.cluster.etcdctl(0, "get k")),
             (3, "k\nold\n".to_owned())
         );
         if !original_runs {
@@ -371,11 +341,13 @@ fn the_force_flag_clones_a_running_cluster_and_works_a_second_time() {
     // The clone has taken its own address, so it can grow. Then it loses its quorum.
     let new = scene.cluster.add_unstarted();
     let [own, url] = [clone, new].map(|member| scene.cluster.members[member].peer_url());
-    scene.ctl(clone, &format!("member add m{new} --peer-urls={url}"));
+    scene
+        .cluster
+        .etcdctl(clone, &format!("member add m{new} --peer-urls={url}"));
     scene
         .cluster
         .start_with(new, &joining(&format!("m{clone}={own},m{new}={url}")));
-    assert_eq!(scene.ctl(new, "get k"), "k\nclone\n");
+    assert_eq!(scene.cluster.etcdctl(new, "get k"), "k\nclone\n");
     [new, clone]
         .into_iter()
         .for_each(|member| scene.cluster.kill(member));
@@ -393,10 +365,12 @@ fn a_member_that_missed_a_restore_never_serves() {
             ours: ours.clone(),
         };
         scene.cluster.bootstrap(&[]);
-        scene.ctl(0, "put k old");
+        scene.cluster.etcdctl(0, "put k old");
         let file = scene.snapshot(&folder);
-        (0..30).for_each(|n| admin::put(scene.socket(2), "k", vec![n]).expect("a put"));
-        (0..3).rev().for_each(|member| scene.stop(member));
+        (0..30).for_each(|n| admin::put(scene.cluster.address(2), "k", vec![n]).expect("a put"));
+        (0..3).rev().for_each(|member| {
+            scene.cluster.stop(member).expect("an exit");
+        });
         let initial = scene.cluster.initial_cluster();
         (0..2).for_each(|member| scene.restore(member, &file, &initial));
         (0..2).for_each(|member| scene.spawn(member, &[]));
@@ -412,10 +386,10 @@ fn a_member_that_missed_a_restore_never_serves() {
         }
         scene.never_serves(2, &[], "has diverged from its cluster");
         scene.never_serves(2, &[], "an earlier start has fenced this member");
-        assert_eq!(scene.ctl(0, "get k"), "k\nold\n");
+        assert_eq!(scene.cluster.etcdctl(0, "get k"), "k\nold\n");
         if !starts_together {
             scene.follow_advice(2, &[&format!("--initial-cluster={initial}")]);
-            assert_eq!(scene.ctl(2, "get k"), "k\nold\n");
+            assert_eq!(scene.cluster.etcdctl(2, "get k"), "k\nold\n");
         }
     }
 }
@@ -438,15 +412,15 @@ fn a_restored_member_takes_its_configured_peer_url_and_can_grow() {
     assert_eq!(done.code, 0, "{done:?}");
     scene.start(0, &[]);
     let own = scene.cluster.members[0].peer_url();
-    assert!(scene.ctl(0, "member list").contains(&own));
+    assert!(scene.cluster.etcdctl(0, "member list").contains(&own));
     scene.grow();
-    assert_eq!(scene.ctl(1, "get k"), "k\nold\n");
+    assert_eq!(scene.cluster.etcdctl(1, "get k"), "k\nold\n");
 }
 
 #[test]
 fn the_log_of_members_with_new_addresses_leads_to_a_cluster() {
     move_both_members(|scene, flag| {
-        let done = scene.with_options("recover", 0, &["--yes"]);
+        let done = scene.cluster.run_with_options(0, "recover", &["--yes"]);
         assert_eq!(done.code, 0, "{done:?}");
         scene.start(0, &[flag]);
     });
@@ -463,7 +437,7 @@ fn a_forced_start_brings_back_members_with_new_addresses() {
 fn move_both_members(start_alone: fn(&mut Scene, &str)) {
     let mut scene = Scene::grown(need!(SUITE, programs::quorate()), 2);
     for member in 0..2 {
-        scene.stop(member);
+        scene.cluster.stop(member).expect("an exit");
         let one = &mut scene.cluster.members[member];
         [one.client, one.peer] = free_ports();
     }
@@ -484,5 +458,8 @@ fn move_both_members(start_alone: fn(&mut Scene, &str)) {
     let done = scene.rejoin(1, &["--set-aside", &initial]);
     assert_eq!(done.code, 3, "{done:?}");
     scene.spawn(1, &[]);
-    assert_eq!(scene.ctl(1, "get k --consistency=s"), "k\nold\n");
+    assert_eq!(
+        scene.cluster.etcdctl(1, "get k --consistency=s"),
+        "k\nold\n"
+    );
 }

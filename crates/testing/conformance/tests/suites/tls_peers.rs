@@ -1,18 +1,13 @@
 //! TLS between members: which connections the peer port accepts, compared between our server and
 //! real etcd, and clusters of both programs with TLS.
 
-use conformance::certs::{Ask, Folder};
-use conformance::ctl::Ctl;
-use conformance::need;
+use conformance::certs::Ask;
+use conformance::cluster::{Cluster, Plan, TIMEOUT};
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, free_ports, http_get};
-use conformance::suite::note;
+use conformance::server::{Launch, Server, free_ports};
 use conformance::tls::{Client, World};
+use conformance::{need, wait};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
-
-/// Time limit for a cluster to serve.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn flags(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
@@ -45,13 +40,11 @@ fn is_heard(client: &Client, at: SocketAddr) -> Result<(), String> {
 
 #[test]
 fn the_same_members_come_in_as_with_etcd() {
-    let mut all = vec![need!("who comes in at the peer port", programs::quorate())];
-    match programs::etcd_reference() {
-        Ok(program) => all.push(program),
-        Err(why) => note(&format!(
-            "the peer port: not compared with real etcd: {why}"
-        )),
-    }
+    let suite = "who comes in at the peer port";
+    let all = [
+        need!(suite, programs::quorate()),
+        need!(suite, programs::etcd_reference()),
+    ];
     let world = World::default();
     let issue = |ask: Ask| world.with(&world.authority.issue(&ask));
     let hosts = |hosts| {
@@ -189,71 +182,41 @@ fn the_same_members_come_in_as_with_etcd() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Three members on this machine that use TLS among each other.
-struct Cluster {
-    members: Vec<Server>,
-    clients: Vec<SocketAddr>,
-    _data: Folder,
+/// Starts three members with TLS on their peer ports. `flags` returns the TLS flags of each.
+fn start(programs: [&Program; 3], flags: impl Fn(usize) -> Vec<String>) -> Cluster {
+    let mut cluster = Plan::new(&programs.map(Clone::clone))
+        .prepare()
+        .expect("three members");
+    for n in 0..3 {
+        cluster[n].peer_scheme = "https";
+        cluster[n].flags = flags(n);
+    }
+    let all = cluster.initial_cluster();
+    for n in 0..3 {
+        cluster[n].set_initial_cluster(&all, "new");
+        cluster.start(n).expect("it starts");
+    }
+    cluster
 }
 
-impl Cluster {
-    /// `flags` returns the additional flags of each member.
-    fn start(programs: [&Program; 3], flags: impl Fn(usize) -> Vec<String>) -> Cluster {
-        let data = Folder::default();
-        let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let (clients, peers): ([u16; 3], [u16; 3]) = (free_ports(), free_ports());
-        let all: Vec<_> = (0..3)
-            .map(|n| format!("m{n}=https://{}", at(peers[n])))
-            .collect();
-        let members = (0..3).map(|n| {
-            let (client, peer) = (at(clients[n]), at(peers[n]));
-            Launch::new(programs[n])
-                .bare()
-                .flags([
-                    format!("--name=m{n}"),
-                    format!("--data-dir={}", data.text(&format!("m{n}"))),
-                    format!("--listen-client-urls=http://{client}"),
-                    format!("--advertise-client-urls=http://{client}"),
-                    format!("--listen-peer-urls=https://{peer}"),
-                    format!("--initial-advertise-peer-urls=https://{peer}"),
-                    format!("--initial-cluster={}", all.join(",")),
-                ])
-                .flags(flags(n))
-                .spawn()
-        });
-        Cluster {
-            members: members.collect(),
-            clients: clients.map(at).to_vec(),
-            _data: data,
-        }
-    }
+#[track_caller]
+fn wait_healthy(cluster: &Cluster, of: &[usize]) {
+    wait::until(TIMEOUT, "healthy members", || {
+        of.iter().all(|n| cluster.is_healthy(*n))
+    });
+}
 
-    fn is_healthy(&self, n: usize) -> bool {
-        http_get(self.clients[n], "/health").is_ok_and(|reply| reply.status == 200)
-    }
-
-    #[track_caller]
-    fn wait_healthy(&self, of: &[usize]) {
-        let begun = Instant::now();
-        while !of.iter().all(|n| self.is_healthy(*n)) {
-            let logs: Vec<_> = self.members.iter().map(Server::log).collect();
-            assert!(begun.elapsed() < TIMEOUT, "{}", logs.join("\n\n"));
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Writes a value through each of these members, and reads it through all of them.
-    #[track_caller]
-    fn exchange(&self, etcdctl: &Program, of: &[usize], value: &str) {
-        let ctl = |n: usize| Ctl::new(etcdctl, self.clients[n].to_string());
-        for writes in of {
-            let key = format!("by-{writes}");
-            let put = ctl(*writes).run(&["put", &key, value]);
-            assert_eq!(put.code, 0, "{put:?}");
-            for reads in of {
-                let get = ctl(*reads).run(&["get", &key, "--print-value-only"]);
-                assert_eq!(get.out.trim_end(), value, "{writes} {reads} {get:?}");
-            }
+/// Writes a value through each of these members, and reads it through all of them.
+#[track_caller]
+fn exchange(cluster: &Cluster, etcdctl: &Program, of: &[usize], value: &str) {
+    let ctl = |n: usize| cluster.ctl(etcdctl, n);
+    for writes in of {
+        let key = format!("by-{writes}");
+        let put = ctl(*writes).run(&["put", &key, value]);
+        assert_eq!(put.code, 0, "{put:?}");
+        for reads in of {
+            let get = ctl(*reads).run(&["get", &key, "--print-value-only"]);
+            assert_eq!(get.out.trim_end(), value, "{writes} {reads} {get:?}");
         }
     }
 }
@@ -268,9 +231,9 @@ fn a_cluster_speaks_tls_and_its_certificates_and_authority_are_replaced() {
     let world = World::default();
     let ca = world.folder.text("ca.pem");
     let closed = ["--peer-client-cert-auth", "--peer-trusted-ca-file", &ca];
-    let mut cluster = Cluster::start([&ours; 3], |_| peer_flags(&world, &ours, &closed));
-    cluster.wait_healthy(&[0, 1, 2]);
-    cluster.exchange(&etcdctl, &[0, 1, 2], "one");
+    let mut cluster = start([&ours; 3], |_| peer_flags(&world, &ours, &closed));
+    wait_healthy(&cluster, &[0, 1, 2]);
+    exchange(&cluster, &etcdctl, &[0, 1, 2], "one");
 
     // Steps of the change: all members trust both authorities; all members get a certificate of the
     // new authority; all members trust only the new one.
@@ -280,9 +243,9 @@ fn a_cluster_speaks_tls_and_its_certificates_and_authority_are_replaced() {
     world.folder.put("ca.pem", new.pem());
     for n in 0..3 {
         cluster.members[n].kill();
-        cluster.members[n].start_without_waiting().expect("again");
-        cluster.wait_healthy(&[0, 1, 2]);
-        cluster.exchange(&etcdctl, &[0, 1, 2], &format!("without {n}"));
+        cluster.start(n).expect("again");
+        wait_healthy(&cluster, &[0, 1, 2]);
+        exchange(&cluster, &etcdctl, &[0, 1, 2], &format!("without {n}"));
     }
 }
 
@@ -297,12 +260,12 @@ fn a_member_that_nobody_vouches_for_is_not_heard() {
     let theirs = World::default();
     let ca = world.folder.text("ca.pem");
     let closed = ["--peer-client-cert-auth", "--peer-trusted-ca-file", &ca];
-    let cluster = Cluster::start([&ours; 3], |n| match n {
+    let cluster = start([&ours; 3], |n| match n {
         2 => peer_flags(&theirs, &ours, &closed),
         _ => peer_flags(&world, &ours, &closed),
     });
-    cluster.wait_healthy(&[0, 1]);
-    cluster.exchange(&etcdctl, &[0, 1], "two");
+    wait_healthy(&cluster, &[0, 1]);
+    exchange(&cluster, &etcdctl, &[0, 1], "two");
     assert!(!cluster.is_healthy(2));
     let log = cluster.members[0].log() + &cluster.members[1].log();
     assert!(
@@ -324,14 +287,14 @@ fn etcd_and_we_are_one_cluster_by_tls_given_or_generated() {
     let closed = ["--peer-client-cert-auth", "--peer-trusted-ca-file", &ca];
     for generated in [false, true] {
         let programs = [&ours, &theirs, &ours];
-        let cluster = Cluster::start(programs, |n| {
+        let cluster = start(programs, |n| {
             if generated {
                 flags(&["--peer-auto-tls"])
             } else {
                 peer_flags(&world, programs[n], &closed)
             }
         });
-        cluster.wait_healthy(&[0, 1, 2]);
-        cluster.exchange(&etcdctl, &[0, 1, 2], "three");
+        wait_healthy(&cluster, &[0, 1, 2]);
+        exchange(&cluster, &etcdctl, &[0, 1, 2], "three");
     }
 }

@@ -27,9 +27,9 @@ impl ApiServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket");
         let authority = Authority::new("kubernetes");
-        hosts.files.put("ca.crt", authority.pem());
-        hosts.files.put("namespace", "prod");
-        hosts.files.put("token", "the-token\n");
+        hosts.cluster.files.put("ca.crt", authority.pem());
+        hosts.cluster.files.put("namespace", "prod");
+        hosts.cluster.files.put("token", "the-token\n");
         hosts.environment = vec![
             ("KUBERNETES_SERVICE_HOST", "127.0.0.1".into()),
             (
@@ -37,7 +37,10 @@ impl ApiServer {
                 listener.local_addr().expect("a port").port().to_string(),
             ),
             ("ETCD_KUBERNETES_STATEFULSET", "db".into()),
-            ("ETCD_KUBERNETES_SERVICE_ACCOUNT_DIR", hosts.files.text("")),
+            (
+                "ETCD_KUBERNETES_SERVICE_ACCOUNT_DIR",
+                hosts.cluster.files.text(""),
+            ),
         ];
         let certified = tls::certified(&authority.issue(&Ask::default()));
         let config = ServerConfig::builder()

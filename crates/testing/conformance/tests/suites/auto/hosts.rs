@@ -1,147 +1,113 @@
-//! Hosts that run `--initial-cluster-state=auto`, and the writes that they have acknowledged.
+//! Operations on ranges of members that run `--initial-cluster-state=auto`, and the writes that
+//! they have acknowledged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use conformance::certs::Folder;
-use conformance::cluster::admin;
+use conformance::cluster::{Cluster, Plan, admin};
+use conformance::ctl::Answer;
 use conformance::programs::Program;
-use conformance::server::{Launch, Server, free_ports, http_get};
+use conformance::server::{free_ports, http_get};
 use conformance::wait;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 pub const LIMIT: Duration = Duration::from_secs(90);
 
-#[derive(Clone, Copy)]
-pub struct Addresses {
-    pub client: SocketAddr,
-    pub peer: SocketAddr,
-    pub metrics: SocketAddr,
-}
-
 pub struct Hosts {
-    pub program: Program,
-    pub at: [Addresses; 5],
+    /// Five members, named like the pods of a StatefulSet.
+    pub cluster: Cluster,
+    pub metrics: [SocketAddr; 5],
     /// The hosts in `--initial-cluster`, and further settings, for the next starts.
     pub listed: Range<usize>,
-    pub state: &'static str,
     pub flags: Vec<String>,
     pub environment: Vec<(&'static str, String)>,
-    pub running: BTreeMap<usize, Server>,
-    pub files: Folder,
     writes: usize,
 }
 
 impl Hosts {
     pub fn new(program: Program, listed: Range<usize>) -> Hosts {
-        let at = std::array::from_fn(|_| {
-            let [client, peer, metrics] =
-                free_ports().map(|port| (Ipv4Addr::LOCALHOST, port).into());
-            Addresses {
-                client,
-                peer,
-                metrics,
-            }
-        });
+        let plan = Plan::new(&vec![program; 5]).flags([
+            "--heartbeat-interval=50",
+            "--election-timeout=500",
+            "--bcrypt-cost=4",
+        ]);
+        let mut cluster = plan.prepare().expect("five members");
+        for (number, member) in cluster.members.iter_mut().enumerate() {
+            member.name = format!("db-{number}");
+        }
         Hosts {
-            program,
-            at,
+            cluster,
+            metrics: free_ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()),
             listed,
-            state: "auto",
             flags: Vec::new(),
             environment: Vec::new(),
-            running: BTreeMap::new(),
-            files: Folder::default(),
             writes: 0,
         }
     }
 
-    pub fn data_dir(&self, host: usize) -> PathBuf {
-        self.files.path(&format!("db-{host}"))
+    /// Gives a host the current settings.
+    fn configure(&mut self, host: usize) {
+        let listed = self
+            .cluster
+            .cluster_of(&Vec::from_iter(self.listed.clone()));
+        let member = &mut self.cluster[host];
+        let state = if member.runs_etcd() { "new" } else { "auto" };
+        member.set_initial_cluster(&listed, state);
+        member.environment.clone_from(&self.environment);
+        member.flags.clone_from(&self.flags);
+        member.flags.push(format!(
+            "--listen-metrics-urls=http://{}",
+            self.metrics[host]
+        ));
     }
 
-    pub fn peer_url(&self, host: usize) -> String {
-        format!("http://{}", self.at[host].peer)
+    /// Runs the server with further flags, which it must reject.
+    pub fn run_to_end(&mut self, host: usize, flags: &[&str]) -> Answer {
+        self.configure(host);
+        self.cluster.run_with_options(host, "", flags)
     }
 
-    /// The host's command line, after the words of `command`.
-    pub fn launch(&self, host: usize, command: &[&str]) -> Launch {
-        let Addresses {
-            client,
-            peer,
-            metrics,
-        } = self.at[host];
-        let entry = |host| format!("db-{host}={}", self.peer_url(host));
-        let cluster: Vec<_> = self.listed.clone().map(entry).collect();
-        let launch = Launch::new(&self.program)
-            .bare()
-            .flags(command.iter().copied())
-            .flags([
-                format!("--name=db-{host}"),
-                format!("--data-dir={}", self.data_dir(host).display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-                format!("--listen-metrics-urls=http://{metrics}"),
-                format!("--initial-cluster={}", cluster.join(",")),
-                format!("--initial-cluster-state={}", self.state),
-                "--heartbeat-interval=50".into(),
-                "--election-timeout=500".into(),
-                "--bcrypt-cost=4".into(),
-            ]);
-        let variables = self.environment.iter();
-        variables.fold(launch.flags(&self.flags), |launch, (name, value)| {
-            launch.environment(name, value)
-        })
+    pub fn recover(&self, host: usize) {
+        let answer = self.cluster.run_with_options(host, "recover --yes", &[]);
+        assert_eq!(answer.code, 0, "{answer:?}");
     }
 
     pub fn start(&mut self, hosts: Range<usize>) {
         for host in hosts {
-            assert!(
-                self.running
-                    .insert(host, self.launch(host, &[]).spawn())
-                    .is_none()
-            );
+            self.configure(host);
+            self.cluster.start(host).expect("it starts");
         }
     }
 
     pub fn kill(&mut self, hosts: Range<usize>) {
-        self.running.retain(|host, _| !hosts.contains(host));
+        hosts.for_each(|host| self.cluster.kill(host));
     }
 
     pub fn wipe(&mut self, hosts: Range<usize>) {
         self.kill(hosts.clone());
-        hosts.for_each(|host| std::fs::remove_dir_all(self.data_dir(host)).expect("a directory"));
+        hosts.for_each(|host| self.cluster.wipe(host).expect("a directory"));
     }
 
     /// Sends SIGTERM to all at once.
     pub fn terminate(&self, hosts: Range<usize>) {
-        for host in hosts {
-            let pid = self.running[&host]
-                .pid()
-                .and_then(|pid| Pid::from_raw(pid as i32));
-            kill_process(pid.expect("it runs"), Signal::TERM).expect("a signal");
-        }
+        hosts.for_each(|host| self.cluster.signal(host, Signal::TERM).expect("it runs"));
     }
 
     pub fn await_exit(&mut self, hosts: Range<usize>) {
         for host in hosts {
-            let mut server = self.running.remove(&host).expect("it was started");
-            wait::until(LIMIT, "the exit", || !server.is_running());
+            self.cluster[host].until_exit();
         }
     }
 
-    pub fn await_log(&self, host: usize, text: &str) {
-        wait::until(LIMIT, text, || self.running[&host].log().contains(text));
+    pub fn await_log(&mut self, host: usize, text: &str) {
+        self.cluster[host].until_logged(text).expect(text);
     }
 
     /// Waits until the host is alive, but not ready for this reason.
     pub fn await_reason(&self, host: usize, reason: &str) {
-        let get = |path| http_get(self.at[host].metrics, path);
+        let get = |path| http_get(self.metrics[host], path);
         wait::until(LIMIT, reason, || {
             get("/readyz").is_ok_and(|reply| reply.status == 503 && reply.body.contains(reason))
                 && get("/livez").is_ok_and(|reply| reply.status == 200)
@@ -152,7 +118,8 @@ impl Hosts {
     pub fn await_ready(&self, hosts: Range<usize>) {
         for host in hosts {
             wait::until(LIMIT, &format!("db-{host} is ready"), || {
-                http_get(self.at[host].client, "/readyz").is_ok_and(|reply| reply.status == 200)
+                http_get(self.cluster.address(host), "/readyz")
+                    .is_ok_and(|reply| reply.status == 200)
             });
         }
     }
@@ -162,17 +129,23 @@ impl Hosts {
     pub fn verify(&mut self, count: usize) -> Vec<u64> {
         self.await_ready(0..count);
         let mut members = wait::for_answer(LIMIT, "the member count", || {
-            admin::member_list(self.at[0].client)
+            admin::member_list(self.cluster.address(0))
                 .ok()
                 .filter(|members| members.len() == count)
         });
         self.writes += 1;
-        let put = || admin::put(self.at[0].client, &self.writes.to_string(), Vec::new());
+        let put = || {
+            admin::put(
+                self.cluster.address(0),
+                &self.writes.to_string(),
+                Vec::new(),
+            )
+        };
         admin::persist(LIMIT, put).expect("a write");
         let expected: BTreeSet<_> = (1..=self.writes)
             .map(|key| key.to_string().into_bytes())
             .collect();
-        for Addresses { client, .. } in &self.at[..count] {
+        for client in &self.cluster.addresses()[..count] {
             let keys = admin::persist(LIMIT, || admin::keys_at(*client, admin::revision(*client)?));
             let keys = keys.expect("a read").into_iter().map(|kv| kv.key.to_vec());
             assert_eq!(keys.collect::<BTreeSet<_>>(), expected);

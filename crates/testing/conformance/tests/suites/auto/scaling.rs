@@ -39,12 +39,17 @@ fn scaling_from_3_to_5_to_1_to_3_keeps_all_writes_and_all_old_volumes() {
     pods.start(1..3);
     pods.await_log(1, "serving peer traffic");
     pods.await_log(2, "serving peer traffic");
-    assert!(admin::put(pods.at[1].client, "stale", Vec::new()).is_err());
+    assert!(admin::put(pods.cluster.address(1), "stale", Vec::new()).is_err());
     pods.start(0..1);
     let new = pods.verify(3);
     for pod in 1..3 {
         assert_ne!(new[pod], old[pod]);
-        assert!(pods.data_dir(pod).join("aside.1/member/wal").exists());
+        assert!(
+            pods.cluster
+                .data_dir(pod)
+                .join("aside.1/member/wal")
+                .exists()
+        );
     }
 }
 
@@ -72,9 +77,11 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     api.scale(1);
     pods.terminate(1..3);
     wait::until(LIMIT, "the leader waits", || {
-        pods.running
-            .values()
-            .any(|pod| pod.log().contains("would have no quorum"))
+        (1..3).any(|pod| {
+            pods.cluster[pod]
+                .last_log()
+                .contains("would have no quorum")
+        })
     });
     pods.start(0..1);
     pods.await_exit(1..3);
@@ -83,7 +90,7 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     pods.start(0..1);
     assert_ne!(pods.verify(1), ids[..1]);
 
-    let copies = (1..=8).map(|number| pods.data_dir(1).join(format!("aside.{number}")));
+    let copies = (1..=8).map(|number| pods.cluster.data_dir(1).join(format!("aside.{number}")));
     copies.for_each(|dir| std::fs::create_dir(dir).expect("a directory"));
     api.scale(2);
     pods.start(1..2);
@@ -91,7 +98,7 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     pods.wipe(0..1);
     pods.start(0..1);
     pods.await_reason(0, "has old data");
-    assert!(pods.data_dir(1).join("member").exists());
+    assert!(pods.cluster.data_dir(1).join("member").exists());
 }
 
 #[test]
@@ -99,7 +106,7 @@ fn a_pod_that_is_lost_as_a_learner_does_not_block_a_replacement() {
     let (mut pods, api, _) = three_pods(need!(SUITE, programs::quorate()));
     api.scale(4);
     api.await_poll();
-    let add = || admin::member_add(pods.at[0].client, &pods.peer_url(3), true);
+    let add = || admin::member_add(pods.cluster.address(0), &pods.cluster[3].peer_url(), true);
     admin::persist(LIMIT, add).expect("a learner");
     pods.wipe(1..2);
     pods.start(1..2);

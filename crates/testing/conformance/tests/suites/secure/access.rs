@@ -27,10 +27,10 @@ pub fn secret(token: &str) -> String {
 fn a_peer_certificate_works_only_on_the_peer_port_and_only_for_its_member() {
     let [one, mut two] = cluster("");
     let (peer, root) = (Identity::peer(&two), one.identity("m/admin"));
-    assert_eq!(peer.status(one.peer, "GET /members"), Some(200));
+    assert_eq!(peer.status(one.peer_socket(), "GET /members"), Some(200));
     let (own, other) = (two.id(), one.id());
     let listed = peer
-        .http(one.peer, "GET /members", "", "")
+        .http(one.peer_socket(), "GET /members", "", "")
         .expect("a response");
     let cluster_id = listed.header("X-Etcd-Cluster-ID").expect("a header");
     let namesake = one.issue(&format!("member-{own}@{cluster_id}"));
@@ -39,7 +39,11 @@ fn a_peer_certificate_works_only_on_the_peer_port_and_only_for_its_member() {
         ["client-ca.crt", "server.pem", "server.pem"],
     );
     for client in [&root, &namesake, &server, &peer.anonymous(&[])] {
-        assert_eq!(peer.showing(client).status(one.peer, "GET /members"), None);
+        assert_eq!(
+            peer.showing(client)
+                .status(one.peer_socket(), "GET /members"),
+            None
+        );
     }
     assert!(peer.is_locked_out(&one));
     assert!(root.anonymous(&[]).is_locked_out(&one));
@@ -48,7 +52,12 @@ fn a_peer_certificate_works_only_on_the_peer_port_and_only_for_its_member() {
         .expect_err("a server certificate names no user");
 
     let status = |target: &str, from: &str| {
-        let reply = peer.http(one.peer, target, &format!("X-Server-From: {from}\r\n"), "");
+        let reply = peer.http(
+            one.peer_socket(),
+            target,
+            &format!("X-Server-From: {from}\r\n"),
+            "",
+        );
         reply.expect("a response").status
     };
     for target in ["POST /raft", "POST /raft/snapshot", "GET /members"] {
@@ -74,7 +83,11 @@ fn a_peer_certificate_works_only_on_the_peer_port_and_only_for_its_member() {
         "GET /version",
     ] {
         for node in [&one, &two] {
-            assert_eq!(peer.status(node.peer, target), Some(403), "{target}");
+            assert_eq!(
+                peer.status(node.peer_socket(), target),
+                Some(403),
+                "{target}"
+            );
         }
     }
 }
@@ -85,7 +98,7 @@ fn a_caller_without_a_certificate_reaches_only_the_join_route_at_a_limited_rate(
     let peer = Identity::peer(&one);
     let caller = peer.anonymous(&[JOIN_PROTOCOL]);
     let hello = caller
-        .http(one.peer, "GET /join", "", "")
+        .http(one.peer_socket(), "GET /join", "", "")
         .expect("a response");
     assert!(
         hello.status == 200 && !hello.body.contains("PRIVATE"),
@@ -98,15 +111,19 @@ fn a_caller_without_a_certificate_reaches_only_the_join_route_at_a_limited_rate(
         "GET /join/../members",
         "PUT /join",
     ] {
-        assert_eq!(caller.status(one.peer, target), Some(401), "{target}");
+        assert_eq!(
+            caller.status(one.peer_socket(), target),
+            Some(401),
+            "{target}"
+        );
     }
     let mixed = peer.anonymous(&["http/1.1", JOIN_PROTOCOL]);
-    assert_eq!(mixed.status(one.peer, "GET /members"), None);
+    assert_eq!(mixed.status(one.peer_socket(), "GET /members"), None);
     let client = one.identity("m/admin").anonymous(&[JOIN_PROTOCOL]);
-    assert_eq!(client.status(one.client, "GET /version"), None);
+    assert_eq!(client.status(one.socket(), "GET /version"), None);
 
     let request = |secret: &str| {
-        let url = format!("https://{}", Node::new(2).peer);
+        let url = format!("https://{}", Member::at(2).peer_socket());
         json!({ "secret": secret, "claim": "c", "name": "n", "peer_url": url, "commit": true })
     };
     for (body, cause) in [
@@ -122,7 +139,7 @@ fn a_caller_without_a_certificate_reaches_only_the_join_route_at_a_limited_rate(
         ),
     ] {
         let reply = caller
-            .http(one.peer, "POST /join", "", &body)
+            .http(one.peer_socket(), "POST /join", "", &body)
             .expect("a response");
         assert!(
             reply.status == 400 && reply.body.contains(cause),
@@ -130,11 +147,11 @@ fn a_caller_without_a_certificate_reaches_only_the_join_route_at_a_limited_rate(
         );
     }
 
-    let status = || caller.status(one.peer, "GET /join");
+    let status = || caller.status(one.peer_socket(), "GET /join");
     wait::until(LIMIT, "the rate limit", || {
         (0..200).any(|_| status() == Some(429))
     });
-    assert_eq!(peer.status(one.peer, "GET /members"), Some(200));
+    assert_eq!(peer.status(one.peer_socket(), "GET /members"), Some(200));
     assert_eq!(one.member_count(), 1);
     wait::until(LIMIT, "the end of the limit", || status() == Some(200));
 }
@@ -153,7 +170,7 @@ fn only_root_manages_tokens_and_certificates_and_the_issuer_chooses_the_names() 
         "etcdctl role get quorate-pki",
     ] {
         one.fails(
-            &format!("{line} {}", one.flags("shop")),
+            &format!("{line} {}", one.client_flags("shop")),
             "permission denied",
         );
     }
@@ -166,7 +183,12 @@ fn only_root_manages_tokens_and_certificates_and_the_issuer_chooses_the_names() 
         let mut body =
             json!({ "command": "cert-issue", "name": "a", "public_key": key, "ttl": 60 });
         body[field] = value;
-        let reply = root.http(one.client, "POST /quorate/pki", headers, &body.to_string());
+        let reply = root.http(
+            one.socket(),
+            "POST /quorate/pki",
+            headers,
+            &body.to_string(),
+        );
         reply.expect("a response").status
     };
     assert_eq!(send("", "hosts", json!(["127.0.0.1"])), 400);
@@ -188,7 +210,7 @@ fn a_client_without_a_certificate_can_be_allowed_and_needs_a_password() {
         .expect("certificates still work");
     one.ctl("user add ann:secret");
     one.ctl("user grant-role ann shop");
-    let flags = format!("--endpoints https://{} --cacert shop/ca.crt", one.client);
+    let flags = format!("--endpoints https://{} --cacert shop/ca.crt", one.socket());
     let put = format!("etcdctl put /shop/a b --dial-timeout 30s {flags}");
     one.ok(&format!("{put} --user ann:secret"));
     one.fails(&format!("{put} --user ann:wrong"), "authentication failed");
@@ -204,7 +226,7 @@ fn a_client_without_a_certificate_can_be_allowed_and_needs_a_password() {
 #[test]
 fn no_ca_key_or_token_secret_is_in_the_data_a_snapshot_a_backup_or_a_log() {
     const MARKER: &str = "a-value-that-the-search-must-find";
-    let [mut one, mut two] = [1, 2].map(Node::new);
+    let [mut one, mut two] = [1, 2].map(Member::at);
     let url = recovery::backup_url(&one);
     let flags = format!("--set ETCD_BACKUP_URL={url} --set ETCD_LOG_LEVEL=debug");
     one.start(&format!("init {flags}"));
@@ -229,7 +251,7 @@ fn no_ca_key_or_token_secret_is_in_the_data_a_snapshot_a_backup_or_a_log() {
     // Backups are compressed, so their restored form is searched too.
     recovery::restore(&one, "--revision 2 --snapshot restored.db");
     for node in [&mut one, &mut two] {
-        let log = node.running().log();
+        let log = node.last_log();
         node.kill();
         node.write("log", log);
     }

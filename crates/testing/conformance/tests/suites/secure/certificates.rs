@@ -5,7 +5,7 @@ use proto::etcdserverpb as pb;
 
 use super::*;
 
-fn states(node: &Node, name: &str) -> String {
+fn states(node: &Member, name: &str) -> String {
     let rows = node.list("cert");
     let rows = rows.iter().filter(|row| row["name"] == name);
     let mut states: Vec<_> = rows.filter_map(|row| row["state"].as_str()).collect();
@@ -27,7 +27,7 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
     }
     one.ok(&format!(
         "etcdctl get --prefix /shared/ {}",
-        one.flags("shop")
+        one.client_flags("shop")
     ));
     for (line, cause) in [
         ("issue shop --role root", "already exists"),
@@ -56,8 +56,8 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
         .expect("it is valid until it expires");
 
     grpc::block_on(async {
-        let connection = second.connect(two.client).await.expect("a connection");
-        let unaffected = other.connect(two.client).await.expect("a connection");
+        let connection = second.connect(two.socket()).await.expect("a connection");
+        let unaffected = other.connect(two.socket()).await.expect("a connection");
         let mut watch = connection.open(grpc::WATCH).await.expect("a stream");
         let create = pb::WatchCreateRequest {
             key: "/shop/a".into(),
@@ -93,14 +93,14 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
 /// `scripts/make-managed-fixture.sh` has written the fixture. The expected states follow the clock.
 #[test]
 fn a_released_managed_directory_still_opens() {
-    let mut one = Node::new(1);
+    let mut one = Member::at(1);
     programs::unpack_fixture("managed-1", &one.path(""));
     let home = one.path("").canonicalize().expect("a directory");
     for name in ["m/etcd.conf", "m/etcdctl.conf"] {
         let text = read(one.path(name))
             .replace("/FIXTURE", home.to_str().expect("UTF-8"))
-            .replace("127.0.0.1:12379", &one.client.to_string())
-            .replace("127.0.0.1:12380", &one.peer.to_string());
+            .replace("127.0.0.1:12379", &one.socket().to_string())
+            .replace("127.0.0.1:12380", &one.peer_socket().to_string());
         one.write(name, text);
     }
     one.start("init");

@@ -7,7 +7,7 @@ use super::*;
 
 /// `write` puts `b` at `/shop/a` with the files in `shop`. It runs at each stage of a CA rotation,
 /// because each TLS library builds the cross-signed chains in its own way.
-fn works_across_a_rotation(write: impl Fn(&Node)) {
+fn works_across_a_rotation(write: impl Fn(&Member)) {
     let [one] = cluster("");
     for step in [
         "issue shop --readwrite /shop/",
@@ -27,7 +27,7 @@ fn issued_files_work_with_etcdctl() {
     works_across_a_rotation(|node| {
         ok(&mut node.tool(
             &etcdctl.path,
-            &format!("put /shop/a b {}", node.flags("shop")),
+            &format!("put /shop/a b {}", node.client_flags("shop")),
         ));
     });
 }
@@ -37,7 +37,7 @@ fn issued_files_work_with_curl() {
     need!(SUITE, Command::new("curl").arg("--version").output());
     works_across_a_rotation(|node| {
         let flags = node
-            .flags("shop")
+            .client_flags("shop")
             .replace(" --cacert", "/v3/kv/put --cacert");
         let mut curl = node.tool("curl", &flags.replace("--endpoints", "-sSf"));
         ok(curl.args(["-d", r#"{"key":"L3Nob3AvYQ==","value":"Yg=="}"#]));
@@ -51,7 +51,7 @@ fn issued_files_work_with_python() {
         ok(node.tool(&python.path, "-B -c").arg(format!(
             "import etcd3; etcd3.client('127.0.0.1', {}, ca_cert='shop/ca.crt', \
              cert_cert='shop/client.crt', cert_key='shop/client.key').put('/shop/a', 'b')",
-            node.client.port()
+            node.socket().port()
         )));
     });
 }
@@ -65,11 +65,15 @@ fn issued_files_work_with_the_go_client() {
         .find(is_installed);
     let go = need!(SUITE, go.ok_or("Go is not installed"));
     works_across_a_rotation(|node| {
-        ok(Command::new(go)
+        // The compilation has no time limit.
+        let output = Command::new(go)
             .args(["run", "-mod=readonly", "-trimpath", "./mtls"])
-            .arg(format!("https://{}", node.client))
+            .arg(format!("https://{}", node.socket()))
             .arg(node.path("shop"))
-            .current_dir(programs::repository().join("crates/testing/conformance/clients/go")));
+            .current_dir(programs::repository().join("crates/testing/conformance/clients/go"))
+            .output()
+            .expect("Go starts");
+        assert!(output.status.success(), "{output:?}");
     });
 }
 
@@ -94,7 +98,7 @@ fn issued_files_work_with_kube_apiserver() {
          --tls-private-key-file=tls.key --token-auth-file=tokens \
          --service-account-issuer=https://127.0.0.1 --service-account-key-file=tls.pem \
          --service-account-signing-key-file=tls.key --service-cluster-ip-range=10.0.0.0/24",
-        one.client
+        one.socket()
     );
     let _server = Process::spawn(&mut one.wrapped("", &program.path, &flags));
     let client = Identity {

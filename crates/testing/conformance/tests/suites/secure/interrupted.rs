@@ -20,15 +20,15 @@ const STEPS: [&str; 9] = [
 ];
 
 /// Kills the command `delay` after `step`, or when it is complete.
-fn kill_at(node: &mut Node, step: &str, delay: Duration) {
+fn kill_at(node: &mut Member, step: &str, delay: Duration) {
     let begun = Instant::now();
     while !node.path("m").join(step).exists() {
-        let log = node.running().log();
+        let log = node.last_log();
         if log.contains(step) || log.contains("is ready at") {
             break;
         }
         assert!(
-            node.running().status().is_none() && begun.elapsed() < LIMIT,
+            node.exit_status().is_none() && begun.elapsed() < LIMIT,
             "{step}"
         );
         std::thread::sleep(Duration::from_micros(200));
@@ -39,7 +39,7 @@ fn kill_at(node: &mut Node, step: &str, delay: Duration) {
 
 fn interrupt_both(step: &str, delay: Duration) {
     println!("kill {delay:?} after {step}");
-    let [mut one, mut two] = [1, 2].map(Node::new);
+    let [mut one, mut two] = [1, 2].map(Member::at);
     one.spawn("init");
     kill_at(&mut one, step, delay);
     assert_has(&one.restart(), "1 voter");
@@ -79,7 +79,7 @@ fn the_same_command_completes_after_a_kill_at_any_time() {
 }
 
 /// Runs `line` on a disk that grows after each failure, so that each write fails in turn.
-fn on_growing_disk(node: &mut Node, line: &str, check: impl Fn()) -> Result<String, String> {
+fn on_growing_disk(node: &mut Member, line: &str, check: impl Fn()) -> Result<String, String> {
     let script =
         "mkdir m && mount -t tmpfs tmpfs m && echo >m/other && echo Done && exec sleep 600";
     let mut holder = Process::spawn(
@@ -88,7 +88,7 @@ fn on_growing_disk(node: &mut Node, line: &str, check: impl Fn()) -> Result<Stri
     );
     holder.until("Done")?;
     node.wrapper = format!("nsenter --mount --wd --target {}", holder.child.id());
-    let resize = |node: &Node, kib: u32| {
+    let resize = |node: &Member, kib: u32| {
         let mut mount = node.wrapped(&node.wrapper, "mount".as_ref(), "-o");
         ok(mount
             .arg(format!("remount,size={kib}k"))
@@ -109,10 +109,10 @@ fn on_growing_disk(node: &mut Node, line: &str, check: impl Fn()) -> Result<Stri
 #[test]
 fn the_same_command_completes_after_a_full_disk() {
     assert_has(
-        &need!(SUITE, on_growing_disk(&mut Node::new(1), "init", || ())),
+        &need!(SUITE, on_growing_disk(&mut Member::at(1), "init", || ())),
         "quorate join",
     );
-    let ([one], mut two) = (cluster(""), Node::new(2));
+    let ([one], mut two) = (cluster(""), Member::at(2));
     let has_quorum = || one.identity("m/admin").put(&one, "a").expect("a quorum");
     let said = on_growing_disk(&mut two, &format!("join {}", one.token()), has_quorum);
     assert_has(&need!(SUITE, said), "2 voters");

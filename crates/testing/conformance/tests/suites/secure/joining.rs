@@ -12,7 +12,7 @@ use super::*;
 
 #[test]
 fn three_commands_create_a_cluster_and_the_same_commands_restart_it() {
-    let mut nodes = [1, 2, 3].map(Node::new);
+    let mut nodes = [1, 2, 3].map(Member::at);
     let [one, two, three] = &mut nodes;
     let said = one.start("init");
     assert_has(&said, "1 voter and tolerates no failure");
@@ -40,8 +40,8 @@ fn three_commands_create_a_cluster_and_the_same_commands_restart_it() {
     let edited = read(two.path("m/etcd.conf")) + "ETCD_MAX_REQUEST_BYTES=5000\n";
     assert_has(&edited, "\nETCD_AUTO_COMPACTION_RETENTION=");
     two.write("m/etcd.conf", &edited);
-    nodes.iter_mut().for_each(Node::kill);
-    nodes.iter_mut().for_each(Node::respawn);
+    nodes.iter_mut().for_each(Member::kill);
+    nodes.iter_mut().for_each(Member::respawn);
     for node in &mut nodes {
         assert_has(&node.ready(), "3 voters");
         assert_eq!(node.ctl("get a"), "a\nb\n");
@@ -57,11 +57,11 @@ fn three_commands_create_a_cluster_and_the_same_commands_restart_it() {
 fn simultaneous_joins_admit_one_machine_for_each_token() {
     let [one] = cluster("");
     let (shared, own) = (one.token(), one.token());
-    let mut nodes = [2, 3, 4].map(Node::new);
+    let mut nodes = [2, 3, 4].map(Member::at);
     for (node, token) in nodes.iter_mut().zip([&shared, &shared, &own]) {
         node.spawn(&format!("join {token}"));
     }
-    let (loser, said) = match nodes.each_mut().map(Node::outcome) {
+    let (loser, said) = match nodes.each_mut().map(Member::outcome) {
         [Err(said), Ok(_), Ok(_)] => (&nodes[0], said),
         [Ok(_), Err(said), Ok(_)] => (&nodes[1], said),
         outcomes => panic!("{outcomes:#?}"),
@@ -74,7 +74,7 @@ fn simultaneous_joins_admit_one_machine_for_each_token() {
 
 #[test]
 fn a_bad_token_or_name_is_refused_with_its_cause_and_changes_nothing() {
-    let [mut one, mut two, mut three] = [1, 2, 3].map(Node::new);
+    let [mut one, mut two, mut three] = [1, 2, 3].map(Member::at);
     one.start("init");
     let foreign = one.token();
     one.kill();
@@ -124,7 +124,7 @@ fn existing_data_and_configuration_are_never_overwritten() {
     let ([one], [mut other]) = (cluster(""), cluster(""));
     let join = format!("join {}", one.token());
     other.kill();
-    let check = |node: &mut Node, lines: &[&str], cause| {
+    let check = |node: &mut Member, lines: &[&str], cause| {
         let before = files(&node.path("m"));
         for line in lines {
             node.refuses(line, cause);
@@ -152,7 +152,7 @@ fn join_mock(listener: &TcpListener, token: &str, shown: &Issued, hello: &Value)
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{hello}",
         hello.len()
     );
-    let (mut node, mut received) = (Node::new(2), String::new());
+    let (mut node, mut received) = (Member::at(2), String::new());
     node.spawn(&format!("join {token}"));
     listener.set_nonblocking(true).expect("an option");
     let status = wait::for_answer(LIMIT, "the end of the join", || {
@@ -164,10 +164,10 @@ fn join_mock(listener: &TcpListener, token: &str, shown: &Issued, hello: &Value)
             // The client may have rejected the handshake.
             let _ = stream.get_mut().write_all(response.as_bytes());
         }
-        node.running().status()
+        node.exit_status()
     });
     assert_eq!(status, 1);
-    [node.running().log(), received]
+    [node.last_log(), received]
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn an_unverified_server_or_one_with_a_wrong_clock_never_receives_the_secret() {
     let [mut one] = cluster("");
     let (token, real) = (one.token(), Identity::peer(&one));
     one.kill();
-    let listener = TcpListener::bind(one.peer).expect("the member's port");
+    let listener = TcpListener::bind(one.peer_socket()).expect("the member's port");
     let stranger = Authority::new("a stranger");
     let forged = stranger.issue(&Ask {
         hosts: &["127.0.0.1"],
@@ -223,7 +223,7 @@ fn an_unverified_server_or_one_with_a_wrong_clock_never_receives_the_secret() {
 
 #[test]
 fn read_replicas_join_and_rejoin_without_a_promotion_and_block_no_voter() {
-    let [mut first, mut one, mut two, mut voter] = [1, 2, 3, 4].map(Node::new);
+    let [mut first, mut one, mut two, mut voter] = [1, 2, 3, 4].map(Member::at);
     first.start("init");
     first.ctl("put a b");
     for replica in [&mut one, &mut two] {
@@ -247,14 +247,10 @@ fn read_replicas_join_and_rejoin_without_a_promotion_and_block_no_voter() {
 #[ignore = "a long form; see scripts/long-tests.sh"]
 fn with_a_witness_a_third_member_is_refused_and_a_lost_one_is_replaced() {
     let store = conformance::witness::Store::quorate();
-    let ([first, second], mut third) = (cluster(""), Node::new(3));
+    let ([first, second], mut third) = (cluster(""), Member::at(3));
     first.ok(&format!("witness add {} --dir m", store.url()));
     third.spawn(&format!("join {}", first.token()));
-    let refusal = third
-        .process
-        .as_mut()
-        .expect("it runs")
-        .until("witness remove");
+    let refusal = third.until_logged("witness remove");
     refusal.expect("the next step");
     assert_eq!(first.member_count(), 2);
 

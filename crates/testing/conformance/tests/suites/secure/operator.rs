@@ -33,9 +33,9 @@ const ACTIONS: [Action; 8] = [
 struct World {
     dice: Dice,
     /// The first one is the subject of the next action.
-    nodes: Vec<Node>,
+    nodes: Vec<Member>,
     /// Machines that have left, with what remains in their directories.
-    spare: Vec<Node>,
+    spare: Vec<Member>,
     client_dir: tempfile::TempDir,
     revoked: Vec<Identity>,
     written: Vec<String>,
@@ -59,14 +59,17 @@ impl World {
         }
         let count = self.nodes.len();
         self.nodes.swap(0, self.dice.below(count as u64) as usize);
-        println!("{action:?} at {}, one of {count}", self.nodes[0].peer);
+        println!(
+            "{action:?} at {}, one of {count}",
+            self.nodes[0].peer_socket()
+        );
         match action {
             Join if count > 3 => self.act(Leave),
             Join => {
                 let mut node = self
                     .spare
                     .pop()
-                    .unwrap_or_else(|| Node::new(count as u8 + 1));
+                    .unwrap_or_else(|| Member::at(count as u8 + 1));
                 node.join(&self.nodes[0]);
                 self.nodes.push(node);
             }
@@ -78,17 +81,17 @@ impl World {
             }
             Kill => {
                 let killed = &mut self.nodes[..=self.dice.below(count as u64) as usize];
-                killed.iter_mut().for_each(Node::respawn);
+                killed.iter_mut().for_each(Member::respawn);
                 killed.iter_mut().for_each(|node| drop(node.ready()));
             }
             WipeAndRejoin => {
-                let line = format!("rejoin --endpoints https://{}", self.nodes[1].client);
+                let line = format!("rejoin --endpoints https://{}", self.nodes[1].socket());
                 self.nodes[0].kill();
                 self.nodes[0].delete("m/data");
                 self.nodes[0].rejoin(&line);
             }
             Recover => {
-                self.nodes.iter_mut().for_each(Node::kill);
+                self.nodes.iter_mut().for_each(Member::kill);
                 let line = recovery::recover(&mut self.nodes[0]);
                 self.nodes[1..]
                     .iter_mut()

@@ -2,13 +2,13 @@
 
 use super::*;
 
-pub fn backup_url(node: &Node) -> String {
+pub fn backup_url(node: &Member) -> String {
     fs::create_dir_all(node.path("backups")).expect("a directory");
     format!("file://{}", node.path("backups").display())
 }
 
 /// Restores as soon as the node's repository has the requested point.
-pub fn restore(node: &Node, flags: &str) {
+pub fn restore(node: &Member, flags: &str) {
     let line = format!("backup restore --from {} {flags}", backup_url(node));
     wait::until(LIMIT, &line, || {
         run(node.quorate(&line).arg("--dry-run")).code == 0
@@ -17,7 +17,7 @@ pub fn restore(node: &Node, flags: &str) {
 }
 
 /// Recovers and starts a stopped member. Returns the printed command for the others.
-pub fn recover(node: &mut Node) -> String {
+pub fn recover(node: &mut Member) -> String {
     let said = node.ok("recover --yes --dir m");
     assert_has(&said, "What may be lost");
     assert_has(&node.restart(), "1 voter");
@@ -36,7 +36,7 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     two.fails("recover --yes --dir m", "a quorum is alive");
     [&mut one, &mut two, &mut three]
         .into_iter()
-        .for_each(Node::kill);
+        .for_each(Member::kill);
     let (data, conf) = (files(&two.path("m/data")), read(two.path("m/etcd.conf")));
     assert_has(&two.ok("recover --dry-run --dir m"), "from its own data");
     two.fails("recover --dir m", "--yes");
@@ -52,7 +52,7 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     assert_eq!(two.member_count(), 1);
     let former = Identity::peer(&one);
     assert_eq!(
-        former.status(two.peer, "POST /members/promote/1"),
+        former.status(two.peer_socket(), "POST /members/promote/1"),
         Some(412)
     );
 
@@ -72,7 +72,7 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
 
 #[test]
 fn a_backup_is_restored_into_a_cluster_with_new_cas() {
-    let [mut one, mut two] = [1, 2].map(Node::new);
+    let [mut one, mut two] = [1, 2].map(Member::at);
     one.start(&format!("init --set ETCD_BACKUP_URL={}", backup_url(&one)));
     let (shop, token) = (one.issue("shop"), one.token());
     one.ctl("put /shop/a b");
@@ -87,7 +87,7 @@ fn a_backup_is_restored_into_a_cluster_with_new_cas() {
     two.join(&one);
     two.ok("cert issue shop --dir m");
     assert_eq!(
-        two.ok(&format!("etcdctl get /shop/a {}", two.flags("shop"))),
+        two.ok(&format!("etcdctl get /shop/a {}", two.client_flags("shop"))),
         "/shop/a\nb\n"
     );
 }
@@ -97,7 +97,7 @@ fn etcd_runs_with_the_same_configuration_and_certificates_after_a_rollback() {
     let etcd = need!(SUITE, programs::etcd_reference());
     // This saves the downgrade steps from 3.7.
     let version = "--set ETCD_VERSION_FOR_PEERS=3.5";
-    let ([one], mut two) = (cluster(version), Node::new(2));
+    let ([one], mut two) = (cluster(version), Member::at(2));
     two.start(&format!("join {} {version}", one.token()));
     let (shop, revoked) = (two.issue("shop"), two.issue("revoked"));
     two.ok("cert revoke revoked --dir m");
@@ -106,13 +106,12 @@ fn etcd_runs_with_the_same_configuration_and_certificates_after_a_rollback() {
     wait::until(LIMIT, "the CRL", || {
         read(nodes[0].path("m/pki/revoked.json")) != "{}"
     });
-    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Member::kill);
     for node in &mut nodes {
         node.ok("migrate back --data-dir m/data --to 3.5");
         let mut shell = node.wrapped("", "sh".as_ref(), "-ac");
-        node.process = Some(Process::spawn(
-            shell.arg(r#". m/etcd.conf; exec "$0""#).arg(&etcd.path),
-        ));
+        shell.arg(r#". m/etcd.conf; exec "$0""#).arg(&etcd.path);
+        node.spawn_command(&mut shell).expect("etcd starts");
     }
     for node in &nodes {
         wait::until(LIMIT, "etcd", || shop.put(node, "/shop/a").is_ok());
@@ -123,7 +122,7 @@ fn etcd_runs_with_the_same_configuration_and_certificates_after_a_rollback() {
         );
         assert!(revoked.is_locked_out(node));
     }
-    nodes.iter_mut().for_each(Node::respawn);
+    nodes.iter_mut().for_each(Member::respawn);
     for node in &mut nodes {
         node.ready();
         assert_eq!(node.list("cert").len(), 2, "etcd has kept the records");

@@ -56,7 +56,7 @@ impl Writer {
     }
 }
 
-fn until_renewed(nodes: &[Node]) {
+fn until_renewed(nodes: &[Member]) {
     let names = ["m/pki/peer.pem", "m/pki/server.pem", "m/admin/client.crt"];
     let paths = nodes
         .iter()
@@ -70,7 +70,7 @@ fn until_renewed(nodes: &[Node]) {
 fn renew_and_rotate_under_load(lifetime: &str, renewals: usize) {
     // An election on a busy machine would fail requests too.
     let timing = "--set ETCD_ELECTION_TIMEOUT=5000";
-    let mut nodes = [1, 2, 3].map(Node::new);
+    let mut nodes = [1, 2, 3].map(Member::at);
     nodes[0].start(&format!("init --cert-lifetime {lifetime} {timing}"));
     for index in 1..3 {
         let token = nodes[0].token();
@@ -80,7 +80,7 @@ fn renew_and_rotate_under_load(lifetime: &str, renewals: usize) {
     let old = one.issue("shop");
     let writers = nodes.iter().flat_map(|node| {
         assert_eq!(node.list("cert").len(), 1);
-        [one.path("shop"), node.path("m/admin")].map(|dir| Writer::start(dir, node.client))
+        [one.path("shop"), node.path("m/admin")].map(|dir| Writer::start(dir, node.socket()))
     });
     let writers: Vec<_> = writers.collect();
     for round in 0..renewals {
@@ -120,13 +120,14 @@ fn no_request_fails_during_ten_renewals_of_one_minute_certificates() {
 
 #[test]
 fn members_renew_without_a_quorum_after_all_were_off_past_the_expiry() {
-    let mut nodes: [Node; 2] = cluster("--cert-lifetime 10s");
+    let mut nodes: [Member; 2] = cluster("--cert-lifetime 10s");
     nodes[0].ctl("put a b");
-    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Member::kill);
     let (root, peer) = (nodes[0].identity("m/admin"), Identity::peer(&nodes[1]));
     outlast(10);
     nodes[0].respawn();
-    let is_served = || Identity::peer(&nodes[0]).status(nodes[0].peer, "GET /version") == Some(200);
+    let is_served =
+        || Identity::peer(&nodes[0]).status(nodes[0].peer_socket(), "GET /version") == Some(200);
     wait::until(LIMIT, "a valid certificate", is_served);
     until_renewed(&nodes[..1]);
     until_renewed(&nodes[..1]);
@@ -134,7 +135,7 @@ fn members_renew_without_a_quorum_after_all_were_off_past_the_expiry() {
         is_served(),
         "the certificate of the start has been replaced"
     );
-    assert_eq!(peer.status(nodes[0].peer, "GET /version"), None);
+    assert_eq!(peer.status(nodes[0].peer_socket(), "GET /version"), None);
     nodes[1].respawn();
     for node in &mut nodes {
         node.ready();

@@ -28,17 +28,8 @@ fn quorate(line: &str) -> Answer {
 
 /// Runs a command that takes a member's options.
 fn offline(pair: &Pair, member: usize, line: &str) -> Answer {
-    let one = &pair.cluster.members[member];
-    let (client, peer) = (one.socket(), one.peer_url());
-    quorate(&format!(
-        "{line} --name={} --data-dir={} --initial-cluster={} {} \
-         --listen-client-urls=http://{client} --advertise-client-urls=http://{client} \
-         --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}",
-        one.name,
-        one.data_dir().display(),
-        pair.cluster.initial_cluster(),
-        pair.store.flags().join(" ")
-    ))
+    let members = format!("--initial-cluster={}", pair.cluster.initial_cluster());
+    pair.cluster.run_with_options(member, line, &[&members])
 }
 
 #[track_caller]
@@ -51,13 +42,6 @@ fn says(answer: &Answer, code: i32, part: &str) {
 fn status(pair: &Pair, member: usize, code: i32, kinds: &[&str]) {
     let endpoint = pair.cluster.address(member).to_string();
     crate::status::expect(&ours(), &endpoint, code, kinds);
-}
-
-fn ctl(pair: &Pair, member: usize, line: &str) -> Answer {
-    quorate(&format!(
-        "etcdctl --endpoints={} {line}",
-        pair.cluster.address(member)
-    ))
 }
 
 /// Kills the follower, and writes the key `alone`. Returns the survivor and the stale member.
@@ -91,7 +75,7 @@ fn status_explains_each_stage_of_an_outage() {
     pair.add_witness();
     status(&pair, 0, 0, &[]);
     pair.wait_status(0, "Tolerates 1 member failure");
-    assert_eq!(ctl(&pair, 0, "member list").out.lines().count(), 2);
+    assert_eq!(pair.try_etcdctl(0, "member list").out.lines().count(), 2);
 
     let (survivor, stale) = lose_follower(&mut pair);
     status(&pair, survivor, 1, &["only-one-copy", "member-unreachable"]);
@@ -103,11 +87,7 @@ fn status_explains_each_stage_of_an_outage() {
         assert_eq!(reply.status, 503, "{path}");
         assert!(reply.body.contains("missed writes"), "{}", reply.body);
     }
-    let read = ctl(
-        &pair,
-        stale,
-        "get alone --consistency=s --command-timeout=1s",
-    );
+    let read = pair.try_etcdctl(stale, "get alone --consistency=s --command-timeout=1s");
     assert_ne!(read.code, 0, "{read:?}");
     pair.cluster.start(survivor).unwrap();
     assert!(pair.has(stale, "alone"));
@@ -157,7 +137,7 @@ fn a_restarted_survivor_serves_dns_and_its_backups_restore_without_the_witness()
         200
     );
     says(
-        &ctl(&pair, survivor, "put services/web/1 10.0.0.1:80"),
+        &pair.try_etcdctl(survivor, "put services/web/1 10.0.0.1:80"),
         0,
         "OK",
     );
@@ -212,7 +192,13 @@ fn rejoin_keeps_the_witness_and_other_commands_name_the_first_step() {
     let third = pair.cluster.add_unstarted();
     pair.wait_protected();
     says(&offline(&pair, third, "rejoin"), 1, "witness remove");
-    assert_eq!(ctl(&pair, survivor, "member list").out.lines().count(), 2);
+    assert_eq!(
+        pair.try_etcdctl(survivor, "member list")
+            .out
+            .lines()
+            .count(),
+        2
+    );
     pair.wait_protected();
     pair.cluster.kill(survivor);
     assert!(pair.has(lost, "alone"));
@@ -279,7 +265,7 @@ fn a_forced_start_retires_the_witness_and_recover_says_when_it_cannot() {
 fn an_outage_is_explained_although_no_login_succeeds() {
     let mut pair = Pair::start(Store::quorate(), &["--bcrypt-cost=4"]);
     for line in ["user add root:secret", "auth enable"] {
-        says(&ctl(&pair, 0, line), 0, "");
+        says(&pair.try_etcdctl(0, line), 0, "");
     }
     let (leader, follower) = pair.wait_protected();
     pair.store.pause();

@@ -1,0 +1,99 @@
+//! Commands with a time limit, and background processes that end with the test.
+
+use crate::ctl::Answer;
+use crate::server::shell_status;
+use crate::wait;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+use tempfile::NamedTempFile;
+
+/// Time limit for a process to print a text or to exit.
+pub const LIMIT: Duration = Duration::from_secs(120);
+
+/// Runs a command to its end. After [`LIMIT`] it is killed, and its exit code is -1.
+pub fn run(command: &mut Command) -> Answer {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    finish(command.spawn().expect("the command starts"), LIMIT)
+}
+
+/// The standard output of a command that must succeed.
+#[track_caller]
+pub fn ok(command: &mut Command) -> String {
+    let answer = run(command);
+    assert_eq!(answer.code, 0, "{command:?}: {answer:?}");
+    answer.out
+}
+
+/// Collects the output of a process, and kills it after `limit`.
+pub(crate) fn finish(child: Child, limit: Duration) -> Answer {
+    let pid = Pid::from_child(&child);
+    let (ended, watchdog) = channel::<()>();
+    std::thread::spawn(move || {
+        // The code below has not reaped the process yet, so the id is still its own.
+        if watchdog.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    });
+    let output = child.wait_with_output().expect("the command ends");
+    drop(ended);
+    output.into()
+}
+
+/// Splits a command line at spaces. Other white space stays in its word.
+pub fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(' ').filter(|word| !word.is_empty())
+}
+
+/// A background process, which is killed with SIGKILL when it is dropped.
+pub struct Process {
+    pub child: Child,
+    log: NamedTempFile,
+}
+
+impl Process {
+    pub fn spawn(command: &mut Command) -> Process {
+        let log = NamedTempFile::new().expect("a file");
+        let file = || log.as_file().try_clone().expect("a descriptor");
+        let child = command
+            .stdout(file())
+            .stderr(file())
+            .spawn()
+            .expect("it starts");
+        Process { child, log }
+    }
+
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.log).expect("a log")).into_owned()
+    }
+
+    pub fn status(&mut self) -> Option<i32> {
+        self.child.try_wait().expect("a status").map(shell_status)
+    }
+
+    /// The output once it has `text`. `Err`: the process has ended without it.
+    #[track_caller]
+    pub fn until(&mut self, text: &str) -> Result<String, String> {
+        wait::for_answer(LIMIT, text, || match (self.status(), self.log()) {
+            (_, log) if log.contains(text) => Some(Ok(log)),
+            (status, log) => status.map(|_| Err(log)),
+        })
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<_> = log.lines().collect();
+            eprintln!(
+                "--- output:\n{}",
+                lines[lines.len().saturating_sub(15)..].join("\n")
+            );
+        }
+    }
+}
