@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use prost::Message;
+use proto::etcdserverpb as pb;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -95,6 +96,15 @@ impl From<h2::Error> for Failure {
     }
 }
 
+/// A put without options.
+pub fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..Default::default()
+    }
+}
+
 /// Runs `test` on a runtime of its own. The suites themselves are plain threads.
 pub fn block_on<T>(test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -151,6 +161,16 @@ impl Grpc {
     pub fn with_token(mut self, token: &str) -> Grpc {
         self.token = Some(token.to_owned());
         self
+    }
+
+    /// Puts a key.
+    pub async fn put(
+        &self,
+        key: &str,
+        value: impl AsRef<[u8]>,
+    ) -> Result<pb::PutResponse, Failure> {
+        let request = put_request(key.to_owned(), value.as_ref().to_vec());
+        self.call(PUT, &request).await
     }
 
     /// A unary call.

@@ -9,7 +9,6 @@ use crate::certs::Issued;
 use crate::cluster::{Member, TIMEOUT};
 use crate::grpc::{self, Failure, Grpc};
 use crate::server::{HttpReply, parse_reply};
-use proto::etcdserverpb as pb;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -125,7 +124,7 @@ impl Identity {
 
     /// Writes a key over a new connection.
     pub fn put(&self, member: &Member, key: &str) -> Result<(), Failure> {
-        grpc::block_on(async { put(&self.connect(member.socket()).await?, key).await })
+        grpc::block_on(async { self.connect(member.socket()).await?.put(key, "").await }).map(drop)
     }
 
     /// Whether the member, which must be running, closes the connection without a response.
@@ -136,12 +135,4 @@ impl Identity {
             .status(member.socket(), "GET /version")
             .is_none()
     }
-}
-
-pub async fn put(connection: &Grpc, key: &str) -> Result<(), Failure> {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    connection.call(grpc::PUT, &request).await
 }

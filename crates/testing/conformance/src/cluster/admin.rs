@@ -55,12 +55,11 @@ pub fn revision(address: SocketAddr) -> Result<i64, Failure> {
 
 /// Puts a key.
 pub fn put(address: SocketAddr, key: &str, value: Vec<u8>) -> Result<(), Failure> {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    call(address, grpc::PUT, &request)
+    call(
+        address,
+        grpc::PUT,
+        &grpc::put_request(key.to_owned(), value),
+    )
 }
 
 /// The value of a key, by a linearizable read.

@@ -39,11 +39,7 @@ fn run(server: &Server, requests: impl IntoIterator<Item = Request>) -> Vec<pb::
 }
 
 fn put(key: String, value: String) -> Request {
-    Request::RequestPut(pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    })
+    Request::RequestPut(grpc::put_request(key, value))
 }
 
 fn replace(key: String) -> pb::PutRequest {

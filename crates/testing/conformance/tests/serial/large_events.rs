@@ -41,7 +41,12 @@ fn a_large_deletion_with_previous_values_is_one_revision_and_needs_little_memory
             prev_kv: false,
         };
         call(&server, grpc::DELETE_RANGE, &deletion).await;
-        call(&server, grpc::PUT, &put("k".into(), "later".into())).await;
+        call(
+            &server,
+            grpc::PUT,
+            &grpc::put_request("k".into(), "later".into()),
+        )
+        .await;
 
         let (events, sizes) = revision(&mut whole).await;
         assert_eq!(sizes.len(), 1);
@@ -81,7 +86,7 @@ fn filled(program: &programs::Program) -> Server {
     for first in (0..KEYS).step_by(PUTS_AT_ONCE) {
         let puts = (first..first + PUTS_AT_ONCE).map(|number| {
             let pair = pair(number);
-            let request = Some(Request::RequestPut(put(pair.key, pair.value)));
+            let request = Some(Request::RequestPut(grpc::put_request(pair.key, pair.value)));
             pb::RequestOp { request }
         });
         let txn = pb::TxnRequest {
@@ -104,14 +109,6 @@ fn pair(number: usize) -> KeyValue {
         mod_revision: revision,
         version: 1,
         lease: 0,
-    }
-}
-
-fn put(key: bytes::Bytes, value: bytes::Bytes) -> pb::PutRequest {
-    pb::PutRequest {
-        key,
-        value,
-        ..Default::default()
     }
 }
 

@@ -31,11 +31,10 @@ fn key(number: u64) -> String {
 /// Puts every `step`th of the values, a hundred at a time.
 fn put(member: SocketAddr, count: u64, step: u64) {
     let put = |number| pb::RequestOp {
-        request: Some(Request::RequestPut(pb::PutRequest {
-            key: key(number).into(),
-            value: pod(number, BYTES).into(),
-            ..Default::default()
-        })),
+        request: Some(Request::RequestPut(grpc::put_request(
+            key(number),
+            pod(number, BYTES),
+        ))),
     };
     let call = |caller: u64| {
         for first in (caller * 100 * step..count).step_by((CALLERS * 100 * step) as usize) {

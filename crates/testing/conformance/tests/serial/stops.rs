@@ -13,12 +13,7 @@ const SUITE: &str = "stops";
 /// Puts a key. Returns the answer and its duration.
 async fn put(member: &Grpc) -> (Result<pb::PutResponse, Failure>, Duration) {
     let begun = Instant::now();
-    let request = pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        ..Default::default()
-    };
-    let outcome = member.call(grpc::PUT, &request).await;
+    let outcome = member.put("k", "v").await;
     (outcome, begun.elapsed())
 }
 

@@ -73,11 +73,7 @@ async fn guarded(quorate: &Program) -> Guarded {
 }
 
 fn put(key: &'static str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: "2".into(),
-        ..Default::default()
-    }
+    grpc::put_request(key, "2")
 }
 
 fn txn(success: Vec<Request>) -> pb::TxnRequest {

@@ -57,6 +57,13 @@ impl Place {
         })
     }
 
+    /// The variables of a member that uploads to this repository.
+    fn environment(&self) -> Vec<(&'static str, String)> {
+        let mut variables = self.variables.clone();
+        variables.push(("ETCD_BACKUP_URL", self.url.clone()));
+        variables
+    }
+
     fn ctl(&self, server: &Server) -> Ctl {
         Ctl::ours(&self.quorate, server.address())
     }

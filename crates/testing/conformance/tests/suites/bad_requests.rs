@@ -115,7 +115,7 @@ fn senseless_requests_are_refused_in_etcds_words() {
 async fn fill(server: &Server) -> (Vec<(Bytes, Bytes, i64)>, i64) {
     let connection = Grpc::connect(server.socket()).await.expect("a connection");
     for (key, value) in [("k1", "x"), ("k2", "y"), ("k3", "z")] {
-        put(&connection, key, value).await.expect("a plain put");
+        connection.put(key, value).await.expect("a plain put");
     }
     everything(&connection).await
 }
@@ -570,7 +570,7 @@ fn gaps_in_the_framing_are_refused_without_waiting_or_allocating() {
     );
     block_on(async {
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
-        put(&connection, "k", "v").await.expect("a put");
+        connection.put("k", "v").await.expect("a put");
         let before = server.resident_kib().expect("it runs");
         // A message with a length of 4 GiB, of which two bytes arrive. The server rejects it at the
         // header, or at the end of the stream.
@@ -613,7 +613,8 @@ fn gaps_in_the_framing_are_refused_without_waiting_or_allocating() {
             after < before + 64 * 1024,
             "resident memory went from {before} to {after} KiB"
         );
-        put(&connection, "k", "w")
+        connection
+            .put("k", "w")
             .await
             .expect("the connection still works");
     });
@@ -626,11 +627,12 @@ fn poison_for_real_etcd_survives_a_restart() {
     let mut server = Server::start(&program);
     block_on(async {
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
-        put(&connection, "k1", "v").await.expect("a put");
+        connection.put("k1", "v").await.expect("a put");
         for case in txn_cases().into_iter().chain(other_cases()) {
             let _ = connection.call_bytes(case.path, case.request.into()).await;
         }
-        put(&connection, "k2", "still here")
+        connection
+            .put("k2", "still here")
             .await
             .expect("it goes on");
     });
@@ -653,7 +655,7 @@ fn odd_watch_requests_cancel_that_watch_and_not_the_stream() {
     );
     block_on(async {
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
-        put(&connection, "k", "1").await.expect("a put");
+        connection.put("k", "1").await.expect("a put");
         let mut stream = connection.open(grpc::WATCH).await.expect("a stream");
         let mut ask = async |create: pb::WatchCreateRequest| {
             let request = pb::WatchRequest {
@@ -732,7 +734,7 @@ fn odd_watch_requests_cancel_that_watch_and_not_the_stream() {
             })
             .await
             .expect("sent");
-        put(&connection, "k", "2").await.expect("a put");
+        connection.put("k", "2").await.expect("a put");
         let mut told = Vec::new();
         while told.len() < 2 {
             let response: pb::WatchResponse = stream
@@ -749,19 +751,6 @@ fn odd_watch_requests_cancel_that_watch_and_not_the_stream() {
             "both live watches see the put"
         );
     });
-}
-
-async fn put(
-    connection: &Grpc,
-    key: &'static str,
-    value: &'static str,
-) -> Result<pb::PutResponse, Failure> {
-    let request = pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    connection.call(grpc::PUT, &request).await
 }
 
 /// All keys with their revisions, and the store's revision.

@@ -107,11 +107,7 @@ fn put_request(key: &str, value: &str) -> pb::PutRequest {
 
 /// Returns the revision.
 async fn put(client: &Grpc, key: &str, value: &str) -> i64 {
-    let request = pb::PutRequest {
-        prev_kv: false,
-        ..put_request(key, value)
-    };
-    let answer: pb::PutResponse = client.call(grpc::PUT, &request).await.expect("a put");
+    let answer = client.put(key, value).await.expect("a put");
     answer.header.expect("a header").revision
 }
 

@@ -18,11 +18,7 @@ const QUOTA: &str = "--quota-backend-bytes=8000000";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 fn put(member: SocketAddr, key: &str) -> Result<pb::PutResponse, Failure> {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'v'; 100_000].into(),
-        ..Default::default()
-    };
+    let request = grpc::put_request(key.to_owned(), vec![b'v'; 100_000]);
     admin::call(member, grpc::PUT, &request)
 }
 
@@ -87,11 +83,7 @@ fn without_room_only_new_data_is_rejected_until_there_is_room_again() {
 type Write = fn(SocketAddr, usize, usize) -> Result<(), Failure>;
 
 fn put_of(turn: usize, bytes: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: format!("k{turn}").into(),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    }
+    grpc::put_request(format!("k{turn}"), vec![b'v'; bytes])
 }
 
 fn by_put(member: SocketAddr, turn: usize, bytes: usize) -> Result<(), Failure> {

@@ -22,18 +22,19 @@ struct Scene {
     cluster: Cluster,
     /// The number of values, and the size of each.
     values: (u64, usize),
-    flags: &'static [&'static str],
 }
 
 impl Scene {
-    fn new(program: &Program, values: (u64, usize), flags: &'static [&'static str]) -> Scene {
+    fn new(program: &Program, values: (u64, usize), flags: &[&str]) -> Scene {
         let mut cluster = Cluster::unstarted(program, 3);
-        cluster.bootstrap(flags);
+        for member in &mut cluster.members {
+            member.flags = flags.iter().map(ToString::to_string).collect();
+        }
+        cluster.form().expect("a cluster");
         let scene = Scene {
             program: program.clone(),
             cluster,
             values,
-            flags,
         };
         (0..values.0).for_each(|number| scene.put(number));
         (0..3).for_each(|member| scene.has_all(member));
@@ -55,17 +56,6 @@ impl Scene {
         for (number, kv) in (0..).zip(keys) {
             assert!(kv.value == noise(number, self.values.1), "value {number}");
         }
-    }
-
-    fn stop(&mut self, member: usize) {
-        self.cluster.signal(member, Signal::TERM).expect("running");
-        self.cluster.wait_end(member).expect("an exit");
-    }
-
-    fn start(&mut self, member: usize) {
-        let initial = format!("--initial-cluster={}", self.cluster.initial_cluster());
-        let flags = [&[initial.as_str()], self.flags].concat();
-        self.cluster.start_with(member, &flags);
     }
 
     /// The first file of a member whose path has this part.
@@ -101,7 +91,9 @@ impl Scene {
     }
 
     fn start_all_to_repair_one_file(&mut self) {
-        (0..3).for_each(|member| self.start(member));
+        (0..3).for_each(|member| {
+            self.cluster.start(member).expect("it starts");
+        });
         for member in 0..3 {
             self.cluster.wait_ready(member).expect("ready");
             self.has_all(member);
@@ -130,13 +122,13 @@ fn flip(path: &Path, at: u64) {
 fn a_flipped_byte_on_every_member_stops_none() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
     for member in 0..3 {
-        scene.stop(member);
+        scene.cluster.stop(member).expect("an exit");
         scene.damage_value(member, "/seg-", 3 + 7 * member as u64);
         assert_eq!(scene.verify(member), Some(1));
     }
     scene.start_all_to_repair_one_file();
     for member in 0..3 {
-        scene.stop(member);
+        scene.cluster.stop(member).expect("an exit");
         assert_eq!(scene.verify(member), Some(0));
     }
 }
@@ -145,7 +137,7 @@ fn a_flipped_byte_on_every_member_stops_none() {
 fn headers_and_footers_need_no_other_member() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
     for member in 0..3 {
-        scene.stop(member);
+        scene.cluster.stop(member).expect("an exit");
         let sealed = scene.file(member, "/seg-").expect("a segment");
         let length = std::fs::metadata(&sealed).expect("a file").len();
         flip(&sealed, [9, length - 1, length - 200][member]);
@@ -161,10 +153,12 @@ fn headers_and_footers_need_no_other_member() {
 fn a_record_without_a_sound_copy_stops_the_member_that_needs_it() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
     for member in 0..3 {
-        scene.stop(member);
+        scene.cluster.stop(member).expect("an exit");
         scene.damage_value(member, "/seg-", 5);
     }
-    (0..3).for_each(|member| scene.start(member));
+    (0..3).for_each(|member| {
+        scene.cluster.start(member).expect("it starts");
+    });
     (0..3).for_each(|member| scene.cluster.wait_ready(member).expect("ready"));
     assert!(admin::keys_at(scene.cluster.members[2].socket(), 0).is_err());
     assert_eq!(scene.cluster.wait_end(2).expect("an exit"), 1);
@@ -179,8 +173,8 @@ fn the_scrub_finds_damage_that_no_client_reads() {
     let flags = &["--scrub-interval=1s"];
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, flags);
     // The stop puts everything into the store.
-    scene.stop(2);
-    scene.start(2);
+    scene.cluster.stop(2).expect("an exit");
+    scene.cluster.start(2).expect("it starts");
     scene.cluster.wait_ready(2).expect("ready");
     scene.damage_value(2, "/seg-", 17);
     scene.wait_repaired(2, 1);
@@ -189,7 +183,7 @@ fn the_scrub_finds_damage_that_no_client_reads() {
     let socket = scene.cluster.members[2].socket();
     assert!(metric(socket, "quorate_scrub_passes_total") > 0);
     assert!(metric(socket, "quorate_scrub_bytes_total") > 200_000);
-    scene.stop(2);
+    scene.cluster.stop(2).expect("an exit");
     assert_eq!(scene.verify(2), Some(0));
 }
 
@@ -212,12 +206,12 @@ fn a_start_repairs_what_it_would_have_to_reject() {
         ("no catalog", &|scene| remove(file(scene, "/catalog-"))),
     ];
     for (name, damage) in damages {
-        scene.stop(2);
+        scene.cluster.stop(2).expect("an exit");
         assert_eq!(scene.verify(2), Some(0), "before {name}");
         damage(&scene);
         assert_eq!(scene.verify(2), Some(1), "{name}");
         scene.put(0);
-        scene.start(2);
+        scene.cluster.start(2).expect("it starts");
         scene.cluster.wait_ready(2).expect("ready");
         scene.wait_repaired(2, 1);
         scene.has_all(2);
@@ -227,7 +221,7 @@ fn a_start_repairs_what_it_would_have_to_reject() {
 #[test]
 fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
-    scene.stop(1);
+    scene.cluster.stop(1).expect("an exit");
     // Only the logs of the members 0 and 2 have these.
     scene.values.0 += 10;
     (SMALL.0..scene.values.0).for_each(|number| scene.put(number));
@@ -236,11 +230,11 @@ fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
     scene.damage_value(2, ".wal", SMALL.0 + 4);
     std::fs::remove_file(scene.file(2, "/catalog-").expect("a catalog")).expect("removed");
     // These two would be a quorum that has forgotten acknowledged puts.
-    scene.start(1);
-    scene.start(2);
+    scene.cluster.start(1).expect("it starts");
+    scene.cluster.start(2).expect("it starts");
     scene.cluster.wait_log(2, "requesting a copy of the store");
     assert!(admin::revision(scene.cluster.members[1].socket()).is_err());
-    scene.start(0);
+    scene.cluster.start(0).expect("it starts");
     for member in 0..3 {
         scene.cluster.wait_ready(member).expect("ready");
         scene.has_all(member);

@@ -60,11 +60,7 @@ fn range(dice: &mut Dice) -> pb::RangeRequest {
 }
 
 pub fn put(member: SocketAddr, key: &str, bytes: usize) -> Result<pb::PutResponse, Failure> {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    };
+    let request = grpc::put_request(key.to_owned(), vec![b'v'; bytes]);
     admin::call(member, grpc::PUT, &request)
 }
 
@@ -77,11 +73,10 @@ pub fn put_small_keys(member: SocketAddr, client: usize, count: usize) {
             let connection = connection.clone();
             callers.spawn(async move {
                 for number in (caller..count).step_by(64) {
-                    let request = pb::PutRequest {
-                        key: format!("{:.<64}", format!("/{client}/{number:07}")).into(),
-                        value: "sixteen letters.".into(),
-                        ..Default::default()
-                    };
+                    let request = grpc::put_request(
+                        format!("{:.<64}", format!("/{client}/{number:07}")),
+                        "sixteen letters.",
+                    );
                     let answer = connection.call::<_, ()>(grpc::PUT, &request).await;
                     answer.expect("it fits");
                 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use conformance::cluster::admin;
+use conformance::cluster::{Parameters, Plan, admin};
 use conformance::server::free_ports;
 use rustix::process::Signal;
 
@@ -91,40 +91,16 @@ fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
 #[test]
 fn a_directory_on_each_machine_is_reported_and_restores_no_stale_data() {
     let places = [(); 3].map(|()| Place::folder());
-    let ports: [u16; 6] = free_ports();
-    let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
-    let all = format!(
-        "--initial-cluster=0={},1={},2={}",
-        urls[0], urls[1], urls[2]
-    );
-    let address = |member: usize| SocketAddr::from(([127, 0, 0, 1], ports[3 + member]));
     // The last member can't use its directory at all.
     fs::write(places[2].path("backups"), "").expect("a file");
-    let servers = [0, 1, 2].map(|member| {
-        let (place, peer, client) = (&places[member], &urls[member], &urls[3 + member]);
-        let launch = place.launch().bare();
-        launch
-            .flags([
-                "--name",
-                &member.to_string(),
-                "--data-dir",
-                &place.path("data"),
-                &all,
-            ])
-            .flags([
-                "--listen-peer-urls",
-                peer,
-                "--initial-advertise-peer-urls",
-                peer,
-            ])
-            .flags([
-                "--listen-client-urls",
-                client,
-                "--advertise-client-urls",
-                client,
-            ])
-            .spawn()
-    });
+    let mut cluster = Plan::with(Parameters::plain(3))
+        .prepare()
+        .expect("three members");
+    for (member, place) in cluster.members.iter_mut().zip(&places) {
+        member.environment = place.environment();
+    }
+    cluster.form().expect("a cluster");
+    let address = |member| cluster.address(member);
     // Repeats the transfer, because a loaded machine may cause an election at any time.
     let lead_until = |member: usize, what: &str, is_done: &dyn Fn() -> bool| {
         wait::for_answer(LIMIT, what, || {
@@ -147,12 +123,12 @@ fn a_directory_on_each_machine_is_reported_and_restores_no_stale_data() {
         });
     }
     lead_until(1, "both warnings", &|| {
-        servers[0].log().contains("not shared")
-            && servers[2].log().contains("could not continue the backups")
+        cluster[0].log().contains("not shared")
+            && cluster[2].log().contains("could not continue the backups")
             && metric(address(0), "quorate_backup_follower_check_failed") == 1
             && places[0].run(&["list"]).out.contains("STALE")
     });
-    drop(servers);
+    drop(cluster);
     places[0].refuses(&["restore", "--dry-run"], "give all of them with --from");
     places[0].refuses(&["verify"], "stale");
     assert_eq!(

@@ -74,9 +74,7 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
         let end = tokio::time::timeout(Duration::from_secs(20), watch.next_bytes()).await;
         end.expect("the watch ends")
             .expect_err("its connection is closed");
-        identity::put(&unaffected, "/other/a")
-            .await
-            .expect("it stays open");
+        unaffected.put("/other/a", "").await.expect("it stays open");
     });
     two.restart();
     for node in [&one, &two] {

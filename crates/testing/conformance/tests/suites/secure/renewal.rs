@@ -23,8 +23,12 @@ impl Writer {
         let work = async move {
             let lasting = Identity::client(&dir).connect(to).await?;
             while let Some(count) = shared.upgrade() {
-                identity::put(&lasting, "/shop/lasting").await?;
-                identity::put(&Identity::client(&dir).connect(to).await?, "/shop/new").await?;
+                lasting.put("/shop/lasting", "").await?;
+                Identity::client(&dir)
+                    .connect(to)
+                    .await?
+                    .put("/shop/new", "")
+                    .await?;
                 count.fetch_add(2, Relaxed);
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

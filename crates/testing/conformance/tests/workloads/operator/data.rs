@@ -184,11 +184,7 @@ fn op(request: Request) -> pb::RequestOp {
 }
 
 fn put(key: String, value: String) -> pb::RequestOp {
-    op(Request::RequestPut(pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    }))
+    op(Request::RequestPut(grpc::put_request(key, value)))
 }
 
 fn get_round() -> pb::RequestOp {
