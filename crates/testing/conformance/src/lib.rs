@@ -59,13 +59,3 @@ pub mod values;
 pub mod wait;
 #[cfg(target_os = "linux")]
 pub mod witness;
-
-/// Reports the test programs `serial`, `suites` and `workloads`, which are empty on this platform.
-#[test]
-#[cfg(not(target_os = "linux"))]
-fn the_black_box_suites_are_skipped() {
-    suite::skip(
-        "black-box suites",
-        "they need Linux, for procfs, namespaces and GNU tools",
-    );
-}

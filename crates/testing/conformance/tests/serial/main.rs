@@ -3,6 +3,7 @@
 #![cfg(target_os = "linux")]
 
 mod accounting;
+mod bad_line;
 mod blackbox;
 mod disk_full;
 mod hostile;

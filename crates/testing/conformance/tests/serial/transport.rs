@@ -19,21 +19,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Our server and, if installed, real etcd.
-fn servers(suite: &str) -> Option<Vec<Server>> {
-    let ours = match programs::quorate() {
-        Ok(program) => Server::start(&program),
-        Err(why) => {
-            conformance::suite::skip(suite, &why);
-            return None;
-        }
-    };
-    let mut all = vec![ours];
-    match programs::etcd_reference() {
-        Ok(program) => all.push(Server::start(&program)),
-        Err(why) => note(&format!("{suite}: not compared with real etcd: {why}")),
-    }
-    Some(all)
+/// Our server and real etcd.
+fn servers(suite: &str) -> Vec<Server> {
+    let programs = [programs::quorate(), programs::etcd_reference()];
+    programs
+        .map(|program| Server::start(&program.expect(suite)))
+        .into()
 }
 
 /// An answer: the `grpc-encoding`, the messages with their flags, the status and its text.
@@ -125,9 +116,7 @@ const GZIP: &[(&str, &str)] = &[("grpc-encoding", "gzip")];
 
 #[test]
 fn a_client_that_compresses_is_answered_compressed() {
-    let Some(servers) = servers("compressed calls") else {
-        return;
-    };
+    let servers = servers("compressed calls");
     for server in servers {
         block_on(async {
             let put = pb::PutRequest {
@@ -177,9 +166,7 @@ fn a_client_that_compresses_is_answered_compressed() {
 
 #[test]
 fn what_cannot_be_decompressed_is_refused_with_a_bound() {
-    let Some(servers) = servers("bad compressed calls") else {
-        return;
-    };
+    let servers = servers("bad compressed calls");
     for server in servers {
         block_on(async {
             let socket = server.socket();
@@ -267,9 +254,7 @@ fn ping_until_sent_away(server: SocketAddr) -> (Option<(u32, Vec<u8>)>, usize) {
 
 #[test]
 fn a_client_that_pings_for_nothing_is_sent_away_at_the_fourth() {
-    let Some(servers) = servers("pings") else {
-        return;
-    };
+    let servers = servers("pings");
     for server in servers {
         let (goodbye, count) = ping_until_sent_away(server.socket());
         assert_eq!(
@@ -344,13 +329,7 @@ fn etcdctl_finds_a_server_behind_a_unix_socket_by_its_path() {
         std::thread::sleep(Duration::from_millis(10));
     }
     for peer in ["etcd-3.5.1", "etcd-3.4"] {
-        let etcdctl = match programs::peer(peer, "etcdctl") {
-            Ok(etcdctl) => etcdctl,
-            Err(why) => {
-                conformance::suite::skip("etcdctl over unix sockets", &why);
-                continue;
-            }
-        };
+        let etcdctl = programs::peer(peer, "etcdctl").expect("etcdctl");
         let ctl = Ctl::new(&etcdctl, url.clone());
         for n in 0..3 {
             let put = ctl.run(&["put", "a", &n.to_string()]);
@@ -365,9 +344,7 @@ fn etcdctl_finds_a_server_behind_a_unix_socket_by_its_path() {
 
 #[test]
 fn a_deadline_is_kept_and_a_bad_one_refused() {
-    let Some(servers) = servers("deadlines") else {
-        return;
-    };
+    let servers = servers("deadlines");
     let mut words = None;
     for server in servers {
         block_on(async {

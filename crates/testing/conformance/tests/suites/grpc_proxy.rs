@@ -638,7 +638,7 @@ fn registered_proxies_are_the_members_also_beside_one_of_etcd() {
             urls == expected
         }));
     };
-    let other = programs::etcd_reference().or_else(|_| programs::quorate());
+    let other = programs::etcd_reference();
     let second = Proxy::start(&need!(SUITE, other), &member.address(), &flags);
     lists(&first, &[&first, &second]);
     lists(&second, &[&first, &second]);

@@ -356,8 +356,7 @@ fn metrics_are_compressed_for_the_clients_that_prefer_it() {
 fn a_start_and_a_stop_tell_what_scripts_wait_for() {
     let suite = "lines of a start and a stop";
     let ours = need!(suite, programs::quorate());
-    let mut programs = vec![ours.clone()];
-    programs.extend(programs::etcd_reference());
+    let programs = [ours.clone(), need!(suite, programs::etcd_reference())];
     for program in programs {
         let is_ours = program.path == ours.path;
         let mut server = Server::start(&program);

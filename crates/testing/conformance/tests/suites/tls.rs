@@ -13,20 +13,12 @@ use conformance::tls::{Client, World};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-/// Our server and, if installed, real etcd.
-fn programs(suite: &str) -> Option<Vec<Program>> {
-    let mut all = match programs::quorate() {
-        Ok(program) => vec![program],
-        Err(why) => {
-            conformance::suite::skip(suite, &why);
-            return None;
-        }
-    };
-    match programs::etcd_reference() {
-        Ok(program) => all.push(program),
-        Err(why) => note(&format!("{suite}: not compared with real etcd: {why}")),
-    }
-    Some(all)
+/// Our server and real etcd.
+fn programs(suite: &str) -> Vec<Program> {
+    vec![
+        programs::quorate().expect(suite),
+        programs::etcd_reference().expect(suite),
+    ]
 }
 
 /// Server flags, and clients, each with whether the server must accept it.
@@ -298,9 +290,7 @@ fn suite(world: &World, name: &'static str) -> Client {
 
 #[test]
 fn the_same_connections_come_in_as_with_etcd() {
-    let Some(programs) = programs("who comes in") else {
-        return;
-    };
+    let programs = programs("who comes in");
     let world = World::default();
     let mut wrong = Vec::new();
     for setup in setups(&world) {
@@ -322,9 +312,7 @@ fn the_same_connections_come_in_as_with_etcd() {
 
 #[test]
 fn metrics_by_tls_want_a_certificate_of_the_address_as_with_etcd() {
-    let Some(programs) = programs("metrics by TLS") else {
-        return;
-    };
+    let programs = programs("metrics by TLS");
     let world = World::default();
     let issue = |ask: Ask| world.with(&world.authority.issue(&ask));
     let revoked = world
@@ -381,9 +369,7 @@ fn metrics_by_tls_want_a_certificate_of_the_address_as_with_etcd() {
 
 #[test]
 fn http2_and_http1_are_agreed_on() {
-    let Some(programs) = programs("ALPN") else {
-        return;
-    };
+    let programs = programs("ALPN");
     let world = World::default();
     for program in &programs {
         let server = Launch::new(program).https().flags(world.open()).start();
@@ -399,9 +385,7 @@ fn http2_and_http1_are_agreed_on() {
 
 #[test]
 fn http_and_https_share_a_port_when_both_are_named_and_only_then() {
-    let Some(programs) = programs("one port for both") else {
-        return;
-    };
+    let programs = programs("one port for both");
     let world = World::default();
     for program in &programs {
         let only = Launch::new(program).https().flags(world.open()).start();
@@ -476,9 +460,7 @@ fn etcdctl_of_both_versions_works_and_needs_its_certificate() {
 
 #[test]
 fn a_generated_certificate_serves_and_stays() {
-    let Some(programs) = programs("generated certificates") else {
-        return;
-    };
+    let programs = programs("generated certificates");
     for program in &programs {
         let etcdctl = need!(
             "generated certificates",
@@ -551,9 +533,7 @@ fn a_certificate_that_etcd_generated_is_used() {
 
 #[test]
 fn a_start_that_cannot_serve_ends_with_etcds_words() {
-    let Some(programs) = programs("TLS mistakes") else {
-        return;
-    };
+    let programs = programs("TLS mistakes");
     let world = World::default();
     let folder = &world.folder;
     let (_, other_key) = folder.put_pair("other", &world.authority.issue(&Ask::default()));

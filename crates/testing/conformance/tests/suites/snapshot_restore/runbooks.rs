@@ -75,14 +75,11 @@ fn a_packed_snapshot_is_named_with_the_command_that_unpacks_it() {
         ("bzip2", "-c", "bunzip2"),
         ("lz4", "-c", "unlz4"),
     ] {
-        let Ok(packed) = Command::new(program)
+        let packed = Command::new(program)
             .args([flags, "s.db"])
             .current_dir(&scratch)
             .output()
-        else {
-            assert!(!["gzip", "tar"].contains(&program), "{program} is missing");
-            continue;
-        };
+            .expect(program);
         fs::write(&file, packed.stdout).expect("written");
         for flags in [&[][..], &["--skip-hash-check"]] {
             let refused = Tool::ours(&ours).restore(&file, &target, flags);

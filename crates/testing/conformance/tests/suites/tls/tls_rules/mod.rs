@@ -132,9 +132,7 @@ fn is_logged(server: &Server, from: usize, text: &str) -> bool {
 
 #[test]
 fn listeners_judge_chains_as_go_does() {
-    let Some(programs) = super::programs("chains of clients") else {
-        return;
-    };
+    let programs = super::programs("chains of clients");
     let (world, cases) = cases();
     let mut wrong = Vec::new();
     for program in &programs {
@@ -240,9 +238,7 @@ fn etcdctl_judges_chains_as_go_does() {
 /// A new member, or a proxy, asks all members of `--initial-cluster`. Each of them has one chain.
 #[test]
 fn members_and_proxies_judge_the_chains_of_members_as_go_does() {
-    let Some(programs) = super::programs("chains of members") else {
-        return;
-    };
+    let programs = super::programs("chains of members");
     let (world, cases) = cases();
     let members = programs.iter().map(|program| (program, None));
     let mut wrong = Vec::new();
@@ -269,9 +265,7 @@ fn members_and_proxies_judge_the_chains_of_members_as_go_does() {
 /// Go only parses a program's own certificate. Whether it is good is for the other end to judge.
 #[test]
 fn an_own_certificate_only_has_to_be_well_formed() {
-    let Some(programs) = super::programs("own certificates") else {
-        return;
-    };
+    let programs = super::programs("own certificates");
     let world = World::default();
     let client = encode::chain(0, "v1 bare key=rsa / v1 bare");
     let (cert, key) = world.folder.put_pair("client", &client.issued);
@@ -299,9 +293,7 @@ fn an_own_certificate_only_has_to_be_well_formed() {
 
 #[test]
 fn a_malformed_certificate_in_a_file_stops_the_start() {
-    let Some(programs) = super::programs("malformed files") else {
-        return;
-    };
+    let programs = super::programs("malformed files");
     for program in programs.iter().filter(|program| is_current(program)) {
         for (words, why) in [
             ("serial=ff", "x509: negative serial number"),
@@ -325,9 +317,7 @@ fn a_malformed_certificate_in_a_file_stops_the_start() {
 /// A certificate is public. Only the signature of the handshake shows that it is the sender's.
 #[test]
 fn a_certificate_without_its_key_is_refused() {
-    let Some(programs) = super::programs("stolen certificates") else {
-        return;
-    };
+    let programs = super::programs("stolen certificates");
     let world = World::default();
     let chains = ["- / -", "v1 bare / -", "key=ed25519 / -"];
     let chains = chains.iter().enumerate().map(|(id, words)| {
