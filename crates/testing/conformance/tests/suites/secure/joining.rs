@@ -244,7 +244,6 @@ fn read_replicas_join_and_rejoin_without_a_promotion_and_block_no_voter() {
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn with_a_witness_a_third_member_is_refused_and_a_lost_one_is_replaced() {
     let store = conformance::witness::Store::quorate();
     let ([first, second], mut third) = (cluster(""), Member::at(3));

@@ -221,7 +221,6 @@ fn recover_reports_missed_writes_and_fences_the_old_partner() {
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn nothing_replaces_a_cluster_whose_other_member_serves_alone() {
     let mut pair = Pair::start(Store::quorate(), &[]);
     let (survivor, stale) = lose_follower(&mut pair);
@@ -243,7 +242,6 @@ fn nothing_replaces_a_cluster_whose_other_member_serves_alone() {
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn a_forced_start_retires_the_witness_and_recover_says_when_it_cannot() {
     let mut pair = Pair::start(Store::quorate(), &[]);
     let (survivor, stale) = lose_follower(&mut pair);
@@ -261,7 +259,6 @@ fn a_forced_start_retires_the_witness_and_recover_says_when_it_cannot() {
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn an_outage_is_explained_although_no_login_succeeds() {
     let mut pair = Pair::start(Store::quorate(), &["--bcrypt-cost=4"]);
     for line in ["user add root:secret", "auth enable"] {
@@ -286,7 +283,6 @@ fn an_outage_is_explained_although_no_login_succeeds() {
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn auto_replaces_an_emptied_member_and_admits_a_third_only_without_the_witness() {
     let mut pair = Pair::start(Store::quorate(), &["--initial-cluster-state=auto"]);
     let (survivor, lost) = lose_follower(&mut pair);
@@ -310,7 +306,6 @@ fn auto_replaces_an_emptied_member_and_admits_a_third_only_without_the_witness()
 }
 
 #[test]
-#[ignore = "a long form; see scripts/long-tests.sh"]
 fn a_member_that_lost_its_log_is_repaired_only_if_it_did_not_write_alone() {
     let corrupt_log = |pair: &Pair, member| {
         // A checkpoint could otherwise cover the damage.
