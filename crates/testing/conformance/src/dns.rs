@@ -1,10 +1,12 @@
-//! A real DNS server with records of the test's own, and programs that ask it.
+//! A real DNS server with records of the test's own, programs that ask it, and a DNS client.
 //!
 //! The server listens on a loopback address of its own. Programs see another `/etc/resolv.conf` than
 //! the machine, in a mount namespace, which needs root.
 
 use crate::programs::{Program, peer};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -86,5 +88,40 @@ impl Drop for Dns {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// The result of [`resolve`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Resolved {
+    /// Empty for NXDOMAIN.
+    Addresses(Vec<String>),
+    ServFail,
+}
+
+/// Asks for the A records of a service.
+pub fn resolve(server: SocketAddr, service: &str) -> Result<Resolved, String> {
+    let ask = || -> Result<Message, Box<dyn std::error::Error>> {
+        let name = Name::from_ascii(format!("{service}.service.quorate."))?;
+        let mut query = Message::query();
+        query.add_query(Query::query(name, RecordType::A));
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        socket.set_read_timeout(Some(Duration::from_secs(2)))?;
+        socket.connect(server)?;
+        socket.send(&query.to_vec()?)?;
+        let mut bytes = [0; 512];
+        let length = socket.recv(&mut bytes)?;
+        Ok(Message::from_vec(&bytes[..length])?)
+    };
+    let response = ask().map_err(|why| format!("DNS: {why}"))?;
+    match response.metadata.response_code {
+        ResponseCode::ServFail => Ok(Resolved::ServFail),
+        ResponseCode::NoError | ResponseCode::NXDomain => {
+            let records = response.answers.iter();
+            Ok(Resolved::Addresses(
+                records.map(|record| record.data.to_string()).collect(),
+            ))
+        }
+        other => Err(format!("DNS: {other}")),
     }
 }

@@ -21,8 +21,9 @@
 //! It never uses the product's code, only its arguments, ports, files and exit codes. It names two
 //! crates of ours: `proto` for the messages on the wire, and `sim` for its checker of histories.
 //!
-//! Start with `tests/`. Each suite is a module of one of three programs: `serial`, `suites` and
-//! `workloads`. To run one: `cargo test -p conformance --test suites etcdctl::`.
+//! Start with `tests/smoke`, which plain `cargo test` runs. Each other suite is a module of
+//! `serial`, `suites` or `workloads`, which run only when they are named:
+//! `cargo test -p conformance --test suites etcdctl::`.
 //!
 //! | variable | meaning |
 //! |---|---|

@@ -157,8 +157,8 @@ impl Cluster {
         value.expect("the member serves reads").is_some()
     }
 
-    /// A command that ignores the `etcdctl` defaults of this machine.
-    fn tool(&self, member: usize, line: &str) -> Command {
+    /// A `quorate` command in a member's directory. It ignores this machine's `etcdctl` defaults.
+    pub fn tool(&self, member: usize, line: &str) -> Command {
         let mut command = self[member].quorate(line);
         command.env("QUORATE_ETCDCTL_CONF", "");
         command

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use conformance::dns::{Resolved, resolve};
 use conformance::grpc::{self, Failure};
 use proto::etcdserverpb as pb;
 
-use super::client::{Resolved, User, resolve};
+use super::client::User;
 use super::data::{ADDRESS, CANARY, Keys, ROUND, web_address};
 use super::world::{Outcome, World, require, retry, retry_for};
 

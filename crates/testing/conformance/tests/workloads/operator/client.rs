@@ -1,14 +1,12 @@
 //! Clients: gRPC over TLS, with a certificate that names the user, and DNS.
 
 use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use conformance::grpc::{Failure, Grpc};
 use conformance::tls;
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::TlsConnector;
@@ -73,39 +71,5 @@ impl User {
         stream.set_nodelay(true).map_err(transport)?;
         let stream = self.connector.connect(member.ip().into(), stream).await;
         Grpc::over(stream.map_err(transport)?).await
-    }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub enum Resolved {
-    /// Empty for NXDOMAIN.
-    Addresses(Vec<String>),
-    ServFail,
-}
-
-/// Asks for the A records of a service.
-pub fn resolve(server: SocketAddr, service: &str) -> Result<Resolved, String> {
-    let ask = || -> Result<Message, Box<dyn std::error::Error>> {
-        let name = Name::from_ascii(format!("{service}.service.quorate."))?;
-        let mut query = Message::query();
-        query.add_query(Query::query(name, RecordType::A));
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        socket.set_read_timeout(Some(ATTEMPT))?;
-        socket.connect(server)?;
-        socket.send(&query.to_vec()?)?;
-        let mut bytes = [0; 512];
-        let length = socket.recv(&mut bytes)?;
-        Ok(Message::from_vec(&bytes[..length])?)
-    };
-    let response = ask().map_err(|why| format!("DNS: {why}"))?;
-    match response.metadata.response_code {
-        ResponseCode::ServFail => Ok(Resolved::ServFail),
-        ResponseCode::NoError | ResponseCode::NXDomain => {
-            let records = response.answers.iter();
-            Ok(Resolved::Addresses(
-                records.map(|record| record.data.to_string()).collect(),
-            ))
-        }
-        other => Err(format!("DNS: {other}")),
     }
 }

@@ -1,11 +1,11 @@
 //! Actions around a member whose data is wrong although its checksums are valid.
 
+use conformance::dns::{Resolved, resolve};
 use conformance::suite::Dice;
 
 use super::{Planned, disk, process, step};
 use crate::operator::advice;
 use crate::operator::checks;
-use crate::operator::client::{Resolved, resolve};
 use crate::operator::data::WRONG_ADDRESS;
 use crate::operator::plan::{Model, one_in, pick};
 use crate::operator::world::{Outcome, World, require, retry};

@@ -1,0 +1,40 @@
+//! One short test of each feature, on real processes.
+//!
+//! Plain `cargo test` runs these with a debug build. They must need no root, no program but the
+//! server, and at most 256 open files. The other test programs have the details and the bad input.
+#![cfg(target_os = "linux")]
+
+mod api;
+mod clusters;
+mod proxies;
+mod recovery;
+
+use conformance::cluster::{Cluster, Parameters, Plan};
+use conformance::ctl::Answer;
+
+// A fixed number bounds the open files, whatever the number of cores.
+conformance::test_threads!(4);
+
+fn plan(parameters: Parameters) -> Plan {
+    Plan::with(parameters).wait_percent(20)
+}
+
+fn start(parameters: Parameters) -> Cluster {
+    plan(parameters).start().expect("the cluster starts")
+}
+
+fn single() -> Cluster {
+    start(Parameters::plain(1))
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}
+
+/// The output of a command that must have succeeded.
+#[track_caller]
+fn ok(answer: Answer) -> String {
+    assert_eq!(answer.code, 0, "{answer:?}");
+    answer.out
+}
