@@ -41,12 +41,7 @@ fn a_large_deletion_with_previous_values_is_one_revision_and_needs_little_memory
             prev_kv: false,
         };
         call(&server, grpc::DELETE_RANGE, &deletion).await;
-        call(
-            &server,
-            grpc::PUT,
-            &grpc::put_request("k".into(), "later".into()),
-        )
-        .await;
+        call(&server, grpc::PUT, &grpc::put_request("k", "later")).await;
 
         let (events, sizes) = revision(&mut whole).await;
         assert_eq!(sizes.len(), 1);

@@ -7,7 +7,6 @@ use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
 use conformance::server::{Launch, Server};
-use conformance::suite::note;
 use flate2::read::{GzDecoder, GzEncoder};
 use h2::client::SendRequest;
 use prost::Message;

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use conformance::cluster::{Cluster, TIMEOUT, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::Answer;
 use conformance::programs::{self, Program};
 use conformance::server::{free_ports, http_get};
 use conformance::tls::World;

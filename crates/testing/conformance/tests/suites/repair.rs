@@ -10,7 +10,6 @@ use conformance::programs::{self, Program};
 use conformance::server::metric;
 use conformance::values::noise;
 use conformance::{need, wait};
-use rustix::process::Signal;
 
 const SUITE: &str = "repair";
 /// So many values of this size fill one segment, and begin the next.

@@ -1,7 +1,6 @@
 //! A member that may have the wrong history never serves: lost and outdated directories, a leftover
 //! `--force-new-cluster`, a missed restore, and changed addresses.
 
-use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -8,7 +8,6 @@ use conformance::ctl::Ctl;
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, free_ports, http_get};
-use conformance::suite::note;
 use conformance::tls::{Client, World};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
