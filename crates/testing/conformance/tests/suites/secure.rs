@@ -5,7 +5,6 @@ mod certificates;
 mod clients;
 mod interrupted;
 mod joining;
-mod operator;
 mod recovery;
 mod renewal;
 mod service;

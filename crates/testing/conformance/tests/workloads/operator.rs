@@ -1,7 +1,7 @@
 //! Plays the operator: seeded random sequences of failures, mistakes and maintenance on real
-//! processes, with TLS, users, backups and DNS enabled.
+//! processes. The seed also chooses the cluster's bootstrap mode, size and features.
 //!
-//! - [`plan`] turns a seed into settings and steps, without running anything.
+//! - [`settings`] and [`plan`] turn a seed into a cluster and steps, without running anything.
 //! - [`actions`] is the table of steps. A new command gets a row there.
 //! - [`checks`] runs after each step, and [`advice`] runs the commands that messages recommend.
 //! - [`world`] has the processes, [`data`] the expected keys, and [`client`] the connections.
@@ -14,24 +14,37 @@ mod checks;
 mod client;
 mod data;
 mod plan;
+mod settings;
 mod world;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Instant;
 
+use conformance::cluster::{Bootstrap, ETCD, Parameters};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::suite::{self, note};
 
 use plan::Plan;
+use settings::Settings;
 use world::{Outcome, World};
 
 const SUITE: &str = "operator";
 
 /// The seeds of CI, each with the consecutive steps for which it was chosen.
 const FIXED: &[(u64, &[&str])] = &[
+    // With `init`: a recovery during a CA rotation. The slowest seeds come first.
+    (
+        12613,
+        &["join the former", "begin a CA rotation", "recover"],
+    ),
+    // With `init`, a witness and a read replica.
+    (5019, &["pause the witness's store", "replace the witness"]),
+    // With a witness, and without TLS or users.
+    (11177, &["kill m1", "rejoin m1", "recover"]),
     // A founder without its data acknowledged writes.
     (2067, &["wipe the founder"]),
     // A repair copied the store of the diverged member.
@@ -46,10 +59,18 @@ const FIXED: &[(u64, &[&str])] = &[
     (3423, &["lose all volumes but", "give m2 an empty volume"]),
 ];
 
+/// CI adds one of these seeds, which [`suite::seed`] selects. They are known to pass, whereas an
+/// arbitrary seed could fail a change for a fault that it has not caused.
+const ROTATING: Range<u64> = 5_000..5_016;
+/// The number of seeds that CI runs at once.
+const JOBS: usize = 7;
+
 #[test]
 fn fixed_seeds_pass() {
-    let seeds: Vec<_> = FIXED.iter().map(|(seed, _)| *seed).collect();
-    run_all(&seeds, seeds.len());
+    let mut seeds: Vec<_> = FIXED.iter().map(|(seed, _)| *seed).collect();
+    let rotating = ROTATING.start + suite::seed() % (ROTATING.end - ROTATING.start);
+    seeds.insert(0, rotating);
+    run_all(&seeds, JOBS);
 }
 
 #[test]
@@ -89,8 +110,27 @@ fn fixed_seeds_keep_their_steps_and_use_every_action() {
     assert!(
         unused.is_empty(),
         "no fixed seed uses {unused:?}; add {:?}",
-        (0..5_000).max_by_key(gain)
+        (0..20_000).max_by_key(gain)
     );
+}
+
+#[test]
+fn fixed_seeds_run_with_and_without_each_feature() {
+    let varies = |has: fn(Parameters) -> bool| {
+        let values = FIXED
+            .iter()
+            .map(|(seed, _)| has(Settings::new(*seed).cluster));
+        values.collect::<BTreeSet<_>>().len() == 2
+    };
+    assert!(varies(|cluster| cluster.bootstrap == Bootstrap::Init));
+    assert!(varies(|cluster| cluster.bootstrap == Bootstrap::Auto));
+    assert!(varies(|cluster| cluster.voters == 3));
+    assert!(varies(|cluster| cluster.tls));
+    assert!(varies(|cluster| cluster.users));
+    assert!(varies(|cluster| cluster.witness));
+    assert!(varies(|cluster| cluster.read_replicas > 0));
+    assert!(varies(|cluster| cluster.backups));
+    assert!(varies(|cluster| cluster.etcd_members > 0));
 }
 
 #[test]
@@ -110,7 +150,7 @@ fn show_steps() {
 
 fn run_all(seeds: &[u64], jobs: usize) {
     let quorate = need!(SUITE, programs::quorate());
-    let etcd = need!(SUITE, programs::etcd(world::ETCD));
+    let etcd = need!(SUITE, programs::etcd(ETCD));
     let (queue, failures) = (Mutex::new(seeds.iter()), Mutex::new(Vec::new()));
     let next = || queue.lock().expect("no panic").next().copied();
     let work = || {
@@ -170,6 +210,9 @@ fn play(plan: Plan, world: &mut World) -> Outcome {
         (step.run)(world)?;
         world.stop_load();
         checks::all(world, step.compacts)?;
+    }
+    if world.settings.is_managed() {
+        world.cluster[world.sound()[0]].until_healthy();
     }
     Ok(())
 }

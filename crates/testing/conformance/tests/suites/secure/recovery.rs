@@ -17,7 +17,7 @@ pub fn restore(node: &Member, flags: &str) {
 }
 
 /// Recovers and starts a stopped member. Returns the printed command for the others.
-pub fn recover(node: &mut Member) -> String {
+fn recover(node: &mut Member) -> String {
     let said = node.ok("recover --yes --dir m");
     assert_has(&said, "What may be lost");
     assert_has(&node.restart(), "1 voter");

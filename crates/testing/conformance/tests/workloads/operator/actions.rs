@@ -6,15 +6,20 @@
 
 mod auto;
 mod disk;
+mod managed;
 mod membership;
 mod process;
 mod recovery;
+mod replicas;
+mod witness;
 mod wrong_data;
 
 use conformance::suite::Dice;
 
 use super::plan::{Model, Run};
+use super::settings::Settings;
 use super::world::{Outcome, World};
+use Feature::{Auto, Init, NoBackups, Replicas, Witness};
 
 pub use membership::bootstrap;
 
@@ -24,6 +29,8 @@ pub struct Action {
     pub weight: u32,
     /// Clients write meanwhile. Not for commands that are documented to lose concurrent writes.
     pub under_load: bool,
+    /// The step has no procedure for a cluster that began with one of these.
+    pub not_with: &'static [Feature],
     pub applies: fn(&Model) -> bool,
     pub plan: fn(&mut Model, &mut Dice) -> Planned,
 }
@@ -45,21 +52,43 @@ fn may_recover(model: &Model) -> bool {
     model.etcd.is_empty() && model.diverged.is_none()
 }
 
-/// Actions that need etcd or the manual procedures of the states `new` and `existing`.
-pub const NOT_WITH_AUTO: &[&str] = &[
-    "migrate to etcd",
-    "wipe",
-    "add",
-    "force",
-    "recover",
-    "restore a snapshot",
-];
+/// All members of a cluster from `init` run.
+fn is_managed_and_healthy(model: &Model) -> bool {
+    model.settings.is_managed() && model.is_healthy()
+}
+
+/// The cluster has a read replica, and the voters need no attention.
+fn may_stop_replica(model: &Model) -> bool {
+    model.settings.cluster.read_replicas > 0 && model.is_healthy()
+}
+
+/// A property of a cluster that rules out some actions.
+pub enum Feature {
+    Auto,
+    Init,
+    Witness,
+    Replicas,
+    NoBackups,
+}
+
+impl Feature {
+    pub fn is_in(&self, settings: &Settings) -> bool {
+        match self {
+            Auto => settings.is_auto(),
+            Init => settings.is_managed(),
+            Witness => settings.cluster.witness,
+            Replicas => settings.cluster.read_replicas > 0,
+            NoBackups => !settings.cluster.backups,
+        }
+    }
+}
 
 pub const ACTIONS: &[Action] = &[
     Action {
         name: "kill",
         weight: 4,
         under_load: true,
+        not_with: &[],
         applies: |model| model.has_victim() && model.is_healthy(),
         plan: process::kill,
     },
@@ -67,6 +96,7 @@ pub const ACTIONS: &[Action] = &[
         name: "start",
         weight: 4,
         under_load: true,
+        not_with: &[],
         applies: |model| model.down.is_some(),
         plan: process::start,
     },
@@ -74,6 +104,7 @@ pub const ACTIONS: &[Action] = &[
         name: "restart in a loop",
         weight: 2,
         under_load: true,
+        not_with: &[],
         applies: may_stop_one,
         plan: process::restart_in_a_loop,
     },
@@ -81,6 +112,7 @@ pub const ACTIONS: &[Action] = &[
         name: "kill all",
         weight: 2,
         under_load: true,
+        not_with: &[],
         applies: |model| model.etcd.is_empty(),
         plan: process::kill_all,
     },
@@ -88,6 +120,7 @@ pub const ACTIONS: &[Action] = &[
         name: "stale flag",
         weight: 2,
         under_load: true,
+        not_with: &[Init],
         applies: may_stop_one,
         plan: process::stale_flag,
     },
@@ -95,6 +128,7 @@ pub const ACTIONS: &[Action] = &[
         name: "migrate from etcd",
         weight: 12,
         under_load: true,
+        not_with: &[],
         applies: |model| !model.etcd.is_empty() && model.down.is_none(),
         plan: process::migrate_from_etcd,
     },
@@ -102,6 +136,7 @@ pub const ACTIONS: &[Action] = &[
         name: "migrate to etcd",
         weight: 3,
         under_load: true,
+        not_with: &[Auto, Init, Witness, Replicas],
         applies: |model| model.settings.stays_at_3_5 && may_stop_one(model),
         plan: process::migrate_to_etcd,
     },
@@ -109,6 +144,7 @@ pub const ACTIONS: &[Action] = &[
         name: "wipe",
         weight: 4,
         under_load: true,
+        not_with: &[Auto, Init],
         applies: may_stop_one,
         plan: disk::wipe,
     },
@@ -116,6 +152,7 @@ pub const ACTIONS: &[Action] = &[
         name: "old copy",
         weight: 3,
         under_load: true,
+        not_with: &[Init, Witness],
         applies: may_stop_one,
         plan: disk::old_copy,
     },
@@ -123,6 +160,7 @@ pub const ACTIONS: &[Action] = &[
         name: "corrupt",
         weight: 4,
         under_load: true,
+        not_with: &[Init],
         applies: |model| model.has_victim() && (model.diverged.is_none() || model.etcd.is_empty()),
         plan: disk::corrupt,
     },
@@ -130,6 +168,7 @@ pub const ACTIONS: &[Action] = &[
         name: "diverge",
         weight: 5,
         under_load: true,
+        not_with: &[Init, Witness, Replicas],
         applies: |model| model.has_spare() && model.is_healthy(),
         plan: wrong_data::diverge,
     },
@@ -137,6 +176,7 @@ pub const ACTIONS: &[Action] = &[
         name: "full backup",
         weight: 2,
         under_load: true,
+        not_with: &[Init, NoBackups],
         applies: |model| model.has_victim() && model.down.is_none(),
         plan: wrong_data::full_backup,
     },
@@ -144,6 +184,7 @@ pub const ACTIONS: &[Action] = &[
         name: "await the verdict",
         weight: 6,
         under_load: true,
+        not_with: &[],
         applies: |model| model.diverged.is_some() && model.etcd.is_empty(),
         plan: wrong_data::await_verdict,
     },
@@ -151,6 +192,7 @@ pub const ACTIONS: &[Action] = &[
         name: "add",
         weight: 5,
         under_load: true,
+        not_with: &[Auto, Init, Witness],
         applies: |model| model.is_healthy() && model.members.len() < 4,
         plan: membership::add,
     },
@@ -158,6 +200,7 @@ pub const ACTIONS: &[Action] = &[
         name: "remove",
         weight: 2,
         under_load: true,
+        not_with: &[Init, Witness],
         applies: may_stop_one,
         plan: membership::remove,
     },
@@ -165,6 +208,7 @@ pub const ACTIONS: &[Action] = &[
         name: "rejoin",
         weight: 2,
         under_load: true,
+        not_with: &[Init],
         // Beside a diverged member, the others must still be a majority.
         applies: |model| may_stop_one(model) || model.has_victim() && model.members.len() > 3,
         plan: membership::rejoin,
@@ -173,6 +217,7 @@ pub const ACTIONS: &[Action] = &[
         name: "change addresses",
         weight: 2,
         under_load: true,
+        not_with: &[Init],
         applies: may_stop_one,
         plan: membership::change_addresses,
     },
@@ -180,6 +225,7 @@ pub const ACTIONS: &[Action] = &[
         name: "force",
         weight: 3,
         under_load: false,
+        not_with: &[Auto, Init, Witness, Replicas],
         applies: may_recover,
         plan: recovery::force,
     },
@@ -187,6 +233,7 @@ pub const ACTIONS: &[Action] = &[
         name: "clone",
         weight: 1,
         under_load: false,
+        not_with: &[Init, Witness],
         applies: |model| model.has_victim() && model.is_healthy(),
         plan: recovery::clone,
     },
@@ -194,6 +241,7 @@ pub const ACTIONS: &[Action] = &[
         name: "restore a backup",
         weight: 3,
         under_load: false,
+        not_with: &[Init, Witness, Replicas, NoBackups],
         applies: may_recover,
         plan: recovery::restore_backup,
     },
@@ -201,6 +249,7 @@ pub const ACTIONS: &[Action] = &[
         name: "restore a snapshot",
         weight: 2,
         under_load: false,
+        not_with: &[Auto, Init, Witness, Replicas],
         applies: |model| may_recover(model) && model.has_spare() && model.down.is_none(),
         plan: recovery::restore_snapshot,
     },
@@ -208,42 +257,132 @@ pub const ACTIONS: &[Action] = &[
         name: "recover",
         weight: 3,
         under_load: false,
-        applies: |model| model.has_all_actions && may_recover(model),
+        not_with: &[Auto, Replicas],
+        applies: |model| {
+            // Only the backups have the writes that a stopped member has missed.
+            let loses_nothing = model.settings.cluster.backups || model.down.is_none();
+            !model.settings.is_frozen && may_recover(model) && loses_nothing
+        },
         plan: recovery::recover,
     },
     Action {
         name: "leave",
         weight: 2,
         under_load: true,
-        applies: |model| model.has_all_actions && may_stop_one(model),
+        not_with: &[Init, Witness],
+        applies: |model| !model.settings.is_frozen && may_stop_one(model),
         plan: membership::leave,
     },
     Action {
         name: "empty volume",
         weight: 6,
         under_load: true,
-        applies: |model| model.is_auto() && may_stop_one(model),
+        not_with: &[],
+        applies: |model| model.settings.is_auto() && may_stop_one(model),
         plan: auto::replace,
     },
     Action {
         name: "unknown member",
         weight: 5,
         under_load: true,
-        applies: |model| model.is_auto() && model.is_healthy() && model.members.len() < 5,
+        not_with: &[Witness],
+        applies: |model| model.settings.is_auto() && model.is_healthy() && model.members.len() < 5,
         plan: auto::grow,
     },
     Action {
         name: "lose a majority",
         weight: 3,
         under_load: false,
-        applies: |model| model.is_auto() && may_recover(model),
+        not_with: &[Witness, Replicas, NoBackups],
+        applies: |model| model.settings.is_auto() && may_recover(model) && model.members.len() > 1,
         plan: auto::lose_majority,
     },
     Action {
         name: "lose all",
         weight: 3,
         under_load: false,
-        applies: |model| model.is_auto() && may_recover(model),
+        not_with: &[Witness, Replicas, NoBackups],
+        applies: |model| model.settings.is_auto() && may_recover(model),
         plan: auto::lose_all,
+    },
+    Action {
+        name: "kill some",
+        weight: 2,
+        under_load: true,
+        not_with: &[],
+        applies: |model| !model.settings.is_basic && model.is_healthy() && model.etcd.is_empty(),
+        plan: process::kill_some,
+    },
+    Action {
+        name: "join",
+        weight: 5,
+        under_load: true,
+        not_with: &[Witness],
+        applies: |model| is_managed_and_healthy(model) && model.members.len() < 4,
+        plan: managed::join,
+    },
+    Action {
+        name: "leave with its keys",
+        weight: 3,
+        under_load: true,
+        not_with: &[Witness],
+        applies: |model| is_managed_and_healthy(model) && model.members.len() > 1,
+        plan: managed::leave,
+    },
+    Action {
+        name: "lose data",
+        weight: 4,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.settings.is_managed() && may_stop_one(model),
+        plan: managed::lose_data,
+    },
+    Action {
+        name: "replace a certificate",
+        weight: 3,
+        under_load: false,
+        not_with: &[],
+        applies: is_managed_and_healthy,
+        plan: managed::replace_certificate,
+    },
+    Action {
+        name: "rotate the CAs",
+        weight: 6,
+        under_load: true,
+        not_with: &[],
+        applies: is_managed_and_healthy,
+        plan: managed::rotate_ca,
+    },
+    Action {
+        name: "replace the witness",
+        weight: 4,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.settings.cluster.witness && model.is_healthy(),
+        plan: witness::replace,
+    },
+    Action {
+        name: "restart without the store",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.has_witness && model.is_healthy(),
+        plan: witness::restart_without_store,
+    },
+    Action {
+        name: "restart a replica",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: may_stop_replica,
+        plan: replicas::restart,
+    },
+    Action {
+        name: "rejoin a replica",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: may_stop_replica,
+        plan: replicas::rejoin,
     },
 ];

@@ -33,12 +33,12 @@ pub enum Start {
 pub fn await_start(world: &mut World, member: usize) -> Outcome<Start> {
     let begun = Instant::now();
     let start = retry(&format!("m{member} serves, or says why not"), || {
-        if world.hosts[member].exit_status().is_some() {
+        if world.cluster[member].exit_status().is_some() {
             return Ok(Start::Refuses);
         }
         let read = world.keys(member, false);
         let is_foreign = || {
-            let log = world.hosts[member].log();
+            let log = world.cluster[member].last_log();
             begun.elapsed() > WATCH && OTHER_CLUSTER.iter().any(|text| log.contains(text))
         };
         match &read {
@@ -47,7 +47,7 @@ pub fn await_start(world: &mut World, member: usize) -> Outcome<Start> {
             Err(why) => Err(why.clone()),
         }
     })?;
-    match world.hosts[member].exit_status() {
+    match world.cluster[member].exit_status() {
         Some(status @ 2..) => Err(format!("m{member} crashed with status {status}")),
         _ => Ok(start),
     }
@@ -73,13 +73,13 @@ fn command_in(log: &str, word: &str) -> Option<String> {
 /// The `rejoin` command in the log of a quarantined member. It is logged once, with the verdict.
 pub fn await_command(world: &World, member: usize) -> Outcome<String> {
     retry(&format!("m{member} recommends a command"), || {
-        command_in(&world.hosts[member].whole_log(), "quorate rejoin").ok_or("its log has none")
+        command_in(&world.cluster[member].log(), "quorate rejoin").ok_or("its log has none")
     })
 }
 
 /// Brings back a member that refuses to serve, with the command in its log.
 pub fn follow(world: &mut World, member: usize) -> Outcome {
-    let log = world.hosts[member].log();
+    let log = world.cluster[member].last_log();
     world.stop(member)?;
     let command = command_in(&log, "quorate rejoin");
     let last_line = log.lines().last().unwrap_or_default();
@@ -118,11 +118,15 @@ pub fn insist(world: &World, line: &[String]) -> Outcome<String> {
 
 /// Runs a `quorate rejoin` command with the options of a stopped member, and starts the member.
 pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
-    world.hosts[member].flags.clear();
+    world.cluster[member].flags.clear();
     let mut words = owned(&command.split(' ').skip(1).collect::<Vec<_>>());
     let begun = Instant::now();
     loop {
-        let line = [&words[..], &world.credentials(), &world.options(member)].concat();
+        let mut line = [words.clone(), world.options(member)].concat();
+        // `--dir` provides the credentials.
+        if !world.settings.is_managed() {
+            line.extend(world.credentials(member));
+        }
         let done = world.run(&line)?;
         let (shown, said) = (words.join(" "), done.out.lines().last().unwrap_or_default());
         world
@@ -132,8 +136,10 @@ pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
             |flag: &str| said.contains(flag) && !words.iter().any(|word| word.starts_with(flag));
         match done.code {
             0 => break,
+            // It is still a learner, which `quorate join` promotes.
+            3 if world.settings.is_managed() => break,
             // It is still a learner: "start it, then run this command again".
-            3 if !world.hosts[member].is_started() => {
+            3 if !world.cluster[member].is_started() => {
                 world.start(member);
                 retry("the learner runs", || world.status(member))?;
             }
@@ -153,8 +159,11 @@ pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
             }
         }
     }
+    if world.settings.is_managed() {
+        world.cluster[member].set_command("join");
+    }
     world.diverged.take_if(|diverged| *diverged == member);
-    if !world.hosts[member].is_started() {
+    if !world.cluster[member].is_started() {
         world.start(member);
     }
     world.await_keys(member).map(drop)
@@ -164,7 +173,7 @@ pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
 pub fn update_peer_url(world: &mut World, member: usize, through: usize) -> Outcome {
     let command = retry(
         &format!("m{member} has its peer URL, or logs `member update`"),
-        || match command_in(&world.hosts[member].log(), "member update") {
+        || match command_in(&world.cluster[member].last_log(), "member update") {
             Some(command) => Ok(Some(command)),
             None => world.id(member).map(|_| None),
         },

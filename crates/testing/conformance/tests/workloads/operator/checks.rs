@@ -22,7 +22,10 @@ pub fn all(world: &mut World, compacts: bool) -> Outcome {
         let compact = ["compact", &revision.to_string()];
         world.etcdctl(world.sound()[0], &compact, Some("has been compacted"))?;
     }
-    for member in world.sound() {
+    if world.settings.is_managed() {
+        certificates(world)?;
+    }
+    for member in world.serving() {
         serves_the_model(world, member, &format!("m{member}"))?;
     }
     membership(world)?;
@@ -34,14 +37,58 @@ pub fn all(world: &mut World, compacts: bool) -> Outcome {
         format!("members with the right data have an alarm: {alarms:x?}"),
     )?;
     // Before the verdict nobody knows which data is right, so the backups may wait for it.
-    let has_ours = world.sound().iter().any(|m| !world.hosts[*m].runs_etcd);
-    if world.diverged.is_none() && has_ours {
+    let has_ours = world.sound().iter().any(|m| !world.cluster[*m].runs_etcd());
+    if world.diverged.is_none() && has_ours && world.settings.cluster.backups {
         await_backup(world, revision)?;
         world.with_trial_host(|world, host| {
             restore_newest(world, host)?;
             world.start(host);
             serves_the_model(world, host, "the restored backup")
         })?;
+    }
+    witness(world)
+}
+
+/// Each member has completed `init` or `join`, accepts a write with the current client certificate,
+/// and rejects the revoked ones.
+fn certificates(world: &mut World) -> Outcome {
+    for user in [&world.root, &world.app, &world.guest] {
+        user.disconnect();
+    }
+    for member in world.serving() {
+        world.cluster[member].outcome()?;
+        let key = format!("/app/through/m{member}/{}", world.data().round);
+        let put = grpc::put_request(key.clone(), "");
+        retry(&format!("m{member} accepts a write"), || {
+            world
+                .app
+                .call::<_, pb::PutResponse>(&world.cluster, member, grpc::PUT, &put)
+        })?;
+        world.data().keys.insert(key, String::new());
+        for revoked in &world.revoked {
+            retry(&format!("m{member} rejects a revoked certificate"), || {
+                require(revoked.is_locked_out(&world.cluster[member]), "it does not")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// With a witness, either member may fail, or one reports that it runs alone. A recovered cluster
+/// has no witness.
+fn witness(world: &World) -> Outcome {
+    if !world.settings.cluster.witness {
+        return Ok(());
+    }
+    match world.sound()[..] {
+        [survivor] => world.cluster.wait_alone(survivor),
+        _ if world.has_witness => {
+            world.cluster.wait_protected();
+        }
+        _ => {
+            let [enabled] = world.cluster.metrics(0, ["quorate_witness_enabled"])?;
+            require(enabled == 0.0, "the recovery has kept the witness")?;
+        }
     }
     Ok(())
 }
@@ -56,7 +103,7 @@ pub fn serves_the_model(world: &mut World, host: usize, who: &str) -> Outcome {
         ));
         return Ok(());
     }
-    let at = world.hosts[host].at;
+    let dns = world.cluster[host].dns_socket();
     let may_read = |user: &User| {
         let request = pb::RangeRequest {
             key: ROUND.into(),
@@ -64,28 +111,29 @@ pub fn serves_the_model(world: &mut World, host: usize, who: &str) -> Outcome {
         };
         retry(
             &format!("{who} checks a permission"),
-            || match user.call::<_, pb::RangeResponse>(at.client, grpc::RANGE, &request) {
+            || match user.call::<_, pb::RangeResponse>(&world.cluster, host, grpc::RANGE, &request)
+            {
                 Err(why) if why.message().contains("permission denied") => Ok(false),
                 read => read.map(|_| true),
             },
         )
     };
-    if !may_read(&world.app)? || may_read(&world.guest)? {
+    if world.settings.cluster.users && (!may_read(&world.app)? || may_read(&world.guest)?) {
         world
             .journal
             .violation(format!("{who} has lost users or permissions"));
     }
-    if world.hosts[host].runs_etcd {
+    if world.cluster[host].runs_etcd() {
         return Ok(());
     }
     let only = |address: String| Resolved::Addresses(vec![address]);
     let web = only(web_address(world.data().round));
     retry(&format!("DNS of {who} follows the keys"), || {
-        let found = resolve(at.dns, "web")?;
+        let found = resolve(dns, "web")?;
         require(found == web, format!("{found:?}, expected {web:?}"))
     })?;
     let canary = retry(&format!("DNS of {who} answers"), || {
-        match resolve(at.dns, "canary")? {
+        match resolve(dns, "canary")? {
             Resolved::ServFail => Err("SERVFAIL".to_owned()),
             addresses => Ok(addresses),
         }
@@ -98,21 +146,29 @@ pub fn serves_the_model(world: &mut World, host: usize, who: &str) -> Outcome {
     Ok(())
 }
 
-/// The cluster lists exactly the operator's members, as voters.
+/// Each member lists exactly the operator's voters, and the read replicas as learners.
 fn membership(world: &World) -> Outcome {
-    let expected = world
-        .members
-        .iter()
-        .map(|m| (vec![world.hosts[*m].peer_url()], false));
-    let expected: BTreeSet<_> = expected.collect();
-    retry("the member list is as expected", || {
-        let listed = world.member_list()?.into_iter();
-        let listed: BTreeSet<_> = listed.map(|m| (m.peer_ur_ls, m.is_learner)).collect();
-        require(
-            listed == expected,
-            format!("{listed:?}, expected {expected:?}"),
-        )
-    })
+    let replicas = world.settings.replicas();
+    let entry = |m: &usize| (vec![world.cluster[*m].peer_url()], replicas.contains(m));
+    let expected: BTreeSet<_> = world.members.iter().chain(&replicas).map(entry).collect();
+    let request = pb::MemberListRequest { linearizable: true };
+    for member in world.serving() {
+        retry(
+            &format!("the member list of m{member} is as expected"),
+            || {
+                let response: pb::MemberListResponse = world
+                    .call(member, grpc::MEMBER_LIST, &request)
+                    .map_err(|why| why.to_string())?;
+                let listed = response.members.into_iter();
+                let listed: BTreeSet<_> = listed.map(|m| (m.peer_ur_ls, m.is_learner)).collect();
+                require(
+                    listed == expected,
+                    format!("{listed:?}, expected {expected:?}"),
+                )
+            },
+        )?;
+    }
+    Ok(())
 }
 
 /// The ids that `alarm list` names.
@@ -136,7 +192,7 @@ pub fn has_right_canary(keys: &Keys) -> bool {
 
 /// A member that is known to differ serves neither keys nor DNS records.
 pub fn serves_nothing(world: &World, member: usize) {
-    let dns = world.hosts[member].at.dns;
+    let dns = world.cluster[member].dns_socket();
     let refuses = retry_for(VERDICT_SPREADS, "it serves nothing", || {
         require(world.keys(member, true).is_err(), "it serves keys")?;
         match resolve(dns, "canary") {
@@ -176,15 +232,15 @@ pub fn restores_no_wrong_data(world: &mut World) {
 pub fn await_backup(world: &mut World, revision: i64) -> Outcome {
     retry("the backups have all writes", || {
         let leader = world.leader()?;
-        if world.hosts[leader].runs_etcd {
+        if world.cluster[leader].runs_etcd() {
             let ours = world
                 .sound()
                 .into_iter()
-                .find(|m| !world.hosts[*m].runs_etcd);
+                .find(|m| !world.cluster[*m].runs_etcd());
             world.try_to_lead(ours.expect("a member runs Quorate"))?;
             return Err("etcd led".to_owned());
         }
-        let [stored, age] = world.metrics(
+        let [stored, age] = world.cluster.metrics(
             leader,
             [
                 "quorate_backup_restorable_revision",
@@ -206,7 +262,10 @@ fn restore_newest(world: &World, host: usize) -> Outcome {
 
 /// `backup restore` into the data directory of a host. Returns what it printed.
 pub fn restore(world: &World, host: usize, cluster: &[usize], point: &[&str]) -> Outcome<String> {
-    let from = format!("--from={}", world.backup_url());
+    let from = format!(
+        "--from={}",
+        world.cluster.backup_url.as_ref().expect("a repository")
+    );
     let run = |line: &[&str]| {
         restore_with(
             world,
@@ -234,12 +293,12 @@ pub fn restore_with(
     cluster: &[usize],
     command: &[&str],
 ) -> Outcome<String> {
-    let host = &world.hosts[host];
+    let host = &world.cluster[host];
     let flags = [
         format!("--name={}", host.name),
         format!("--data-dir={}", host.data_dir().display()),
         format!("--initial-advertise-peer-urls={}", host.peer_url()),
-        format!("--initial-cluster={}", world.cluster_of(cluster)),
+        format!("--initial-cluster={}", world.cluster.cluster_of(cluster)),
     ];
     world.tool(&[command, &flags.each_ref().map(String::as_str)].concat())
 }

@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use conformance::grpc::{self, Failure, Grpc};
+use conformance::identity::Identity;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 
-use super::client::User;
+use super::client::connect;
 use super::world::Journal;
 
 /// The number of the last round.
@@ -129,7 +130,7 @@ pub fn web_address(round: u64) -> String {
 
 /// A client that writes through one member until its task is aborted.
 pub struct Writer {
-    pub user: User,
+    pub identity: Option<Identity>,
     pub member: usize,
     pub address: SocketAddr,
     pub data: Arc<Mutex<Data>>,
@@ -139,7 +140,7 @@ pub struct Writer {
 impl Writer {
     pub async fn run(self) {
         loop {
-            if let Ok(connection) = self.user.connect(self.address).await {
+            if let Ok(connection) = connect(self.identity.as_ref(), self.address).await {
                 while !matches!(self.write(&connection).await, Err(Failure::Transport(_))) {
                     tokio::time::sleep(WRITE_PAUSE).await;
                 }

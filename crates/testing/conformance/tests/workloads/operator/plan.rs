@@ -1,54 +1,23 @@
 //! Turns a seed into steps. The steps depend only on the [`Model`], never on what processes do.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use conformance::suite::Dice;
 
-use super::actions::{ACTIONS, Action, NOT_WITH_AUTO};
+use super::actions::{ACTIONS, Action};
+use super::settings::Settings;
 use super::world::{Outcome, World};
 
 /// Number of random steps. More follow while a member is down or diverged.
 const STEPS: u64 = 6;
-/// Seeds that never use `auto`, `recover` or `leave`. The regression seeds of CI and of
-/// `scripts/long-tests.sh` are among them, and keep the steps for which they were chosen.
-const FROZEN: [Range<u64>; 2] = [0..2_500, 441_928_470..441_928_540];
-
-/// How the first three members come to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// All are in `--initial-cluster`.
-    Static,
-    /// m0 starts alone and the others are added, as with kubeadm.
-    Grown,
-    /// Like `Static`, but they run etcd.
-    Etcd,
-    /// All have `--initial-cluster-state=auto`, and each start lists the current members.
-    Auto,
-}
-
-/// The choices that hold for a whole run.
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    pub origin: Origin,
-    /// The cluster version stays at 3.5, so that members can be rolled back to etcd.
-    pub stays_at_3_5: bool,
-    /// `--corrupt-check-time=1s`.
-    pub compares_often: bool,
-    /// `--strict-reconfig-check`. It delays most membership changes by five seconds.
-    pub is_strict: bool,
-    /// Members keep little of their log, so that followers get snapshots.
-    pub has_short_log: bool,
-    /// Tools log in as root with a password. Otherwise their certificate names root.
-    pub uses_password: bool,
-}
+/// With `init`, a CA rotation alone takes two steps.
+const MANAGED_STEPS: u64 = 8;
 
 /// What the operator knows between two steps. Members are numbered in order of creation.
 #[derive(Debug)]
 pub struct Model {
     pub settings: Settings,
-    /// The seed is not in [`FROZEN`].
-    pub has_all_actions: bool,
+    /// The voters.
     pub members: Vec<usize>,
     pub created: usize,
     /// The members that run etcd.
@@ -56,16 +25,17 @@ pub struct Model {
     pub down: Option<usize>,
     /// The member with a wrong value behind valid checksums.
     pub diverged: Option<usize>,
+    pub has_witness: bool,
+    /// The machines that have left a cluster from `init`.
+    pub departed: Vec<usize>,
+    /// A CA rotation has begun, and is not finished.
+    pub is_rotating: bool,
 }
 
 impl Model {
-    pub fn is_auto(&self) -> bool {
-        self.settings.origin == Origin::Auto
-    }
-
     /// Whether the others have a quorum while one member is stopped.
     pub fn has_spare(&self) -> bool {
-        self.members.len() >= 3
+        self.members.len() >= 3 || self.has_witness
     }
 
     /// Whether all members run and have the right data.
@@ -111,35 +81,27 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(seed: u64) -> Plan {
-        let dice = &mut dice_for(seed, 0, "settings");
-        let origins = [Origin::Static, Origin::Grown];
-        let origin = pick(dice, &[&origins[..], &origins, &[Origin::Etcd]].concat());
-        let has_all_actions = !FROZEN.iter().any(|seeds| seeds.contains(&seed));
-        let origin = if has_all_actions && seed % 4 == 3 {
-            Origin::Auto
+        let settings = Settings::new(seed);
+        let cluster = settings.cluster;
+        let count = if settings.is_managed() {
+            MANAGED_STEPS
         } else {
-            origin
-        };
-        let settings = Settings {
-            origin,
-            stays_at_3_5: one_in(dice, 2) || origin == Origin::Etcd,
-            compares_often: one_in(dice, 2),
-            is_strict: one_in(dice, 5),
-            has_short_log: one_in(dice, 2),
-            uses_password: one_in(dice, 2),
+            STEPS
         };
         let mut model = Model {
             settings,
-            has_all_actions,
-            members: vec![0, 1, 2],
-            created: 3,
-            etcd: (0..3).filter(|_| origin == Origin::Etcd).collect(),
+            members: (0..cluster.voters).collect(),
+            created: cluster.voters + cluster.read_replicas,
+            etcd: (0..cluster.etcd_members).collect(),
+            has_witness: cluster.witness,
+            departed: Vec::new(),
+            is_rotating: false,
             down: None,
             diverged: None,
         };
         let mut steps = Vec::new();
         for number in 0.. {
-            if number >= STEPS && model.is_healthy() {
+            if number >= count && model.is_healthy() {
                 break;
             }
             // Each action draws its own lots, so a new one changes only the steps that it wins.
@@ -149,7 +111,10 @@ impl Plan {
             };
             let possible = ACTIONS.iter().filter(|action| {
                 (action.applies)(&model)
-                    && !(model.is_auto() && NOT_WITH_AUTO.contains(&action.name))
+                    && !action
+                        .not_with
+                        .iter()
+                        .any(|feature| feature.is_in(&settings))
             });
             let action = possible.min_by_key(lowest_lot).expect("an action applies");
             let dice = &mut dice_for(seed, number, "arguments");
@@ -168,7 +133,7 @@ impl Plan {
 }
 
 /// An independent generator for one purpose in one step.
-fn dice_for(seed: u64, step: u64, purpose: &str) -> Dice {
+pub fn dice_for(seed: u64, step: u64, purpose: &str) -> Dice {
     let parts = [step].into_iter().chain(purpose.bytes().map(u64::from));
     Dice(parts.fold(seed, |state, part| Dice(state).roll() ^ part))
 }

@@ -2,30 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
-use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use conformance::certs::{Ask, Authority, Folder};
+use conformance::cluster::{Cluster, ROOT_USER};
 use conformance::grpc::{self, Failure};
+use conformance::identity::Identity;
+use conformance::process::Process;
 use conformance::programs::Program;
-use conformance::server::{free_ports, shell_status};
-use conformance::tls;
 use proto::etcdserverpb as pb;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use super::client::User;
 use super::data::{Data, Keys, Writer};
-use super::plan::{Origin, Settings};
+use super::settings::Settings;
 
-/// The folder of the etcd that members migrate from and to.
-pub const ETCD: &str = "etcd-3.5.1";
-pub const ROOT_USER: &str = "root:secret";
 pub const DNS_USER: &str = "dns:secret";
 /// Time limit for anything that must happen. It is generous, because the machine may be busy.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -112,86 +105,13 @@ impl Journal {
     }
 }
 
-#[derive(Clone, Copy)]
-pub struct Addresses {
-    pub client: SocketAddr,
-    pub peer: SocketAddr,
-    pub dns: SocketAddr,
-}
-
-impl Addresses {
-    pub fn free() -> Addresses {
-        let [client, peer, dns] = free_ports().map(|port| (Ipv4Addr::LOCALHOST, port).into());
-        Addresses { client, peer, dns }
-    }
-}
-
-/// A machine with its configuration and at most one process.
+/// What a member's configuration says about its cluster.
 pub struct Host {
-    pub name: String,
-    pub at: Addresses,
-    folder: PathBuf,
-    pub runs_etcd: bool,
     /// The hosts in `--initial-cluster`. As in real life, it is not updated when members change.
     pub initial_cluster: Vec<usize>,
     pub joins: bool,
-    /// Further flags, until the next [`World::take_down`].
-    pub flags: Vec<&'static str>,
     /// A trial cluster of one member, without backups.
-    is_trial: bool,
-    child: Option<Child>,
-    /// Where the log of the last start begins.
-    log_start: usize,
-}
-
-impl Host {
-    pub fn data_dir(&self) -> PathBuf {
-        self.folder.join("disk/data")
-    }
-
-    /// Where the operator keeps a copy of the data directory.
-    pub fn old_copy(&self) -> PathBuf {
-        self.folder.join("copy")
-    }
-
-    pub fn peer_url(&self) -> String {
-        format!("https://{}", self.at.peer)
-    }
-
-    pub fn whole_log(&self) -> String {
-        let bytes = std::fs::read(self.folder.join("log")).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
-    }
-
-    /// The log since the last start.
-    pub fn log(&self) -> String {
-        let log = self.whole_log();
-        log.get(self.log_start..).unwrap_or_default().to_owned()
-    }
-
-    /// Whether it was started, and neither stopped nor killed since.
-    pub fn is_started(&self) -> bool {
-        self.child.is_some()
-    }
-
-    /// The status, if the process has exited by itself.
-    pub fn exit_status(&mut self) -> Option<i32> {
-        let status = self.child.as_mut()?.try_wait().expect("a child");
-        status.map(shell_status)
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        self.kill();
-    }
+    pub is_trial: bool,
 }
 
 /// The exit status of a tool, and both of its outputs.
@@ -203,75 +123,66 @@ pub struct Done {
 pub struct World {
     pub settings: Settings,
     /// Indexed by the numbers of the plan. Trial hosts come last, and leave within their step.
+    pub cluster: Cluster,
+    /// One for each member of `cluster`.
     pub hosts: Vec<Host>,
+    /// The voters.
     pub members: BTreeSet<usize>,
     pub diverged: Option<usize>,
+    pub has_witness: bool,
+    /// The client certificates that no member may accept.
+    pub revoked: Vec<Identity>,
     pub journal: Journal,
     pub root: User,
     /// May read and write `/app/`.
     pub app: User,
     /// Has a valid certificate, and no permission.
     pub guest: User,
-    /// Counts the backup repositories. The last one is in use.
-    pub repositories: usize,
     /// Whether a snapshot was restored under the same cluster ID, which can make timelines conflict.
     pub has_reused_id: bool,
     data: Arc<Mutex<Data>>,
-    https: tls::Client,
-    quorate: Program,
-    etcd: Program,
+    pub quorate: Program,
+    pub etcd: Program,
     load: JoinSet<()>,
     runtime: Runtime,
-    files: Folder,
+    /// Takes the temporary files that killed processes leave behind.
+    _scratch: tempfile::TempDir,
 }
 
 impl World {
     pub fn new(settings: Settings, quorate: &Program, etcd: &Program) -> World {
-        let (files, authority) = (Folder::default(), Authority::new("the CA"));
-        files.put("ca.pem", authority.pem());
-        let lasting = Ask {
-            until: 365,
-            ..Ask::default()
-        };
-        files.put_pair("member", &authority.issue(&lasting));
-        let tls_of = |common_name: &str| {
-            let issued = authority.issue(&Ask {
-                common_name,
-                hosts: &[],
-                for_servers: false,
-                ..Ask::default()
-            });
-            files.put_pair(common_name, &issued);
-            tls::Client::trusting(&authority).showing(&issued)
-        };
+        let scratch = tempfile::tempdir().expect("a directory");
+        let builder = settings
+            .builder()
+            .environment("TMPDIR", &scratch.path().to_string_lossy());
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime
             .worker_threads(1)
             .enable_all()
             .build()
             .expect("a runtime");
-        let https = tls_of("root");
         World {
             settings,
+            cluster: builder.prepare().expect("supported parameters"),
             hosts: Vec::new(),
+            has_witness: settings.cluster.witness,
+            revoked: Vec::new(),
             members: BTreeSet::new(),
             diverged: None,
             journal: Journal {
                 begun: Instant::now(),
                 entries: Arc::default(),
             },
-            root: User::new(https.clone(), runtime.handle()),
-            app: User::new(tls_of("app"), runtime.handle()),
-            guest: User::new(tls_of("guest"), runtime.handle()),
-            repositories: 1,
+            root: User::new("root", runtime.handle()),
+            app: User::new("app", runtime.handle()),
+            guest: User::new("guest", runtime.handle()),
             has_reused_id: false,
             data: Arc::default(),
-            https,
             quorate: quorate.clone(),
             etcd: etcd.clone(),
             load: JoinSet::new(),
             runtime,
-            files,
+            _scratch: scratch,
         }
     }
 
@@ -281,30 +192,23 @@ impl World {
 
     /// A path in the directory of this run.
     pub fn path(&self, name: &str) -> String {
-        self.files.text(name)
+        self.cluster.files.text(name)
     }
 
-    pub fn backup_url(&self) -> String {
-        format!("file://{}-{}", self.path("backups"), self.repositories)
+    /// Where the operator keeps a copy of a member's data directory.
+    pub fn old_copy(&self, member: usize) -> PathBuf {
+        self.cluster[member].path("copy")
     }
 
     /// A host with only itself in `--initial-cluster`.
     pub fn new_host(&mut self) -> usize {
-        let (number, at) = (self.hosts.len(), Addresses::free());
-        let name = format!("n{}", at.peer.port());
-        let folder = self.files.path(&name);
-        std::fs::create_dir_all(folder.join("disk")).expect("a directory");
+        let number = self.cluster.add_unstarted();
+        self.cluster.switch_to(number, &self.quorate);
+        self.cluster[number].name = format!("n{}", self.cluster[number].peer);
         self.hosts.push(Host {
-            name,
-            at,
-            folder,
-            runs_etcd: false,
             initial_cluster: vec![number],
             joins: false,
-            flags: Vec::new(),
             is_trial: false,
-            child: None,
-            log_start: 0,
         });
         number
     }
@@ -317,123 +221,62 @@ impl World {
     ) -> Outcome<T> {
         let host = self.new_host();
         self.hosts[host].is_trial = true;
+        self.cluster[host].uploads_backups = false;
         let result = trial(self, host)?;
         self.hosts.pop();
+        self.cluster.members.pop();
         Ok(result)
-    }
-
-    /// The value of `--initial-cluster` for these hosts.
-    pub fn cluster_of(&self, hosts: &[usize]) -> String {
-        let entry = |host: &usize| {
-            let host = &self.hosts[*host];
-            format!("{}={}", host.name, host.peer_url())
-        };
-        hosts.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
     /// The configuration of a host, as flags.
     pub fn options(&self, host: usize) -> Vec<String> {
-        let (host, settings) = (&self.hosts[host], self.settings);
-        let (client, peer) = (format!("https://{}", host.at.client), host.peer_url());
-        let (state, listed) = match settings.origin {
-            Origin::Auto if !host.is_trial => ("auto", self.members.iter().copied().collect()),
-            _ if host.joins => ("existing", host.initial_cluster.clone()),
-            _ => ("new", host.initial_cluster.clone()),
-        };
-        let mut flags = vec![
-            format!("--name={}", host.name),
-            format!("--data-dir={}", host.data_dir().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster={}", self.cluster_of(&listed)),
-            format!("--initial-cluster-state={state}"),
-            format!("--strict-reconfig-check={}", settings.is_strict),
-            "--heartbeat-interval=50".into(),
-            "--election-timeout=500".into(),
-            "--bcrypt-cost=4".into(),
-        ];
-        for side in ["", "peer-"] {
-            flags.extend([
-                format!("--{side}cert-file={}", self.path("member.pem")),
-                format!("--{side}key-file={}", self.path("member-key.pem")),
-                format!("--{side}trusted-ca-file={}", self.path("ca.pem")),
-                format!("--{side}client-cert-auth"),
-            ]);
-        }
-        if !host.runs_etcd {
-            flags.push(format!("--listen-dns={}", host.at.dns));
-            flags.push(format!("--services-user={DNS_USER}"));
-            let optional = [
-                (
-                    !host.is_trial,
-                    format!("--backup-url={}", self.backup_url()),
-                ),
-                (settings.stays_at_3_5, "--version-for-peers=3.5".into()),
-                (settings.compares_often, "--corrupt-check-time=1s".into()),
-                (
-                    settings.has_short_log,
-                    "--snapshot-catchup-entries=10".into(),
-                ),
-            ];
-            flags.extend(
-                optional
-                    .into_iter()
-                    .filter_map(|(is_on, flag)| is_on.then_some(flag)),
-            );
-        }
-        flags.extend(host.flags.iter().map(ToString::to_string));
-        flags
+        [self.cluster.options(host), self.bootstrap_flags(host)].concat()
     }
 
-    fn spawn(&self, program: &Program, arguments: &[String], output: &Path) -> Child {
-        let output = File::options().create(true).append(true).open(output);
-        let output = output.expect("a file");
-        let mut command = Command::new(&program.path);
-        command.args(arguments).current_dir(self.path(""));
-        command.env_clear().env("TMPDIR", self.path(""));
-        command.stdin(Stdio::null());
-        command
-            .stdout(output.try_clone().expect("a file"))
-            .stderr(output);
-        command.spawn().expect("the program starts")
+    /// With `auto`, each start lists the current voters.
+    fn bootstrap_flags(&self, number: usize) -> Vec<String> {
+        if self.cluster[number].is_managed() {
+            return Vec::new();
+        }
+        let host = &self.hosts[number];
+        let (state, listed) = if self.settings.is_auto() && !host.is_trial {
+            ("auto", self.members.iter().copied().collect())
+        } else if host.joins {
+            ("existing", host.initial_cluster.clone())
+        } else {
+            ("new", host.initial_cluster.clone())
+        };
+        vec![
+            format!("--initial-cluster={}", self.cluster.cluster_of(&listed)),
+            format!("--initial-cluster-state={state}"),
+        ]
     }
 
     /// Starts the process. Does not wait.
     pub fn start(&mut self, host: usize) {
-        assert!(!self.hosts[host].is_started(), "m{host} runs already");
-        let program = match self.hosts[host].runs_etcd {
-            true => &self.etcd,
-            false => &self.quorate,
-        };
+        assert!(!self.cluster[host].is_started(), "m{host} runs already");
+        let program = self.cluster.program(host);
         if !self.hosts[host].is_trial {
-            let flags = self.hosts[host].flags.join(" ");
+            let flags = self.cluster[host].flags.join(" ");
             self.journal
                 .note(format!("start m{host}: {} {flags}", program.name));
         }
-        let log_start = self.hosts[host].whole_log().len();
-        let log = self.hosts[host].folder.join("log");
-        let child = self.spawn(program, &self.options(host), &log);
-        let host = &mut self.hosts[host];
-        (host.child, host.log_start) = (Some(child), log_start);
+        let flags = self.bootstrap_flags(host);
+        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        self.cluster.start_with(host, &flags);
     }
 
     /// Sends SIGKILL, if the process runs.
     pub fn kill(&mut self, host: usize) {
-        self.hosts[host].kill();
+        self.cluster[host].kill();
     }
 
     /// Sends SIGTERM and waits, if the process runs.
     pub fn stop(&mut self, number: usize) -> Outcome {
-        let host = &mut self.hosts[number];
-        if let (None, Some(child)) = (host.exit_status(), &host.child) {
-            kill_process(Pid::from_child(child), Signal::TERM).map_err(|why| why.to_string())?;
-            retry(&format!("m{number} stops"), || {
-                host.exit_status().ok_or("it runs")
-            })?;
+        if !self.cluster.has_ended(number) {
+            self.cluster.stop(number)?;
         }
-        host.kill();
+        self.kill(number);
         Ok(())
     }
 
@@ -441,7 +284,7 @@ impl World {
     /// so they have every acknowledged write, and the member is behind.
     pub fn take_down(&mut self, member: usize) -> Outcome {
         self.stop(member)?;
-        self.hosts[member].flags.clear();
+        self.cluster[member].flags.clear();
         self.write_round().map(drop)
     }
 
@@ -455,16 +298,12 @@ impl World {
 
     /// Runs the program under test as a tool.
     pub fn run(&self, arguments: &[String]) -> Outcome<Done> {
-        let output = self.files.path("output");
-        let _ = std::fs::remove_file(&output);
-        let mut child = self.spawn(&self.quorate, arguments, &output);
+        let mut process = Process::spawn(self.cluster.tool(0, "").args(arguments));
         let exited = retry_for(2 * LIMIT, &format!("{:?} exits", &arguments[..2]), || {
-            child.try_wait().expect("a child").ok_or("it runs")
+            process.status().ok_or("it runs")
         });
-        let _ = child.kill();
-        let _ = child.wait();
-        let out = std::fs::read_to_string(output).unwrap_or_default();
-        let code = shell_status(exited.map_err(|why| format!("{why}, and printed {out}"))?);
+        let out = process.log();
+        let code = exited.map_err(|why| format!("{why}, and printed {out}"))?;
         let out = out.trim().to_owned();
         Ok(Done { code, out })
     }
@@ -481,29 +320,19 @@ impl World {
         require(done.code == 0, failed).map(|()| done.out)
     }
 
-    /// The flags that make a tool the user root.
-    pub fn credentials(&self) -> Vec<String> {
-        let holder = if self.settings.uses_password {
-            "guest"
-        } else {
-            "root"
-        };
-        let mut flags = vec![
-            format!("--cacert={}", self.path("ca.pem")),
-            format!("--cert={}", self.path(&format!("{holder}.pem"))),
-            format!("--key={}", self.path(&format!("{holder}-key.pem"))),
-        ];
-        flags.extend(
-            self.settings
-                .uses_password
-                .then(|| format!("--user={ROOT_USER}")),
-        );
+    /// The flags that make a tool on this member the user root.
+    pub fn credentials(&self, member: usize) -> Vec<String> {
+        if !self.settings.uses_password {
+            return self.cluster.tls_flags(member, "root");
+        }
+        let mut flags = self.cluster.tls_flags(member, "guest");
+        flags.push(format!("--user={ROOT_USER}"));
         flags
     }
 
     /// `--endpoints` with these members.
     pub fn endpoints(&self, members: &[usize]) -> String {
-        let url = |member: &usize| format!("https://{}", self.hosts[*member].at.client);
+        let url = |member: &usize| self.cluster[*member].client_url();
         let urls: Vec<_> = members.iter().map(url).collect();
         format!("--endpoints={}", urls.join(","))
     }
@@ -521,7 +350,7 @@ impl World {
 
     /// One attempt of [`World::etcdctl`].
     pub fn try_etcdctl(&self, through: usize, arguments: &[&str]) -> Outcome {
-        let (endpoints, credentials) = (self.endpoints(&[through]), self.credentials());
+        let (endpoints, credentials) = (self.endpoints(&[through]), self.credentials(through));
         let mut line = vec!["etcdctl", &endpoints];
         line.extend(credentials.iter().map(String::as_str));
         line.extend(arguments);
@@ -530,8 +359,13 @@ impl World {
 
     /// The members that run and have the right data.
     pub fn sound(&self) -> Vec<usize> {
-        let is_sound = |m: &usize| self.hosts[*m].is_started() && self.diverged != Some(*m);
+        let is_sound = |m: &usize| self.cluster[*m].is_started() && self.diverged != Some(*m);
         self.members.iter().copied().filter(is_sound).collect()
+    }
+
+    /// The sound voters and the read replicas.
+    pub fn serving(&self) -> Vec<usize> {
+        [self.sound(), self.settings.replicas()].concat()
     }
 
     /// One of [`World::sound`] that is not `member`.
@@ -547,7 +381,7 @@ impl World {
         path: &str,
         request: &Q,
     ) -> Result<R, Failure> {
-        self.root.call(self.hosts[host].at.client, path, request)
+        self.root.call(&self.cluster, host, path, request)
     }
 
     /// Repeats a call, through the sound members in turn.
@@ -590,7 +424,7 @@ impl World {
     /// All keys by a linearizable read, from a process that must not exit.
     pub fn await_keys(&mut self, host: usize) -> Outcome<Keys> {
         retry(&format!("m{host} serves"), || {
-            match self.hosts[host].exit_status() {
+            match self.cluster[host].exit_status() {
                 Some(status) => Ok(Err(format!("m{host} exited with status {status}"))),
                 None => self.keys(host, false).map(Ok),
             }
@@ -603,7 +437,7 @@ impl World {
 
     /// The id with which the cluster lists the peer URL of a host.
     pub fn id(&self, host: usize) -> Outcome<u64> {
-        let url = self.hosts[host].peer_url();
+        let url = self.cluster[host].peer_url();
         let listed = self.member_list()?;
         let found = listed
             .iter()
@@ -659,28 +493,13 @@ impl World {
             .map_err(|why| why.to_string())
     }
 
-    /// One attempt to read metrics.
-    pub fn metrics<const N: usize>(&self, host: usize, names: [&str; N]) -> Outcome<[f64; N]> {
-        let page = self.https.get(self.hosts[host].at.client, "/metrics")?.body;
-        let mut values = [0.0; N];
-        for (value, name) in values.iter_mut().zip(names) {
-            let text = page
-                .lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            *value = text
-                .and_then(|text| text.parse().ok())
-                .ok_or(format!("no {name}"))?;
-        }
-        Ok(values)
-    }
-
     /// Starts a client for each member, also for those that are down.
     pub fn start_load(&mut self) {
-        for &member in &self.members {
+        for member in self.members.iter().copied().chain(self.settings.replicas()) {
             let writer = Writer {
-                user: self.app.clone(),
+                identity: self.cluster.identity(member, "app"),
                 member,
-                address: self.hosts[member].at.client,
+                address: self.cluster[member].socket(),
                 data: self.data.clone(),
                 journal: self.journal.clone(),
             };
@@ -697,8 +516,8 @@ impl World {
         let _ = std::fs::remove_dir_all(folder);
         std::fs::create_dir_all(folder).expect("a directory");
         let mut tails = String::new();
-        for (number, host) in self.hosts.iter().enumerate() {
-            let log = host.whole_log();
+        for (number, host) in self.cluster.members.iter().enumerate() {
+            let log = host.log();
             std::fs::write(folder.join(format!("m{number}.log")), &log).expect("a file");
             let _ = writeln!(tails, "--- m{number} ({}, {})", host.name, host.peer_url());
             let lines: Vec<_> = log.lines().collect();

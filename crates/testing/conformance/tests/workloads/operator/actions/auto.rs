@@ -54,7 +54,9 @@ pub fn lose_majority(model: &mut Model, dice: &mut Dice) -> Planned {
             lost.iter().for_each(|member| world.start(*member));
             retry("an empty member names the remedy", || {
                 require(
-                    world.hosts[lost[0]].log().contains("quorate recover"),
+                    world.cluster[lost[0]]
+                        .last_log()
+                        .contains("quorate recover"),
                     "it does not",
                 )
             })?;
@@ -79,7 +81,7 @@ pub fn lose_all(model: &mut Model, _: &mut Dice) -> Planned {
             lose(world, &members)?;
             members
                 .iter()
-                .for_each(|member| world.hosts[*member].flags.push("--auto-restore"));
+                .for_each(|member| world.cluster[*member].flags.push("--auto-restore".into()));
             world.bring_up(&members)
         },
     )

@@ -10,7 +10,7 @@ use conformance::suite::Dice;
 use super::{Planned, step};
 use crate::operator::advice::{self, Start};
 use crate::operator::data::ADDRESS;
-use crate::operator::plan::{Model, Origin, pick};
+use crate::operator::plan::{Model, pick};
 use crate::operator::world::{Outcome, World, require, retry};
 
 /// Starts of a wiped member by its supervisor, before the operator looks.
@@ -20,13 +20,13 @@ const TRUST: &str = "--feature-gates=InitialCorruptCheck=false";
 
 pub fn wipe(model: &mut Model, dice: &mut Dice) -> Planned {
     let member = model.victim(dice);
-    let is_founder = model.settings.origin == Origin::Grown && member == 0;
+    let is_founder = model.settings.is_grown && member == 0;
     let role = if is_founder { "the founder " } else { "" };
     step(
         format!("wipe {role}m{member}, and restart it in a loop"),
         move |world| {
             world.take_down(member)?;
-            remove(&world.hosts[member].data_dir())?;
+            remove(&world.cluster[member].data_dir())?;
             for _ in 0..RESTARTS {
                 world.kill(member);
                 world.start(member);
@@ -34,7 +34,7 @@ pub fn wipe(model: &mut Model, dice: &mut Dice) -> Planned {
                     world
                         .journal
                         .violation(format!("m{member} serves after it lost its data"));
-                } else if world.hosts[member].exit_status().is_none() {
+                } else if world.cluster[member].exit_status().is_none() {
                     break;
                 }
             }
@@ -48,15 +48,15 @@ pub fn old_copy(model: &mut Model, dice: &mut Dice) -> Planned {
     step(
         format!("put back an old copy of the directory of m{member}"),
         move |world| {
-            if !world.hosts[member].old_copy().exists() {
+            if !world.old_copy(member).exists() {
                 world.stop(member)?;
                 keep_copy(world, member)?;
                 world.bring_up(&[member])?;
                 world.write_round()?;
             }
             world.take_down(member)?;
-            let host = &world.hosts[member];
-            copy(&host.old_copy(), &host.data_dir())?;
+            let host = &world.cluster[member];
+            copy(&world.old_copy(member), &host.data_dir())?;
             advice::start_or_follow(world, member)
         },
     )
@@ -105,7 +105,7 @@ pub fn corrupt(model: &mut Model, dice: &mut Dice) -> Planned {
                 "quorate_damaged_files_total",
                 "quorate_repaired_files_total",
             ];
-            let [damaged, repaired] = world.metrics(member, names)?;
+            let [damaged, repaired] = world.cluster.metrics(member, names)?;
             require(repaired >= damaged, format!("{repaired} of {damaged}"))
         })
     })
@@ -118,19 +118,19 @@ fn repair_beside(world: &mut World, member: usize, diverged: usize) -> Outcome {
         return Ok(());
     }
     world.stop(member)?;
-    if world.hosts[member]
-        .log()
+    if world.cluster[member]
+        .last_log()
         .contains("--initial-cluster lacks")
     {
         world.hosts[member].initial_cluster = world.members.iter().copied().collect();
     }
     world.stop(diverged)?;
-    if world.hosts[member].log().contains(TRUST) {
+    if world.cluster[member].last_log().contains(TRUST) {
         for donor in world.sound() {
             world.stop(donor)?;
-            world.hosts[donor].flags = vec![TRUST];
+            world.cluster[donor].flags = vec![TRUST.into()];
             world.start(donor);
-            world.hosts[donor].flags.clear();
+            world.cluster[donor].flags.clear();
         }
     }
     world.bring_up(&[member])?;
@@ -138,7 +138,7 @@ fn repair_beside(world: &mut World, member: usize, diverged: usize) -> Outcome {
 }
 
 fn inflict(world: &World, member: usize, damage: Damage) -> Outcome {
-    let folder = world.hosts[member].data_dir().join("member");
+    let folder = world.cluster[member].data_dir().join("member");
     let (directory, part) = match damage {
         Damage::MissingStore => return remove(&folder.join("store")),
         Damage::MissingSegment | Damage::FlippedValue => ("store", "seg-"),
@@ -190,10 +190,10 @@ fn flip(path: &Path, at: u64) -> std::io::Result<()> {
 
 /// Copies the directory of a stopped member, unless there is an older copy.
 pub fn keep_copy(world: &World, member: usize) -> Outcome {
-    let host = &world.hosts[member];
-    match host.old_copy().exists() {
+    let host = &world.cluster[member];
+    match world.old_copy(member).exists() {
         true => Ok(()),
-        false => copy(&host.data_dir(), &host.old_copy()),
+        false => copy(&host.data_dir(), &world.old_copy(member)),
     }
 }
 

@@ -1,33 +1,66 @@
 //! The bootstrap, and actions that change the member list.
 
+use std::collections::BTreeMap;
+
 use conformance::suite::Dice;
 
-use super::{Planned, step};
+use super::{Planned, managed, step};
 use crate::operator::advice;
-use crate::operator::plan::{Model, Origin, one_in};
-use crate::operator::world::{Addresses, DNS_USER, Outcome, ROOT_USER, World, require, retry};
+use crate::operator::plan::{Model, one_in};
+use crate::operator::world::{DNS_USER, Host, Outcome, World, require, retry};
 
-/// Starts three members, and enables authentication.
+/// Starts the cluster of the settings, and creates the clients' users.
 pub fn bootstrap(world: &mut World) -> Outcome {
-    let origin = world.settings.origin;
-    let count = if origin == Origin::Grown { 1 } else { 3 };
-    let founders: Vec<_> = (0..count).map(|_| world.new_host()).collect();
-    for host in &mut world.hosts {
-        host.initial_cluster.clone_from(&founders);
-        host.runs_etcd = origin == Origin::Etcd;
+    let settings = world.settings;
+    let founders = world.cluster.present();
+    // The members are renumbered below, so their names have no number.
+    for member in &mut world.cluster.members {
+        member.name = format!("n{}", member.peer);
     }
+    world.cluster.form()?;
     world.members.extend(&founders);
-    world.bring_up(&founders)?;
-    // Ids depend on the ports, and some choices of a member on the order of ids. So m0 gets the lowest.
-    let ids = founders.iter().map(|founder| world.id(*founder));
-    let ids = ids.collect::<Outcome<Vec<_>>>()?;
-    let mut hosts: Vec<_> = ids.into_iter().zip(world.hosts.drain(..)).collect();
-    hosts.sort_by_key(|(id, _)| *id);
-    world.hosts.extend(hosts.into_iter().map(|(_, host)| host));
+    for number in world.cluster.present() {
+        // From now on, `World::start` provides them.
+        world.cluster[number].bootstrap_flags.clear();
+        let joins = world.cluster[number].is_replica;
+        let initial_cluster = if joins {
+            (0..=number).collect()
+        } else {
+            founders.clone()
+        };
+        world.hosts.push(Host {
+            initial_cluster,
+            joins,
+            is_trial: false,
+        });
+    }
+    if !settings.is_managed() {
+        sort_by_id(world, founders.len())?;
+    }
+    if settings.cluster.tls {
+        world.cluster.issue("app");
+        world.cluster.issue("guest");
+    }
+    if settings.cluster.users {
+        add_users(world)?;
+    }
+    world.write_round()?;
+    (founders.len()..settings.cluster.voters).try_for_each(|_| add_member(world, true))
+}
 
+/// IDs depend on the ports, and some choices of a member on the order of IDs. So m0 gets the lowest,
+/// except that the members that run etcd stay first.
+fn sort_by_id(world: &mut World, count: usize) -> Outcome {
+    let mut ids = BTreeMap::new();
+    for member in 0..count {
+        ids.insert(world.cluster[member].peer, world.id(member)?);
+    }
+    world.cluster.members[..count].sort_by_key(|member| (!member.runs_etcd(), ids[&member.peer]));
+    Ok(())
+}
+
+fn add_users(world: &World) -> Outcome {
     for line in [
-        &format!("user add {ROOT_USER}"),
-        "user grant-role root root",
         "role add app",
         "role grant-permission app readwrite /app/ --prefix",
         "user add app --no-password",
@@ -37,7 +70,6 @@ pub fn bootstrap(world: &mut World) -> Outcome {
         "role grant-permission dns read services/ --prefix",
         &format!("user add {DNS_USER}"),
         "user grant-role dns dns",
-        "auth enable",
     ] {
         world.etcdctl(
             0,
@@ -45,12 +77,19 @@ pub fn bootstrap(world: &mut World) -> Outcome {
             Some("already exists"),
         )?;
     }
-    world.write_round()?;
-    (count..3).try_for_each(|_| add_member(world, true))
+    if world.settings.is_managed() {
+        for user in ["app", "guest"] {
+            managed::write_certificate(world, 0, "issue", user)?;
+        }
+    }
+    Ok(())
 }
 
 pub fn add(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (member, is_learner) = (model.created, one_in(dice, 2));
+    let member = model.created;
+    // At cluster version 3.5, a read replica takes the only place for a learner.
+    let has_room = !model.settings.stays_at_3_5 || model.settings.cluster.read_replicas == 0;
+    let is_learner = one_in(dice, 2) && has_room;
     model.created += 1;
     model.members.push(member);
     let role = if is_learner { "learner" } else { "voter" };
@@ -63,20 +102,21 @@ fn add_member(world: &mut World, is_learner: bool) -> Outcome {
     let member = world.new_host();
     let through = world.other_than(member);
     let (name, url) = (
-        world.hosts[member].name.clone(),
-        world.hosts[member].peer_url(),
+        world.cluster[member].name.clone(),
+        world.cluster[member].peer_url(),
     );
     let learner = format!("--learner={is_learner}");
     let add = ["member", "add", &name, "--peer-urls", &url, &learner];
     world.etcdctl(through, &add, Some("already exists"))?;
     // The new member takes the list from any other one. A sole member has no quorum by now.
-    for other in world.sound() {
+    for other in world.serving() {
         retry(&format!("m{other} lists m{member}"), || {
             world.lists(other, &url)
         })?;
     }
     world.members.insert(member);
-    world.hosts[member].initial_cluster = world.members.iter().copied().collect();
+    world.hosts[member].initial_cluster = world.serving();
+    world.hosts[member].initial_cluster.push(member);
     world.hosts[member].joins = true;
     world.start(member);
     if is_learner {
@@ -85,7 +125,10 @@ fn add_member(world: &mut World, is_learner: bool) -> Outcome {
             // A follower does not forward the identity of the caller.
             let promoted = world.try_etcdctl(world.leader()?, &["member", "promote", &id]);
             // The response may be lost.
-            let has_learner = world.member_list()?.iter().any(|m| m.is_learner);
+            let has_learner = world
+                .member_list()?
+                .iter()
+                .any(|m| m.is_learner && m.peer_ur_ls.contains(&url));
             if has_learner {
                 promoted.and(Err("it is a learner".into()))
             } else {
@@ -104,11 +147,11 @@ pub fn remove(model: &mut Model, dice: &mut Dice) -> Planned {
         let remove = ["member", "remove", &id];
         world.etcdctl(world.other_than(member), &remove, Some("member not found"))?;
         world.members.remove(&member);
-        if !world.hosts[member].is_started() {
-            world.hosts[member].flags.clear();
+        if !world.cluster[member].is_started() {
+            world.cluster[member].flags.clear();
             world.start(member);
         }
-        let host = &mut world.hosts[member];
+        let host = &mut world.cluster[member];
         retry(&format!("the removed m{member} exits"), || {
             host.exit_status().ok_or("it runs")
         })?;
@@ -122,14 +165,14 @@ pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
     step(format!("let m{member} leave"), move |world| {
         let line = [
             vec!["leave".into()],
-            world.credentials(),
+            world.credentials(member),
             world.options(member),
         ]
         .concat();
         // The second run finds nothing left to do.
         (0..2).try_for_each(|_| advice::insist(world, &line).map(drop))?;
         world.members.remove(&member);
-        let has_data = world.hosts[member].data_dir().join("member").exists();
+        let has_data = world.cluster[member].data_dir().join("member").exists();
         require(
             !has_data,
             format!("the data of m{member} is still in place"),
@@ -154,9 +197,9 @@ pub fn change_addresses(model: &mut Model, dice: &mut Dice) -> Planned {
         move |world| {
             world.take_down(member)?;
             let (id, through) = (format!("{:x}", world.id(member)?), world.other_than(member));
-            world.hosts[member].at = Addresses::free();
+            world.cluster[member].change_ports();
             if !forgets {
-                let url = world.hosts[member].peer_url();
+                let url = world.cluster[member].peer_url();
                 world.etcdctl(
                     through,
                     &["member", "update", &id, "--peer-urls", &url],

@@ -36,7 +36,7 @@ pub fn restart_in_a_loop(model: &mut Model, dice: &mut Dice) -> Planned {
                 world.kill(member);
                 world.start(member);
                 std::thread::sleep(Duration::from_millis(life));
-                let status = world.hosts[member].exit_status();
+                let status = world.cluster[member].exit_status();
                 require(status.is_none(), format!("m{member} exited: {status:?}"))?;
             }
             world.kill(member);
@@ -54,17 +54,27 @@ pub fn kill_all(model: &mut Model, _: &mut Dice) -> Planned {
     })
 }
 
+pub fn kill_some(model: &mut Model, dice: &mut Dice) -> Planned {
+    let certain = model.victim(dice);
+    let mut members = model.members.clone();
+    members.retain(|member| *member == certain || one_in(dice, 2));
+    step(format!("kill {members:?}, and start them"), move |world| {
+        members.iter().for_each(|member| world.kill(*member));
+        world.bring_up(&members)
+    })
+}
+
 pub fn stale_flag(model: &mut Model, dice: &mut Dice) -> Planned {
     let member = model.victim(dice);
     step(
         format!("reboot m{member} with a stale {FORCE}"),
         move |world| {
             world.take_down(member)?;
-            world.hosts[member].flags.push(FORCE);
+            world.cluster[member].flags.push(FORCE.into());
             world.bring_up(&[member])?;
             // While the others are down, the flag would be taken at its word.
-            world.hosts[member].flags.clear();
-            let is_named = world.hosts[member].log().contains(FORCE);
+            world.cluster[member].flags.clear();
+            let is_named = world.cluster[member].last_log().contains(FORCE);
             require(
                 is_named,
                 format!("the log of m{member} does not name {FORCE}"),
@@ -82,7 +92,7 @@ pub fn migrate_from_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
     step(format!("migrate {members:?} from etcd"), move |world| {
         members.into_iter().try_for_each(|member| {
             world.take_down(member)?;
-            world.hosts[member].runs_etcd = false;
+            world.cluster.switch_to(member, &world.quorate);
             world.bring_up(&[member])
         })
     })
@@ -99,7 +109,7 @@ pub fn migrate_to_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
         members.into_iter().try_for_each(|member| {
             world.take_down(member)?;
             migrate_back(world, member)?;
-            world.hosts[member].runs_etcd = true;
+            world.cluster.switch_to(member, &world.etcd);
             world.bring_up(&[member])
         })
     })
@@ -112,7 +122,7 @@ pub fn migrate_back(world: &World, member: usize) -> Outcome {
     } else {
         "3.7"
     };
-    let dir = format!("--data-dir={}", world.hosts[member].data_dir().display());
+    let dir = format!("--data-dir={}", world.cluster[member].data_dir().display());
     world
         .tool(&["migrate", "back", "--to", release, &dir])
         .map(drop)

@@ -9,7 +9,7 @@ use super::{Planned, disk, step};
 use crate::operator::advice::{self, Start};
 use crate::operator::checks;
 use crate::operator::plan::{Model, one_in, pick};
-use crate::operator::world::{Addresses, Outcome, World, owned, retry};
+use crate::operator::world::{Outcome, World, owned, require, retry};
 
 /// The manual allows the loss of writes that only the lost members had. There are none: the last checks
 /// have read all writes from the survivor.
@@ -32,18 +32,18 @@ pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
         }
         world.stop(survivor)?;
         for member in world.members.clone().into_iter().filter(|_| moves) {
-            world.hosts[member].at = Addresses::free();
+            world.cluster[member].change_ports();
         }
-        world.hosts[survivor].flags = vec![FORCE];
+        world.cluster[survivor].flags = vec![FORCE.into()];
         world.bring_up(&[survivor])?;
         if !keeps_flag {
-            world.hosts[survivor].flags.clear();
+            world.cluster[survivor].flags.clear();
         }
         advice::update_peer_url(world, survivor, survivor)?;
         world.start_load();
         others.into_iter().try_for_each(|member| {
             if wipes {
-                disk::remove(&world.hosts[member].data_dir())?;
+                disk::remove(&world.cluster[member].data_dir())?;
             }
             advice::rejoin(world, member, advice::REPLACE)
         })
@@ -53,15 +53,18 @@ pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
 /// No write is lost, even on a member that was down or is wiped: the last checks have awaited the backup.
 pub fn recover(model: &mut Model, dice: &mut Dice) -> Planned {
     let (members, survivor) = (model.members.clone(), model.victim(dice));
-    let [wipes, moves] = [3, 3].map(|count| one_in(dice, count));
+    let wipes = one_in(dice, 3) && model.settings.cluster.backups;
+    // `init` and `join` have written the addresses to files.
+    let moves = one_in(dice, 3) && !model.settings.is_managed();
+    model.has_witness = false;
     let text =
         format!("recover on m{survivor} (all wiped: {wipes}, all at new addresses: {moves})");
     step(text, move |world| {
         for &member in &members {
             world.kill(member);
-            world.hosts[member].flags.clear();
+            world.cluster[member].flags.clear();
             if moves {
-                world.hosts[member].at = Addresses::free();
+                world.cluster[member].change_ports();
             }
         }
         if wipes {
@@ -69,11 +72,20 @@ pub fn recover(model: &mut Model, dice: &mut Dice) -> Planned {
         }
         let line = [owned(&["recover", "--yes"]), world.options(survivor)].concat();
         let said = advice::insist(world, &line)?;
+        require(
+            said.contains("What may be lost"),
+            format!("no warning: {said}"),
+        )?;
+        world.has_witness = false;
         world.bring_up(&[survivor])?;
+        if world.settings.is_managed() {
+            let summary = world.cluster[survivor].outcome()?;
+            require(summary.contains("1 voter"), summary)?;
+        }
         world.start_load();
         let mut others = members.into_iter().filter(|member| *member != survivor);
         others.try_for_each(|member| {
-            let prefix = format!("  on {}: ", world.hosts[member].name);
+            let prefix = format!("  on {}: ", world.cluster[member].name);
             let command = said.lines().find_map(|line| line.strip_prefix(&prefix));
             advice::rejoin(
                 world,
@@ -92,11 +104,11 @@ pub fn clone(model: &mut Model, dice: &mut Dice) -> Planned {
             world.with_trial_host(|world, host| {
                 world.stop(member)?;
                 disk::copy(
-                    &world.hosts[member].data_dir(),
-                    &world.hosts[host].data_dir(),
+                    &world.cluster[member].data_dir(),
+                    &world.cluster[host].data_dir(),
                 )?;
                 world.bring_up(&[member])?;
-                world.hosts[host].flags.push(FORCE);
+                world.cluster[host].flags.push(FORCE.into());
                 world.start(host);
                 checks::serves_the_model(world, host, "the clone")?;
                 // The original must not see this.
@@ -160,7 +172,7 @@ pub fn restore_snapshot(model: &mut Model, dice: &mut Dice) -> Planned {
             let old_id = cluster_id(world, through)?;
             delete_all(world, missed)?;
             world.stop(missed)?;
-            world.hosts[missed].flags.clear();
+            world.cluster[missed].flags.clear();
             let restored: Vec<_> = members.iter().copied().filter(|m| *m != missed).collect();
             lose(world, &restored)?;
             for member in &restored {
@@ -170,7 +182,9 @@ pub fn restore_snapshot(model: &mut Model, dice: &mut Dice) -> Planned {
             world.bring_up(&restored)?;
             // A repository takes only one cluster, and the log asks for a new one.
             if cluster_id(world, through)? != old_id {
-                world.repositories += 1;
+                if let Some(url) = &mut world.cluster.backup_url {
+                    url.push_str("-next");
+                }
                 restored.iter().try_for_each(|member| world.stop(*member))?;
                 world.bring_up(&restored)?;
             } else {
@@ -198,7 +212,7 @@ fn cluster_id(world: &World, member: usize) -> Outcome<u64> {
 pub(super) fn lose(world: &mut World, members: &[usize]) -> Outcome {
     members.iter().for_each(|member| world.kill(*member));
     members.iter().try_for_each(|member| {
-        world.hosts[*member].flags.clear();
-        disk::remove(&world.hosts[*member].data_dir())
+        world.cluster[*member].flags.clear();
+        disk::remove(&world.cluster[*member].data_dir())
     })
 }

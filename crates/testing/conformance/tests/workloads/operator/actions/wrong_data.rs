@@ -19,10 +19,11 @@ pub fn diverge(model: &mut Model, dice: &mut Dice) -> Planned {
         format!("diverge m{member}: flip a bit in etcd's format, and migrate"),
         move |world| {
             world.take_down(member)?;
-            if !std::mem::take(&mut world.hosts[member].runs_etcd) {
+            if !world.cluster[member].runs_etcd() {
                 process::migrate_back(world, member)?;
             }
-            let backend = world.hosts[member].data_dir().join("member/snap/db");
+            world.cluster.switch_to(member, &world.quorate);
+            let backend = world.cluster[member].data_dir().join("member/snap/db");
             let flipped = disk::flip_canary(&backend).map_err(|why| why.to_string())?;
             require(flipped > 0, "the backend file does not have the value")?;
             world.diverged = Some(member);
@@ -52,7 +53,9 @@ pub fn full_backup(model: &mut Model, dice: &mut Dice) -> Planned {
         format!("take a full backup with m{member} as the leader"),
         move |world| {
             world.take_down(member)?;
-            world.hosts[member].flags.push("--backup-interval=2s");
+            world.cluster[member]
+                .flags
+                .push("--backup-interval=2s".into());
             world.start(member);
             await_running(world, member)?;
             let mut attempts = 0;
@@ -63,7 +66,9 @@ pub fn full_backup(model: &mut Model, dice: &mut Dice) -> Planned {
                     return Ok(());
                 }
                 world.try_to_lead(member)?;
-                let [count] = world.metrics(member, ["quorate_backup_bases_total"])?;
+                let [count] = world
+                    .cluster
+                    .metrics(member, ["quorate_backup_bases_total"])?;
                 require(count > 0.0, "there is none")
             })
         },
@@ -102,7 +107,9 @@ pub fn await_verdict(model: &mut Model, dice: &mut Dice) -> Planned {
                 format!("the alarms name {alarms:x?}, not {id:x}"),
             )?;
             checks::serves_nothing(world, member);
-            checks::restores_no_wrong_data(world);
+            if world.settings.cluster.backups {
+                checks::restores_no_wrong_data(world);
+            }
             let command = advice::await_command(world, member)?;
             if restarts {
                 restart_quarantined(world, member)?;
@@ -123,12 +130,12 @@ fn restart_quarantined(world: &mut World, member: usize) -> Outcome {
         let has_wrong_keys = read
             .as_ref()
             .is_ok_and(|keys| !checks::has_right_canary(keys));
-        if has_wrong_keys || resolve(world.hosts[member].at.dns, "canary") == wrong {
+        if has_wrong_keys || resolve(world.cluster[member].dns_socket(), "canary") == wrong {
             world
                 .journal
                 .violation(format!("m{member} serves the wrong value after a restart"));
         }
-        let has_exited = world.hosts[member].exit_status().is_some();
+        let has_exited = world.cluster[member].exit_status().is_some();
         require(checks::is_quarantined(&read) || has_exited, "it is not")
     })
 }
