@@ -42,7 +42,7 @@ impl Scene {
 
     fn founded(ours: &Program, program: &Program, count: usize) -> Scene {
         let mut scene = Scene::new(ours, Cluster::unstarted(program, count));
-        scene.cluster.bootstrap(&[]);
+        scene.cluster.bootstrap(&["--bcrypt-cost=4"]);
         scene.cluster.etcdctl(0, "put before loss");
         scene.wait_published();
         scene
