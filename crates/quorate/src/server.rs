@@ -172,9 +172,10 @@ fn run(
         client_urls: texts(&urls.listen_client),
         peer_urls: texts(&urls.listen_peer),
     });
-    let end = running.serve(Some(connections), || {
-        drop(phases.send_replace(Phase::Ready))
-    });
+    let end = running.serve(
+        Some(connections),
+        Box::new(|| drop(phases.send_replace(Phase::Ready))),
+    );
     drop(running.stop(&end));
     Ok(match end {
         End::Requested => Error::stopped(),

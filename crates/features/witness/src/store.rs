@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use archive::{ConditionalObject, Versioned};
+use client::BoxFuture;
 use contain::Boundary;
 use replica::witness::{Record, Stored};
 use tokio::time::{Instant, timeout};
@@ -94,9 +95,11 @@ impl Store {
 
     /// # Errors
     /// [`Error::Missing`], [`Error::Corrupt`] or [`Error::Unavailable`].
-    pub async fn read(&mut self) -> Result<Stored, Error> {
-        let found = self.fetch().await?;
-        decode(found).inspect_err(|_| self.client = None)
+    pub fn read(&mut self) -> BoxFuture<'_, Result<Stored, Error>> {
+        Box::pin(async move {
+            let found = self.fetch().await?;
+            decode(found).inspect_err(|_| self.client = None)
+        })
     }
 
     /// Replaces the version `expected`. With `None`, creates the record, and verifies that the
@@ -104,14 +107,20 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Conflict`] or [`Error::Unavailable`].
-    pub async fn write(&mut self, record: &Record, expected: Option<&str>) -> Result<(), Error> {
-        match expected {
-            Some(_) => self.write_once(record, expected).await,
-            None => match self.write_racing(record, None).await? {
-                true => Ok(()),
-                false => Err(Error::Unavailable(setup::not_atomic("If-None-Match"))),
-            },
-        }
+    pub fn write<'a>(
+        &'a mut self,
+        record: &'a Record,
+        expected: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            match expected {
+                Some(_) => self.write_once(record, expected).await,
+                None => match self.write_racing(record, None).await? {
+                    true => Ok(()),
+                    false => Err(Error::Unavailable(setup::not_atomic("If-None-Match"))),
+                },
+            }
+        })
     }
 
     async fn write_once(&mut self, record: &Record, expected: Option<&str>) -> Result<(), Error> {

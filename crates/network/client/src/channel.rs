@@ -14,6 +14,7 @@ use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use proto::methods::Method;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout_at};
+use transport::BoxFuture;
 use transport::grpc::frame;
 use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
@@ -216,32 +217,34 @@ impl Channel {
     ///
     /// # Errors
     /// The server does not know the user or the password, or does not answer in time.
-    pub async fn log_in(&self) -> Result<(), Error> {
-        let Credentials::User { name, password } = &self.options.credentials else {
-            return Ok(());
-        };
-        let request = AuthenticateRequest {
-            name: name.clone(),
-            password: password.clone(),
-        };
-        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
-        let until = limit.map(|limit| Instant::now() + limit);
-        let answer = self.repeated(Method::Authenticate, frame::encode(&request), until);
-        let answer = self.limited(until, answer).await;
-        match answer {
-            Ok(answer) => {
-                let answer: AuthenticateResponse = frame::decode(answer)?;
-                let token = HeaderValue::try_from(answer.token)
-                    .map_err(|_| Status::internal("the server sent an invalid token"))?;
-                self.state.lock().await.token = Some(token);
-                Ok(())
+    pub fn log_in(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Credentials::User { name, password } = &self.options.credentials else {
+                return Ok(());
+            };
+            let request = AuthenticateRequest {
+                name: name.clone(),
+                password: password.clone(),
+            };
+            let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
+            let until = limit.map(|limit| Instant::now() + limit);
+            let answer = self.repeated(Method::Authenticate, frame::encode(&request), until);
+            let answer = self.limited(until, answer).await;
+            match answer {
+                Ok(answer) => {
+                    let answer: AuthenticateResponse = frame::decode(answer)?;
+                    let token = HeaderValue::try_from(answer.token)
+                        .map_err(|_| Status::internal("the server sent an invalid token"))?;
+                    self.state.lock().await.token = Some(token);
+                    Ok(())
+                }
+                Err(why) if why.is(&error::AUTH_NOT_ENABLED) => {
+                    self.state.lock().await.token = None;
+                    Ok(())
+                }
+                Err(why) => Err(why),
             }
-            Err(why) if why.is(&error::AUTH_NOT_ENABLED) => {
-                self.state.lock().await.token = None;
-                Ok(())
-            }
-            Err(why) => Err(why),
-        }
+        })
     }
 
     /// A channel to other servers of the cluster, with the present token of this one. For learners,
@@ -278,8 +281,17 @@ impl Channel {
         request: &Q,
         deadline: Option<Instant>,
     ) -> Result<R, Error> {
-        let answer = self.authenticated(method, self.encode(request)?, deadline);
-        Ok(frame::decode(self.limited(deadline, answer).await?)?)
+        let response = self.unary_encoded(method, self.encode(request)?, deadline);
+        Ok(frame::decode(response.await?)?)
+    }
+
+    fn unary_encoded(
+        &self,
+        method: Method,
+        framed: Bytes,
+        deadline: Option<Instant>,
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        Box::pin(self.limited(deadline, self.authenticated(method, framed, deadline)))
     }
 
     /// Calls the method at `path`, which need not be etcd's. It does not wait for an endpoint to come
@@ -365,7 +377,7 @@ impl Channel {
         let mut answer = self.repeated(method, framed.clone(), deadline).await;
         if answer.as_ref().is_err_and(|why| self.can_renew(why)) {
             // `log_in` itself ends in `repeated`, so this cannot go round in circles.
-            Box::pin(self.log_in()).await?;
+            self.log_in().await?;
             answer = self.repeated(method, framed.clone(), deadline).await;
         }
         // The call met a change of users or roles. It had no effect, so writes may be repeated, too.
@@ -379,7 +391,7 @@ impl Channel {
                 break;
             }
             tokio::time::sleep(REPEAT_PAUSE).await;
-            Box::pin(self.log_in()).await?;
+            self.log_in().await?;
             answer = self.repeated(method, framed.clone(), deadline).await;
         }
         answer
@@ -418,85 +430,91 @@ impl Channel {
         }
     }
 
-    async fn send(
-        &self,
-        connected: &Connected,
-        path: &str,
+    fn send<'a>(
+        &'a self,
+        connected: &'a Connected,
+        path: &'a str,
         first: Bytes,
         stays_open: bool,
         deadline: Option<Instant>,
-    ) -> Result<Stream, Error> {
-        let mut request = connected.request(path);
-        if path == Method::Watch.info().path {
-            // A member without a leader would be silent for ever.
-            request = request.header("hasleader", "true");
-        }
-        if let Some(until) = deadline {
-            let left = until.saturating_duration_since(Instant::now());
-            request = request.header("grpc-timeout", timeout_of(left));
-        }
-        if path != Method::Authenticate.info().path
-            && let Some(token) = &self.state.lock().await.token
-        {
-            request = request.header("token", token.clone());
-        }
-        let call = connected.send(request, first, stays_open).await;
-        Ok(call.map_err(|why| why.status)?)
+    ) -> BoxFuture<'a, Result<Stream, Error>> {
+        Box::pin(async move {
+            let mut request = connected.request(path);
+            if path == Method::Watch.info().path {
+                // A member without a leader would be silent for ever.
+                request = request.header("hasleader", "true");
+            }
+            if let Some(until) = deadline {
+                let left = until.saturating_duration_since(Instant::now());
+                request = request.header("grpc-timeout", timeout_of(left));
+            }
+            if path != Method::Authenticate.info().path
+                && let Some(token) = &self.state.lock().await.token
+            {
+                request = request.header("token", token.clone());
+            }
+            let call = connected.send(request, first, stays_open).await;
+            Ok(call.map_err(|why| why.status)?)
+        })
     }
 
     /// A connection to some endpoint. Waits until there is one.
-    async fn connected(&self, deadline: Option<Instant>) -> Connected {
-        let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
-        let mut outage = Outage {
-            report: self.on_unreachable,
-            reason: None,
-        };
-        loop {
-            match self.try_connect().await {
-                Ok(connected) => {
-                    outage.reason = None;
-                    return connected;
+    fn connected(&self, deadline: Option<Instant>) -> BoxFuture<'_, Connected> {
+        Box::pin(async move {
+            let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
+            let mut outage = Outage {
+                report: self.on_unreachable,
+                reason: None,
+            };
+            loop {
+                match self.try_connect().await {
+                    Ok(connected) => {
+                        outage.reason = None;
+                        return connected;
+                    }
+                    Err(why) => outage.reason = Some(why),
                 }
-                Err(why) => outage.reason = Some(why),
+                if deadline.is_none() && begun.elapsed() >= REPORT_AFTER {
+                    outage.report_once();
+                }
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(PAUSE_MAX);
             }
-            if deadline.is_none() && begun.elapsed() >= REPORT_AFTER {
-                outage.report_once();
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
-        }
+        })
     }
 
     /// The present connection, or a new one. Tries each endpoint once.
-    async fn try_connect(&self) -> Result<Connected, String> {
-        // Held while connecting, so that calls made at the same time share one connection.
-        let mut state = self.state.lock().await;
-        if let Some(connected) = &state.connected
-            && !connected.is_closed()
-        {
-            return Ok(connected.clone());
-        }
-        // After a failure the next endpoint gets its time: the one that failed may be faster.
-        let head_start = if self.options.spreads && state.next == 0 {
-            HEAD_START_SPREADING
-        } else {
-            HEAD_START
-        };
-        let open = |endpoint| dial(&self.connections, endpoint, &self.options, false);
-        match first_open(&self.options.endpoints, state.next, head_start, open).await {
-            Ok((index, connected)) => {
-                state.next = index;
-                state.unreachable = None;
-                state.connected = Some(connected.clone());
-                Ok(connected)
+    fn try_connect(&self) -> BoxFuture<'_, Result<Connected, String>> {
+        Box::pin(async move {
+            // Held while connecting, so that calls made at the same time share one connection.
+            let mut state = self.state.lock().await;
+            if let Some(connected) = &state.connected
+                && !connected.is_closed()
+            {
+                return Ok(connected.clone());
             }
-            Err(why) => {
-                // An endpoint may accept connections and speak something else.
-                state.next += 1;
-                state.unreachable = Some(why.clone());
-                Err(why)
+            // After a failure the next endpoint gets its time: the one that failed may be faster.
+            let head_start = if self.options.spreads && state.next == 0 {
+                HEAD_START_SPREADING
+            } else {
+                HEAD_START
+            };
+            let open = |endpoint| dial(&self.connections, endpoint, &self.options, false);
+            match first_open(&self.options.endpoints, state.next, head_start, open).await {
+                Ok((index, connected)) => {
+                    state.next = index;
+                    state.unreachable = None;
+                    state.connected = Some(connected.clone());
+                    Ok(connected)
+                }
+                Err(why) => {
+                    // An endpoint may accept connections and speak something else.
+                    state.next += 1;
+                    state.unreachable = Some(why.clone());
+                    Err(why)
+                }
             }
-        }
+        })
     }
 
     async fn limited(

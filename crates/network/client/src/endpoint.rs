@@ -9,6 +9,7 @@ use std::time::Duration;
 use go::quote;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use transport::BoxFuture;
 use transport::dial::{Dialer, Stream};
 use transport::tls::{Connector, ToolOptions};
 
@@ -210,37 +211,40 @@ impl Connections {
     ///
     /// # Errors
     /// Nobody listens there, it took too long, or its certificate is not good.
-    pub async fn connect(&self, endpoint: &Endpoint) -> io::Result<Stream> {
-        Ok(self.connect_with_certificate(endpoint).await?.0)
+    pub fn connect<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move { Ok(self.connect_with_certificate(endpoint).await?.0) })
     }
 
     /// Also returns the server's certificate as DER, if the connection uses TLS.
     ///
     /// # Errors
     /// As [`Connections::connect`].
-    pub async fn connect_with_certificate(
-        &self,
-        endpoint: &Endpoint,
-    ) -> io::Result<(Stream, Option<Vec<u8>>)> {
-        if let Some(server) = &self.local {
-            let (own, other) = tokio::net::UnixStream::pair()?;
-            server
-                .send(other.into_std()?)
-                .await
-                .map_err(io::Error::other)?;
-            return Ok((Box::new(own), None));
-        }
-        let address = endpoint.address.as_ref();
-        let address = address.map_err(|why| io::Error::new(io::ErrorKind::Unsupported, &**why))?;
-        let stream = address.dial(&self.dialer).await?;
-        if !self.is_secure(endpoint) {
-            return Ok((stream, None));
-        }
-        let server = address.server()?;
-        let stream = self.connector.secure(&server, stream).await?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certificate = chain.first().map(|der| der.to_vec());
-        Ok((Box::new(stream), certificate))
+    pub fn connect_with_certificate<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+    ) -> BoxFuture<'a, io::Result<(Stream, Option<Vec<u8>>)>> {
+        Box::pin(async move {
+            if let Some(server) = &self.local {
+                let (own, other) = tokio::net::UnixStream::pair()?;
+                server
+                    .send(other.into_std()?)
+                    .await
+                    .map_err(io::Error::other)?;
+                return Ok((Box::new(own) as Stream, None));
+            }
+            let address = endpoint.address.as_ref();
+            let address =
+                address.map_err(|why| io::Error::new(io::ErrorKind::Unsupported, &**why))?;
+            let stream = address.dial(&self.dialer).await?;
+            if !self.is_secure(endpoint) {
+                return Ok((stream, None));
+            }
+            let server = address.server()?;
+            let stream = self.connector.secure(&server, stream).await?;
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let certificate = chain.first().map(|der| der.to_vec());
+            Ok((Box::new(stream), certificate))
+        })
     }
 
     /// Whether calls to this endpoint are encrypted.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use tokio::sync::mpsc;
+use transport::BoxFuture;
 use transport::go_errors;
 use transport::http_client::Connection;
 use transport::tls::ToolOptions;
@@ -58,36 +59,46 @@ impl Http {
     ///
     /// # Errors
     /// The connection failed; the text is Go's.
-    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Error> {
-        let stream = self.connections.connect(endpoint).await;
-        let stream = stream.map_err(|why| Error {
-            text: go_errors::of_io(&why),
-            // These kinds are an objection of TLS, and an endpoint that is no address.
-            is_connection: !matches!(why.kind(), ErrorKind::InvalidData | ErrorKind::Unsupported),
-            may_have_arrived: false,
-        })?;
-        let connection = Connection::new(stream, endpoint.authority()).await;
-        connection.map_err(|why| failed(why.to_string()))
+    pub fn connect<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+    ) -> BoxFuture<'a, Result<Connection, Error>> {
+        Box::pin(async move {
+            let stream = self.connections.connect(endpoint).await;
+            let stream = stream.map_err(|why| Error {
+                text: go_errors::of_io(&why),
+                // These kinds are an objection of TLS, and an endpoint that is no address.
+                is_connection: !matches!(
+                    why.kind(),
+                    ErrorKind::InvalidData | ErrorKind::Unsupported
+                ),
+                may_have_arrived: false,
+            })?;
+            let connection = Connection::new(stream, endpoint.authority()).await;
+            connection.map_err(|why| failed(why.to_string()))
+        })
     }
 
     /// Sends a request, whose URI is a path, and receives the whole answer. Callers limit the time.
     ///
     /// # Errors
     /// The connection failed; the text is Go's.
-    pub async fn send(
-        &self,
-        endpoint: &Endpoint,
+    pub fn send<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
         mut request: Request<Bytes>,
-    ) -> Result<Response<Bytes>, Error> {
-        let mut connection = self.connect(endpoint).await?;
-        if !endpoint.path().is_empty() {
-            let path = format!("{}{}", endpoint.path(), request.uri());
-            *request.uri_mut() = path
-                .parse()
-                .map_err(|why| failed(format!("{path}: {why}")))?;
-        }
-        let answer = connection.fetch(request, ANSWER_BYTES_MAX).await;
-        answer.map_err(|why| failed(why.to_string()))
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Error>> {
+        Box::pin(async move {
+            let mut connection = self.connect(endpoint).await?;
+            if !endpoint.path().is_empty() {
+                let path = format!("{}{}", endpoint.path(), request.uri());
+                *request.uri_mut() = path
+                    .parse()
+                    .map_err(|why| failed(format!("{path}: {why}")))?;
+            }
+            let answer = connection.fetch(request, ANSWER_BYTES_MAX).await;
+            answer.map_err(|why| failed(why.to_string()))
+        })
     }
 }
 

@@ -29,6 +29,7 @@ pub use endpoint::{Connections, Endpoint, shuffle};
 pub use error::Error;
 pub use relay::{Relay, Relayed};
 pub use stream::{Sender, Stream};
+pub use transport::BoxFuture;
 /// Certificates and rules for TLS.
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.

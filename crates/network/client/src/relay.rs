@@ -14,6 +14,7 @@ use proto::error::{Code, NOT_SUPPORTED_FOR_LEARNER, TOO_MANY_REQUESTS};
 use proto::methods::Method;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use transport::BoxFuture;
 use transport::grpc::frame;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
@@ -322,9 +323,11 @@ impl Relay {
         })
     }
 
-    async fn dial(&self, first: usize) -> Result<(usize, Connected), String> {
-        let open = |to| dial(&self.connections, to, &self.options, self.pings_when_idle);
-        first_open(&self.endpoints(), first, HEAD_START, open).await
+    fn dial(&self, first: usize) -> BoxFuture<'_, Result<(usize, Connected), String>> {
+        Box::pin(async move {
+            let open = |to| dial(&self.connections, to, &self.options, self.pings_when_idle);
+            first_open(&self.endpoints(), first, HEAD_START, open).await
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
+use crate::BoxFuture;
 use crate::tls::Connector;
 use crate::url::Url;
 use crate::{dns, go_errors};
@@ -81,23 +82,29 @@ impl Dialer {
     ///
     /// # Errors
     /// As [`Dialer::dial`].
-    pub async fn dial_reading_ahead(&self, url: &Url, bytes: usize) -> io::Result<Stream> {
-        let stream = tokio::time::timeout(self.timeout, connect(url, self.local))
-            .await
-            .unwrap_or_else(|_| {
-                let why = io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
-                Err(failed(url, "", &why))
-            })?;
-        // The handshake has its own time limit, as in etcd.
-        if url.is_tls() {
-            let stream: Stream = match bytes {
-                0 => stream,
-                _ => Box::new(BufReader::with_capacity(bytes, stream)),
-            };
-            Ok(Box::new(self.connector.secure(url, stream).await?))
-        } else {
-            Ok(stream)
-        }
+    pub fn dial_reading_ahead<'a>(
+        &'a self,
+        url: &'a Url,
+        bytes: usize,
+    ) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let stream = tokio::time::timeout(self.timeout, connect(url, self.local))
+                .await
+                .unwrap_or_else(|_| {
+                    let why = io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
+                    Err(failed(url, "", &why))
+                })?;
+            // The handshake has its own time limit, as in etcd.
+            if url.is_tls() {
+                let stream: Stream = match bytes {
+                    0 => stream,
+                    _ => Box::new(BufReader::with_capacity(bytes, stream)),
+                };
+                Ok(Box::new(self.connector.secure(url, stream).await?) as Stream)
+            } else {
+                Ok(stream)
+            }
+        })
     }
 }
 
@@ -123,20 +130,24 @@ async fn connect(url: &Url, local: Option<IpAddr>) -> io::Result<Stream> {
 ///
 /// # Errors
 /// All attempts have failed. The error is that of the first one that did.
-pub async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let (mut untried, mut attempts) = (addresses.iter(), FuturesUnordered::new());
-    let mut first_error = None;
-    loop {
-        if let Some(&address) = untried.next() {
-            attempts.push(async move { TcpStream::connect(&[address][..]).await });
+pub fn connect_any(addresses: &[SocketAddr]) -> BoxFuture<'_, io::Result<TcpStream>> {
+    Box::pin(async move {
+        let (mut untried, mut attempts) = (addresses.iter(), FuturesUnordered::new());
+        let mut first_error = None;
+        loop {
+            if let Some(&address) = untried.next() {
+                attempts.push(async move { TcpStream::connect(&[address][..]).await });
+            }
+            match tokio::time::timeout(HEAD_START, attempts.next()).await {
+                Ok(Some(Ok(stream))) => return Ok(stream),
+                Ok(Some(Err(why))) => _ = first_error.get_or_insert(why),
+                Ok(None) => {
+                    return Err(first_error.unwrap_or(io::ErrorKind::AddrNotAvailable.into()));
+                }
+                Err(_) => {}
+            }
         }
-        match tokio::time::timeout(HEAD_START, attempts.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(why))) => _ = first_error.get_or_insert(why),
-            Ok(None) => return Err(first_error.unwrap_or(io::ErrorKind::AddrNotAvailable.into())),
-            Err(_) => {}
-        }
-    }
+    })
 }
 
 /// Connects to the first address that answers, among those of the same family as `local`.

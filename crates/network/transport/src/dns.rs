@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use crate::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hickory_resolver::config::{
     LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
@@ -27,21 +27,23 @@ const HEAD_START: Duration = Duration::from_millis(400);
 ///
 /// # Errors
 /// There is no port, or the host has no address.
-pub async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
-    if let Ok(address) = host_port.parse() {
-        return Ok(vec![address]);
-    }
-    let parts = host_port.rsplit_once(':');
-    let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
-        return Err(format!("address {host_port}: invalid port"));
-    };
-    if let Some(address) = with_interface(host, port) {
-        return Ok(vec![address.into()]);
-    }
-    // Go accepts brackets around any host, so templates write them for both address families.
-    let host = crate::url::split_host_port(host_port).map_or(host, |(host, _)| host);
-    let found = lookup_host(host).await?;
-    Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
+pub fn addresses(host_port: &str) -> BoxFuture<'_, Result<Vec<SocketAddr>, String>> {
+    Box::pin(async move {
+        if let Ok(address) = host_port.parse() {
+            return Ok(vec![address]);
+        }
+        let parts = host_port.rsplit_once(':');
+        let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
+            return Err(format!("address {host_port}: invalid port"));
+        };
+        if let Some(address) = with_interface(host, port) {
+            return Ok(vec![address.into()]);
+        }
+        // Go accepts brackets around any host, so templates write them for both address families.
+        let host = crate::url::split_host_port(host_port).map_or(host, |(host, _)| host);
+        let found = lookup_host(host).await?;
+        Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
+    })
 }
 
 /// The first of [`addresses`], for code that is not asynchronous. It blocks.
@@ -70,40 +72,44 @@ fn with_interface(host: &str, port: u16) -> Option<SocketAddrV6> {
 ///
 /// # Errors
 /// No server can be asked, or the host has no address.
-pub async fn lookup_host(host: &str) -> Result<Vec<IpAddr>, String> {
-    if let Ok(address) = host.parse() {
-        return Ok(vec![address]);
-    }
-    let unknown = || format!("lookup {host}: no such host");
-    let name = Name::from_str_relaxed(host).ok();
-    let name = name.filter(|_| !host.is_empty()).ok_or_else(unknown)?;
-    let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
-    let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
-    if found.is_empty() {
-        let answer = ask(host, &Question::Addresses(name)).await?;
-        found.extend(answer.iter().filter_map(RData::ip_addr));
-    }
-    if found.is_empty() {
-        return Err(unknown());
-    }
-    Ok(found)
+pub fn lookup_host(host: &str) -> BoxFuture<'_, Result<Vec<IpAddr>, String>> {
+    Box::pin(async move {
+        if let Ok(address) = host.parse() {
+            return Ok(vec![address]);
+        }
+        let unknown = || format!("lookup {host}: no such host");
+        let name = Name::from_str_relaxed(host).ok();
+        let name = name.filter(|_| !host.is_empty()).ok_or_else(unknown)?;
+        let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
+        let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
+        if found.is_empty() {
+            let answer = ask(host, &Question::Addresses(name)).await?;
+            found.extend(answer.iter().filter_map(RData::ip_addr));
+        }
+        if found.is_empty() {
+            return Err(unknown());
+        }
+        Ok(found)
+    })
 }
 
 /// Names of an address, without the dot at their end.
 ///
 /// # Errors
 /// No server can be asked, or the address has no name.
-pub async fn lookup_names(address: IpAddr) -> Result<Vec<String>, String> {
-    let name = Name::from(address);
-    let mut found = in_hosts_file(&name, &[RecordType::PTR]);
-    if found.is_empty() {
-        found = ask(&name.to_ascii(), &Question::Names(address)).await?;
-    }
-    let names = found.iter().filter_map(|data| match data {
-        RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_owned()),
-        _ => None,
-    });
-    Ok(names.collect())
+pub fn lookup_names(address: IpAddr) -> BoxFuture<'static, Result<Vec<String>, String>> {
+    Box::pin(async move {
+        let name = Name::from(address);
+        let mut found = in_hosts_file(&name, &[RecordType::PTR]);
+        if found.is_empty() {
+            found = ask(&name.to_ascii(), &Question::Names(address)).await?;
+        }
+        let names = found.iter().filter_map(|data| match data {
+            RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_owned()),
+            _ => None,
+        });
+        Ok(names.collect())
+    })
 }
 
 fn in_hosts_file(name: &Name, kinds: &[RecordType]) -> Vec<RData> {
@@ -238,19 +244,24 @@ pub struct Srv {
 /// # Errors
 /// No server can be asked, there are no such records, or they say that the domain lacks the
 /// service. The text names the records.
-pub async fn lookup_srv(service: &str, domain: &str) -> Result<Vec<Srv>, String> {
-    let name = format!("_{service}._tcp.{domain}");
-    let answer = ask(&name, &Question::Srv).await?;
-    let records = answer.iter().filter_map(|data| match data {
-        RData::SRV(srv) => Some(Srv {
-            priority: srv.priority,
-            weight: srv.weight,
-            target: srv.target.to_utf8(),
-            port: srv.port,
-        }),
-        _ => None,
-    });
-    usable(records).map_err(|why| format!("lookup {name}: {why}"))
+pub fn lookup_srv<'a>(
+    service: &'a str,
+    domain: &'a str,
+) -> BoxFuture<'a, Result<Vec<Srv>, String>> {
+    Box::pin(async move {
+        let name = format!("_{service}._tcp.{domain}");
+        let answer = ask(&name, &Question::Srv).await?;
+        let records = answer.iter().filter_map(|data| match data {
+            RData::SRV(srv) => Some(Srv {
+                priority: srv.priority,
+                weight: srv.weight,
+                target: srv.target.to_utf8(),
+                port: srv.port,
+            }),
+            _ => None,
+        });
+        usable(records).map_err(|why| format!("lookup {name}: {why}"))
+    })
 }
 
 /// Removes the dot that ends each name, and records without a host: a target of `.` means that the

@@ -23,7 +23,8 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::task::JoinHandle;
 
-use crate::dial::{Dialer, Io};
+use crate::BoxFuture;
+use crate::dial::{Dialer, Stream};
 use crate::go_errors;
 use crate::http_proxy::HttpProxy;
 use crate::url::Url;
@@ -93,19 +94,21 @@ impl Client {
     ///
     /// # Errors
     /// The connection failed, or the answer exceeds the limits.
-    pub async fn fetch(
-        &self,
-        url: &Url,
+    pub fn fetch<'a>(
+        &'a self,
+        url: &'a Url,
         request: Request<Bytes>,
         limits: Limits,
-    ) -> Result<Response<Bytes>, Error> {
-        let fetched = async {
-            let mut connection = self.connect(url).await?;
-            let response = connection.fetch(request, limits.bytes_max).await?;
-            connection.close();
-            Ok(response)
-        };
-        within(limits.timeout, fetched).await
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Error>> {
+        Box::pin(async move {
+            let fetched = async {
+                let mut connection = self.connect(url).await?;
+                let response = connection.fetch(request, limits.bytes_max).await?;
+                connection.close();
+                Ok(response)
+            };
+            within(limits.timeout, fetched).await
+        })
     }
 
     /// Sends a request on an idle connection, and keeps that for the next one. The server may just
@@ -113,25 +116,27 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::fetch`].
-    pub async fn fetch_idempotent(
-        &self,
-        url: &Url,
+    pub fn fetch_idempotent<'a>(
+        &'a self,
+        url: &'a Url,
         request: Request<Bytes>,
         limits: Limits,
-    ) -> Result<Response<Bytes>, Error> {
-        let fetched = async {
-            if let Some(mut idle) = self.take_idle(url)
-                && let Ok(response) = idle.fetch(request.clone(), limits.bytes_max).await
-            {
-                self.keep(url, idle);
-                return Ok(response);
-            }
-            let mut connection = self.connect(url).await?;
-            let response = connection.fetch(request, limits.bytes_max).await?;
-            self.keep(url, connection);
-            Ok(response)
-        };
-        within(limits.timeout, fetched).await
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Error>> {
+        Box::pin(async move {
+            let fetched = async {
+                if let Some(mut idle) = self.take_idle(url)
+                    && let Ok(response) = idle.fetch(request.clone(), limits.bytes_max).await
+                {
+                    self.keep(url, idle);
+                    return Ok(response);
+                }
+                let mut connection = self.connect(url).await?;
+                let response = connection.fetch(request, limits.bytes_max).await?;
+                self.keep(url, connection);
+                Ok(response)
+            };
+            within(limits.timeout, fetched).await
+        })
     }
 
     /// Opens a connection of its own, for an answer that is read while it arrives.
@@ -185,15 +190,17 @@ impl Connection {
     ///
     /// # Errors
     /// No header can carry `host`.
-    pub async fn new(stream: impl Io + 'static, host: &str) -> Result<Self, Error> {
-        let host = HeaderValue::from_str(host)?;
-        let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // The request in flight returns the connection's error.
-        let driver = tokio::spawn(async { _ = connection.await });
-        Ok(Connection {
-            requests,
-            host,
-            driver: Some(driver),
+    pub fn new(stream: Stream, host: &str) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(async move {
+            let host = HeaderValue::from_str(host)?;
+            let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            // The request in flight returns the connection's error.
+            let driver = tokio::spawn(async { _ = connection.await });
+            Ok(Connection {
+                requests,
+                host,
+                driver: Some(driver),
+            })
         })
     }
 
@@ -222,14 +229,16 @@ impl Connection {
     ///
     /// # Errors
     /// The connection broke, or the answer's body has more than `bytes_max` bytes.
-    pub async fn fetch(
+    pub fn fetch(
         &mut self,
         request: Request<Bytes>,
         bytes_max: usize,
-    ) -> Result<Response<Bytes>, Error> {
-        let (head, body) = self.send(request.map(Full::new)).await?.into_parts();
-        let body = read_body(body, bytes_max).await?;
-        Ok(Response::from_parts(head, body))
+    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
+        Box::pin(async move {
+            let (head, body) = self.send(request.map(Full::new)).await?.into_parts();
+            let body = read_body(body, bytes_max).await?;
+            Ok(Response::from_parts(head, body))
+        })
     }
 
     /// Lets an idle connection end in order, with the last message of TLS.
@@ -250,17 +259,19 @@ impl Drop for Connection {
 ///
 /// # Errors
 /// The connection broke, or the body has more than `bytes_max` bytes.
-pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Error> {
-    if body.size_hint().lower() > bytes_max as u64 {
-        return Err(Error::TooLarge(bytes_max));
-    }
-    match Limited::new(body, bytes_max).collect().await {
-        Ok(whole) => Ok(whole.to_bytes()),
-        Err(why) => Err(match why.downcast() {
-            Ok(why) => Error::Connection(*why),
-            Err(_) => Error::TooLarge(bytes_max),
-        }),
-    }
+pub fn read_body(body: Incoming, bytes_max: usize) -> BoxFuture<'static, Result<Bytes, Error>> {
+    Box::pin(async move {
+        if body.size_hint().lower() > bytes_max as u64 {
+            return Err(Error::TooLarge(bytes_max));
+        }
+        match Limited::new(body, bytes_max).collect().await {
+            Ok(whole) => Ok(whole.to_bytes()),
+            Err(why) => Err(match why.downcast() {
+                Ok(why) => Error::Connection(*why),
+                Err(_) => Error::TooLarge(bytes_max),
+            }),
+        }
+    })
 }
 
 /// The header `Host` for a server at `url`.
@@ -394,7 +405,9 @@ mod tests {
     #[tokio::test]
     async fn a_body_leaves_in_pieces_and_its_failure_breaks_the_connection() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        let mut connection = Connection::new(ours, "a:1").await.expect("a host");
+        let mut connection = Connection::new(Box::new(ours), "a:1")
+            .await
+            .expect("a host");
         let (pieces, mut body) = tokio::sync::mpsc::channel(1);
         let body = StreamBody::new(futures_util::stream::poll_fn(move |cx| body.poll_recv(cx)));
         let received = async {

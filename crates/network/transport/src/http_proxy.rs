@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::BoxFuture;
 use crate::dial::{Dialer, Io, Stream};
 use crate::endpoint::Endpoint;
 use crate::go_errors;
@@ -49,18 +50,24 @@ impl HttpProxy {
     ///
     /// # Errors
     /// The proxy can't be reached or refuses, or the server's certificate is not valid.
-    pub async fn dial(&self, dialer: &Dialer, server: &Url) -> Result<Stream, String> {
-        let failed = |why| format!("proxyconnect tcp: {why}");
-        let stream = dialer.dial(&self.server).await;
-        let mut stream = stream.map_err(|why| failed(go_errors::of_io(&why)))?;
-        if !server.is_tls() {
-            return Ok(stream);
-        }
-        tunnel(&mut stream, server.host_port(), self.authorization.as_ref())
-            .await
-            .map_err(failed)?;
-        let secured = dialer.connector.secure(server, stream).await;
-        Ok(Box::new(secured.map_err(|why| go_errors::of_io(&why))?))
+    pub fn dial<'a>(
+        &'a self,
+        dialer: &'a Dialer,
+        server: &'a Url,
+    ) -> BoxFuture<'a, Result<Stream, String>> {
+        Box::pin(async move {
+            let failed = |why| format!("proxyconnect tcp: {why}");
+            let stream = dialer.dial(&self.server).await;
+            let mut stream = stream.map_err(|why| failed(go_errors::of_io(&why)))?;
+            if !server.is_tls() {
+                return Ok(stream);
+            }
+            tunnel(&mut stream, server.host_port(), self.authorization.as_ref())
+                .await
+                .map_err(failed)?;
+            let secured = dialer.connector.secure(server, stream).await;
+            Ok(Box::new(secured.map_err(|why| go_errors::of_io(&why))?))
+        })
     }
 }
 

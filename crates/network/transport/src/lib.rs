@@ -50,6 +50,12 @@ use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 
+/// The future of a function that several crates await.
+///
+/// The body of an `async fn` is compiled again in every crate that awaits it, with all that it
+/// awaits. A boxed one is compiled once, for one allocation per call.
+pub use futures_util::future::BoxFuture;
+
 pub use caller::Caller;
 use connections::{Callers, ConnectionLimit, ConnectionPermit};
 use grpc::body::Body;

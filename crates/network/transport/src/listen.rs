@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsStream;
 
+use crate::BoxFuture;
 use crate::client_id::Network;
 use crate::go_errors;
 use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
@@ -280,35 +281,37 @@ impl Accepted {
     /// within [`TIMEOUT`] after the connection was accepted.
     ///
     /// `None`: the handshake failed, and this is already logged if necessary.
-    pub async fn open(self) -> io::Result<Option<(Stream, Remote)>> {
-        let address = self.from;
-        let opened = match (self.socket, self.secured) {
-            (AcceptedSocket::Tcp(stream), None) => {
-                Opened::Plain(Stream::Tcp(TcpStream::from_std(stream)?))
-            }
-            (AcceptedSocket::Unix(stream), None) => {
-                Opened::Plain(Stream::Unix(UnixStream::from_std(stream)?))
-            }
-            (AcceptedSocket::Tcp(stream), Some(secured)) => {
-                let opened = secured.open(TcpStream::from_std(stream)?, address).await?;
-                opened.map(Stream::Tcp, |stream| Stream::Tls(Box::new(stream)))
-            }
-            (AcceptedSocket::Unix(stream), Some(secured)) => {
-                let opened = secured.open(UnixStream::from_std(stream)?, None).await?;
-                opened.map(Stream::Unix, |stream| Stream::TlsUnix(Box::new(stream)))
-            }
-        };
-        let (stream, is_tls, certificate) = match opened {
-            Opened::Plain(stream) => (stream, false, None),
-            Opened::Tls(stream, certificate) => (stream, true, certificate),
-            Opened::Gone => return Ok(None),
-        };
-        let remote = Remote {
-            address,
-            is_tls,
-            certificate,
-        };
-        Ok(Some((stream, remote)))
+    pub fn open(self) -> BoxFuture<'static, io::Result<Option<(Stream, Remote)>>> {
+        Box::pin(async move {
+            let address = self.from;
+            let opened = match (self.socket, self.secured) {
+                (AcceptedSocket::Tcp(stream), None) => {
+                    Opened::Plain(Stream::Tcp(TcpStream::from_std(stream)?))
+                }
+                (AcceptedSocket::Unix(stream), None) => {
+                    Opened::Plain(Stream::Unix(UnixStream::from_std(stream)?))
+                }
+                (AcceptedSocket::Tcp(stream), Some(secured)) => {
+                    let opened = secured.open(TcpStream::from_std(stream)?, address).await?;
+                    opened.map(Stream::Tcp, |stream| Stream::Tls(Box::new(stream)))
+                }
+                (AcceptedSocket::Unix(stream), Some(secured)) => {
+                    let opened = secured.open(UnixStream::from_std(stream)?, None).await?;
+                    opened.map(Stream::Unix, |stream| Stream::TlsUnix(Box::new(stream)))
+                }
+            };
+            let (stream, is_tls, certificate) = match opened {
+                Opened::Plain(stream) => (stream, false, None),
+                Opened::Tls(stream, certificate) => (stream, true, certificate),
+                Opened::Gone => return Ok(None),
+            };
+            let remote = Remote {
+                address,
+                is_tls,
+                certificate,
+            };
+            Ok(Some((stream, remote)))
+        })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Runs the asynchronous part of a command.
 
+use std::pin::Pin;
+
 use cli::CommandError;
 
 /// Runs `work` on this thread, with a log on standard error.
@@ -16,5 +18,7 @@ pub(crate) fn with_log(
 pub(crate) fn block_on<T>(
     work: impl Future<Output = Result<T, CommandError>>,
 ) -> Result<T, CommandError> {
+    // Erased, so that the runtime is compiled once for each result type.
+    let work: Pin<Box<dyn Future<Output = _>>> = Box::pin(work);
     transport::runtime()?.block_on(work)
 }

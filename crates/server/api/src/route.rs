@@ -115,30 +115,41 @@ where
     R: Message,
     F: AsyncFnOnce(&'a Call, Q) -> Result<R, Error> + 'a,
 {
-    Box::pin(async move {
-        let adding = method_costs::of_request(call.method, &message);
-        let request = message::decode(message)?;
-        let answer = async {
-            let listing =
-                method_costs::of_response(call.method, call.member().view.load().footprint());
-            let reserved = match listing {
-                Some(cost) => Some(admit(call, cost).await?),
-                None => None,
-            };
-            Ok::<_, Error>((Encoded::of(&handler(call, request).await?), reserved))
+    let adding = method_costs::of_request(call.method, &message);
+    let work = message::decode(message).map(|request| -> Work<'a> {
+        Box::pin(async move { Ok(Encoded::of(&handler(call, request).await?)) })
+    });
+    Box::pin(with_permits(call, adding, work))
+}
+
+/// A handler that has not started. Its type is erased, so that admission is compiled only once.
+type Work<'a> = Pin<Box<dyn Future<Output = Result<Encoded, Error>> + 'a>>;
+
+async fn with_permits(
+    call: &Call,
+    adding: Option<Cost>,
+    work: Result<Work<'_>, Error>,
+) -> Result<Response, Error> {
+    let work = work?;
+    let answer = async {
+        let listing = method_costs::of_response(call.method, call.member().view.load().footprint());
+        let reserved = match listing {
+            Some(cost) => Some(admit(call, cost).await?),
+            None => None,
         };
-        let (response, mut permit) = match adding {
-            Some(cost) => admitted(call, cost, answer).await?,
-            None => answer.await?,
-        };
-        // It has a whole value. It changes nothing, so it can still be refused.
-        if call.method == Method::Leader {
-            let bytes = response.len();
-            permit = Some(admit_now(call, Cost::Response { bytes, kept: 0 })?);
-        }
-        let hold = permit.map(Permit::into_hold).unwrap_or_default();
-        Ok(Response::Whole(response.holding(hold)))
-    })
+        Ok::<_, Error>((work.await?, reserved))
+    };
+    let (response, mut permit) = match adding {
+        Some(cost) => admitted(call, cost, answer).await?,
+        None => answer.await?,
+    };
+    // It has a whole value. It changes nothing, so it can still be refused.
+    if call.method == Method::Leader {
+        let bytes = response.len();
+        permit = Some(admit_now(call, Cost::Response { bytes, kept: 0 })?);
+    }
+    let hold = permit.map(Permit::into_hold).unwrap_or_default();
+    Ok(Response::Whole(response.holding(hold)))
 }
 
 /// Error for a method of etcd that this version does not support. `docs/compat.md` lists them.

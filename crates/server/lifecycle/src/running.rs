@@ -144,7 +144,11 @@ impl Running {
 
     /// Serves until a request to stop, a removal or a fault. Calls `ready` before it accepts the first
     /// client. `local` has connections of clients in this process.
-    pub fn serve(&self, local: Option<mpsc::Receiver<UnixStream>>, ready: impl FnOnce()) -> End {
+    pub fn serve(
+        &self,
+        local: Option<mpsc::Receiver<UnixStream>>,
+        ready: Box<dyn FnOnce() + '_>,
+    ) -> End {
         let (config, member, transport) = (&self.config, self.data.member(), &self.transport);
         let (metrics, clients): (Vec<_>, Vec<_>) = self
             .listeners

@@ -1,5 +1,6 @@
 //! Creates, probes and retires a record.
 
+use client::BoxFuture;
 use replica::witness::{Record, Stored};
 
 use super::{Client, Error, Store, decode};
@@ -13,29 +14,35 @@ impl Store {
     ///
     /// # Errors
     /// The cause and the next step.
-    pub async fn check_unused(&mut self, cluster_id: u64) -> Result<Option<String>, String> {
-        let found = self.fetch().await.map_err(advise)?;
-        if matches!(&self.client, Some(Client::Etcd(key)) if key.cluster_id == Some(cluster_id)) {
-            return Err(
-                "the key is in this cluster, or in one with the same cluster ID; use a \
+    pub fn check_unused(
+        &mut self,
+        cluster_id: u64,
+    ) -> BoxFuture<'_, Result<Option<String>, String>> {
+        Box::pin(async move {
+            let found = self.fetch().await.map_err(advise)?;
+            if matches!(&self.client, Some(Client::Etcd(key)) if key.cluster_id == Some(cluster_id))
+            {
+                return Err(
+                    "the key is in this cluster, or in one with the same cluster ID; use a \
                         store that is independent of both members"
-                    .into(),
-            );
-        }
-        let cause = match decode(found) {
-            Err(Error::Missing) => return Ok(None),
-            Ok(stored) if stored.record.is_retired => return Ok(Some(stored.version)),
-            Ok(stored) if stored.record.term == 0 => {
-                "the record of an unfinished `witness add` (if that is still running, wait and \
-                 repeat this command)"
+                        .into(),
+                );
             }
-            Ok(_) => "the record of another cluster, or of an earlier witness",
-            Err(_) => "other data, or a corrupt record",
-        };
-        Err(format!(
-            "the key already holds {cause}; choose another key, or delete this one if nothing \
+            let cause = match decode(found) {
+                Err(Error::Missing) => return Ok(None),
+                Ok(stored) if stored.record.is_retired => return Ok(Some(stored.version)),
+                Ok(stored) if stored.record.term == 0 => {
+                    "the record of an unfinished `witness add` (if that is still running, wait and \
+                 repeat this command)"
+                }
+                Ok(_) => "the record of another cluster, or of an earlier witness",
+                Err(_) => "other data, or a corrupt record",
+            };
+            Err(format!(
+                "the key already holds {cause}; choose another key, or delete this one if nothing \
              uses it"
-        ))
+            ))
+        })
     }
 
     /// Verifies that the store enforces both kinds of condition, on the new record of witness `id`.
@@ -43,38 +50,40 @@ impl Store {
     ///
     /// # Errors
     /// The cause and the next step.
-    pub async fn probe(&mut self, id: u64) -> Result<u64, String> {
-        let Stored {
-            record, version, ..
-        } = self.read_own(id).await.map_err(advise)?;
-        if record.term != 0 || record.is_retired {
-            return Err(advise(Error::Conflict));
-        }
-        let next = successor(&record);
-        let is_atomic = self.write_racing(&next, Some(&version)).await;
-        if !is_atomic.map_err(advise)? {
-            return Err(not_atomic("If-Match"));
-        }
-        let unsuitable = |defect| {
-            format!("the store {defect}; use one with strongly consistent conditional writes")
-        };
-        for (expected, defect) in [
-            (
-                Some(version.as_str()),
-                "accepted a write with a stale condition (If-Match)",
-            ),
-            (None, "created the same key twice (If-None-Match)"),
-        ] {
-            match self.write_once(&successor(&next), expected).await {
-                Err(Error::Conflict) => {}
-                Err(why) => return Err(advise(why)),
-                Ok(()) => return Err(unsuitable(defect)),
+    pub fn probe(&mut self, id: u64) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(async move {
+            let Stored {
+                record, version, ..
+            } = self.read_own(id).await.map_err(advise)?;
+            if record.term != 0 || record.is_retired {
+                return Err(advise(Error::Conflict));
             }
-        }
-        match self.read().await.map_err(advise)?.record == next {
-            true => Ok(next.sequence),
-            false => Err(unsuitable("did not return the last successful write")),
-        }
+            let next = successor(&record);
+            let is_atomic = self.write_racing(&next, Some(&version)).await;
+            if !is_atomic.map_err(advise)? {
+                return Err(not_atomic("If-Match"));
+            }
+            let unsuitable = |defect| {
+                format!("the store {defect}; use one with strongly consistent conditional writes")
+            };
+            for (expected, defect) in [
+                (
+                    Some(version.as_str()),
+                    "accepted a write with a stale condition (If-Match)",
+                ),
+                (None, "created the same key twice (If-None-Match)"),
+            ] {
+                match self.write_once(&successor(&next), expected).await {
+                    Err(Error::Conflict) => {}
+                    Err(why) => return Err(advise(why)),
+                    Ok(()) => return Err(unsuitable(defect)),
+                }
+            }
+            match self.read().await.map_err(advise)?.record == next {
+                true => Ok(next.sequence),
+                false => Err(unsuitable("did not return the last successful write")),
+            }
+        })
     }
 
     /// Writes `record` with two overlapping requests. Returns `false` if the store accepted both.
@@ -116,22 +125,24 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Foreign`] if it has another ID, or the failure of a request.
-    pub async fn retire(&mut self, id: u64) -> Result<Record, Error> {
-        for _ in 0..RETIRE_ATTEMPTS {
-            let stored = self.read_own(id).await?;
-            if stored.record.is_retired {
-                return Ok(stored.record);
+    pub fn retire(&mut self, id: u64) -> BoxFuture<'_, Result<Record, Error>> {
+        Box::pin(async move {
+            for _ in 0..RETIRE_ATTEMPTS {
+                let stored = self.read_own(id).await?;
+                if stored.record.is_retired {
+                    return Ok(stored.record);
+                }
+                let retired = Record {
+                    is_retired: true,
+                    ..successor(&stored.record)
+                };
+                match self.write(&retired, Some(&stored.version)).await {
+                    Err(Error::Conflict) => {}
+                    outcome => return outcome.map(|()| retired),
+                }
             }
-            let retired = Record {
-                is_retired: true,
-                ..successor(&stored.record)
-            };
-            match self.write(&retired, Some(&stored.version)).await {
-                Err(Error::Conflict) => {}
-                outcome => return outcome.map(|()| retired),
-            }
-        }
-        Err(Error::Conflict)
+            Err(Error::Conflict)
+        })
     }
 
     async fn read_own(&mut self, id: u64) -> Result<Stored, Error> {

@@ -24,7 +24,8 @@ pub fn decode_rest<M: Message + Default>(
     if !is_mismatch(&why) {
         return Err(why);
     }
-    M::decode(fitting::<M>(&mut Vec::new(), message.clone())?)
+    let check = |message| M::decode(message).map(drop);
+    M::decode(fitting(check, &mut Vec::new(), message.clone())?)
 }
 
 /// Whether a field has the wrong wire type. The library shows this only in the error's text.
@@ -35,7 +36,8 @@ fn is_mismatch(why: &DecodeError) -> bool {
 
 /// Returns the fields of `content` that match the schema. `content` is that of the nested message
 /// that the fields `path` lead to.
-fn fitting<M: Message + Default>(
+fn fitting(
+    check: fn(Bytes) -> Result<(), DecodeError>,
     path: &mut Vec<u32>,
     mut content: Bytes,
 ) -> Result<Bytes, DecodeError> {
@@ -46,13 +48,13 @@ fn fitting<M: Message + Default>(
         let value = rest.clone();
         skip_field(kind, tag, &mut rest, Default::default())?;
         let field = content.split_to(content.len() - rest.len());
-        match M::decode(within(path, &field)) {
-            Ok(_) => kept.extend_from_slice(&field),
+        match check(within(path, &field)) {
+            Ok(()) => kept.extend_from_slice(&field),
             Err(why) if !is_mismatch(&why) => return Err(why),
             Err(why) => {
                 // Check whether the mismatch is the field itself or something in it.
                 let empty = empty_field(tag);
-                if kind != WireType::LengthDelimited || M::decode(within(path, &empty)).is_err() {
+                if kind != WireType::LengthDelimited || check(within(path, &empty)).is_err() {
                     continue;
                 }
                 if path.len() == DEPTH_MAX {
@@ -61,7 +63,7 @@ fn fitting<M: Message + Default>(
                 let mut inner = value.slice(..value.len() - rest.len());
                 decode_varint(&mut inner)?;
                 path.push(tag);
-                let inner = fitting::<M>(path, inner);
+                let inner = fitting(check, path, inner);
                 path.pop();
                 put_field(&mut kept, tag, &inner?);
             }

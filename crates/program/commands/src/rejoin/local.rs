@@ -217,8 +217,15 @@ pub(crate) fn as_user<T: Send>(
     user: Option<&User>,
     step: impl FnOnce() -> Result<T, String> + Send,
 ) -> Result<T, String> {
-    let done = std::thread::scope(|scope| scope.spawn(|| with_user(user, step)).join());
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let mut result = None;
+    on_own_thread(Box::new(|| result = Some(with_user(user, step))));
+    result.expect("the thread has run")
+}
+
+/// Not generic, because each instance of `spawn` takes long to compile.
+fn on_own_thread(work: Box<dyn FnOnce() + Send + '_>) {
+    let done = std::thread::scope(|scope| scope.spawn(work).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
 /// Gives this thread the user for good, and takes the step.
@@ -253,7 +260,7 @@ fn serve(
     signals.serving();
     // The receiver waits for this.
     let _ = started.send(Box::new(running.applied_index()));
-    let end = running.serve(None, || {});
+    let end = running.serve(None, Box::new(|| {}));
     running.stop(&end).leave();
     signals.control.remove_socket_files();
     match end {

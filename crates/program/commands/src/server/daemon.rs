@@ -52,13 +52,16 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
         Err(why) => return Some(fatal(why.to_string())),
     };
     signals.serving();
-    let end = running.serve(None, || {
-        service_manager::tell_ready();
-        // `quorate init` and `quorate join` print their own summary.
-        if config.managed_dir.is_none() {
-            greet(config);
-        }
-    });
+    let end = running.serve(
+        None,
+        Box::new(|| {
+            service_manager::tell_ready();
+            // `quorate init` and `quorate join` print their own summary.
+            if config.managed_dir.is_none() {
+                greet(config);
+            }
+        }),
+    );
     if matches!(end, End::Requested) {
         tracing::info!(signal = name(), "received signal; shutting down");
     }

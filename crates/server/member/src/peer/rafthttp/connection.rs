@@ -40,7 +40,7 @@ impl Connection {
         timeouts: Timeouts,
     ) -> Result<Connection, PeerError> {
         let stream = dialer.dial(&url).await.map_err(http_client::Error::Dial)?;
-        let stream = Timed::new(stream, None, timeouts.write);
+        let stream = Box::new(Timed::new(stream, None, timeouts.write));
         let http = http_client::Connection::new(stream, http_client::host_of(&url)).await?;
         Ok(Connection { url, http })
     }
