@@ -117,7 +117,7 @@ impl Refusal {
                 let rows = timelines.iter().map(|(timeline, end)| {
                     let (number, cluster, end) =
                         (timeline.number, timeline.cluster_id, end.text(time));
-                    format!("\n  --line {number}: cluster {cluster:x}, until {end}")
+                    format!("\n  --timeline {number}: cluster {cluster:x}, until {end}")
                 });
                 let rows: String = rows.collect();
                 format!(
@@ -145,7 +145,7 @@ impl Refusal {
                     .map_or(String::new(), |what| format!(": {what}"));
                 format!(
                     "timeline {newer} has no complete full backup for this point{cause}. If you have a copy of the repository, add \
-                     it as a second --from. --line {older} restores the earlier history, without the changes in timeline {newer}"
+                     it as a second --from. --timeline {older} restores the earlier history, without the changes in timeline {newer}"
                 )
             }
             Refusal::Twice(ClockJump { after, to_ms }) => format!(

@@ -7,7 +7,6 @@
 //! Start with [`CommandLine::read`]. Source: cobra's `Command.Find`, pflag's `FlagSet.Parse`, and for the
 //! v2 API Go's package `flag`.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
@@ -47,8 +46,6 @@ pub struct CommandLine {
     path: Vec<String>,
     /// Long names and values, in the given order.
     flags: Vec<(String, OsString)>,
-    /// The alias that the user typed for a flag, by long name.
-    aliases: BTreeMap<String, String>,
     /// The arguments, with the `--` among them.
     args: Vec<OsString>,
     pub wants_help: bool,
@@ -67,7 +64,7 @@ impl CommandLine {
             syntax,
             path: Vec::new(),
             flags: Vec::new(),
-            aliases: BTreeMap::new(),
+
             args: Vec::new(),
             wants_help: false,
             usage_error: None,
@@ -104,11 +101,6 @@ impl CommandLine {
     pub fn values(&self, name: &str) -> Vec<&OsStr> {
         let given = self.flags.iter().filter(|(given, _)| given == name);
         given.map(|(_, value)| value.as_os_str()).collect()
-    }
-
-    /// The name of a flag as the user typed it, for error messages.
-    pub fn spelling<'a>(&'a self, name: &'a str) -> &'a str {
-        self.aliases.get(name).map_or(name, String::as_str)
     }
 
     /// Adds a flag to the line.
@@ -333,9 +325,6 @@ impl CommandLine {
         };
         let missing = || UsageError::Value(format!("flag needs an argument: {written}"));
         let checked = checked(flag, value.ok_or_else(missing)?)?;
-        if checked.0 != name {
-            self.aliases.insert(checked.0.clone(), name.to_owned());
-        }
         self.add(checked);
         Ok(())
     }

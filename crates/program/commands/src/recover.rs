@@ -127,7 +127,7 @@ fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
         return Err(format!("--bump-revision must be at most {BUMP_MAX}"));
     }
     if given.is_on("skip-backups") && (given.is_on("from-backup") || is_given(given, "timeline")) {
-        return Err("--skip-backups conflicts with --from-backup and --line".into());
+        return Err("--skip-backups conflicts with --from-backup and --timeline".into());
     }
     let mut identities = Vec::new();
     for file in given.repeated("identity") {

@@ -180,7 +180,6 @@ fn line_is_a_hidden_alias_of_timeline() {
                 panic!("{command} rejects --{name}");
             };
             assert_eq!(given.get_one::<u64>("timeline"), Some(&7));
-            assert_eq!(parser.line.spelling("timeline"), name);
         }
         let mixed = parser(&format!("quorate {command} --line=1 --timeline=2"));
         assert_eq!(mixed.line.values("timeline"), ["1", "2"]);

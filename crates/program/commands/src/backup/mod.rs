@@ -108,10 +108,7 @@ fn check_repeated_flags(line: &CommandLine) -> Result<(), CommandError> {
         if line.values(name).windows(2).all(|pair| pair[0] == pair[1]) {
             continue;
         }
-        let why = format!(
-            "--{} is repeated with different values",
-            line.spelling(name)
-        );
+        let why = format!("--{name} is repeated with different values");
         if NEVER_OVERRIDDEN.contains(&name) {
             return Err(CommandError::bad_args(format!("{why}; give it once")));
         }

@@ -16,7 +16,7 @@ pub(super) struct NewCluster {
 /// The flags that give the same cluster, whatever is uploaded later.
 pub(super) fn flags(timeline: Timeline, at: Point, bump: u64) -> String {
     format!(
-        "--line {} --index {} --bump-revision {bump}",
+        "--timeline {} --index {} --bump-revision {bump}",
         timeline.number, at.index
     )
 }

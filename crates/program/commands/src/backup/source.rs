@@ -294,7 +294,7 @@ impl Source {
             before.filter(|_| restore_target.timeline.is_none())
         {
             say!(
-                "         if that is a test cluster, add --line {number}, which ends at {}",
+                "         if that is a test cluster, add --timeline {number}, which ends at {}",
                 end.text(&show)
             );
         }

@@ -131,8 +131,8 @@ fn current(inventory: &Inventory, cluster_id: Option<u64>) -> Result<Option<Time
         Some((successor, _)) => Err(format!(
             "the backups show that this cluster was already recovered or restored, as cluster {:x}.\n  \
              If that cluster runs, join it: quorate rejoin --set-aside --endpoints=URL\n  \
-             If it is lost too, add: --from-backup --line {}\n  \
-             If it was only a test, add: --line {}",
+             If it is lost too, add: --from-backup --timeline {}\n  \
+             If it was only a test, add: --timeline {}",
             successor.cluster_id,
             inventory
                 .newest(*successor..)

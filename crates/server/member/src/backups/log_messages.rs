@@ -52,14 +52,14 @@ pub(super) fn log(event: &UploaderEvent) {
             folder = %timeline,
             "newest-point" = end.text(&time),
             "the backup repository has data that this cluster lacks. If the cluster lost its data, stop it and run `quorate backup \
-             restore --line {}`. If the data is another cluster's, give each cluster its own --backup-url. That timeline is kept",
+             restore --timeline {}`. If the data is another cluster's, give each cluster its own --backup-url. That timeline is kept",
             timeline.number
         ),
         UploaderEvent::Conflict(Conflict::Concurrent, timeline, end) => tracing::warn!(
             folder = %timeline,
             "newest-point" = end.text(&time),
             "another cluster has written to this backup repository; give each cluster its own --backup-url. That timeline is kept, \
-             and a restore needs --line"
+             and a restore needs --timeline"
         ),
         UploaderEvent::Slow(ms) => tracing::warn!(
             behind = elapsed(ms),

@@ -487,7 +487,7 @@ fn a_cluster_that_begins_again_empty_does_not_hide_its_old_data() {
     work(&mut again, 3);
     let refusal = index_of(&again, restore_target(TargetPoint::Newest)).unwrap_err();
     assert!(
-        refusal.contains("--line 1") && refusal.contains("--line 2"),
+        refusal.contains("--timeline 1") && refusal.contains("--timeline 2"),
         "{refusal}"
     );
 }

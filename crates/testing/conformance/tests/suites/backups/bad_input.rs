@@ -69,9 +69,9 @@ fn a_restored_cluster_that_has_lost_its_base_is_not_passed_over() {
     );
     place.refuses(
         &["restore", "--dry-run"],
-        "--line 1 restores the earlier history",
+        "--timeline 1 restores the earlier history",
     );
-    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 1 c 1 d 1");
+    assert_eq!(place.restored_keys(&["--timeline", "1"]), "a 1 b 1 c 1 d 1");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_point_that_is_not_there_and_a_directory_in_use_are_refused() {
         ("--at", "2026-03-29 02:30", "does not exist"),
         ("--at", "lunch", "invalid time"),
         ("--revision", "6", "the newest is"),
-        ("--line", "2", "no timeline 2"),
+        ("--timeline", "2", "no timeline 2"),
         ("--snapshot", "-", "standard output"),
         ("--data-dir", "~/data", "$HOME"),
     ] {

@@ -106,7 +106,7 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     // Retention removes objects here too.
     let bases = |place: &Place| {
         let listed =
-            conformance::snapshots::json(&place.run(&["list", "-w", "json", "--line", "4"]));
+            conformance::snapshots::json(&place.run(&["list", "-w", "json", "--timeline", "4"]));
         listed["lines"][0]["bases"].as_array().map_or(0, Vec::len)
     };
     let flags = [
@@ -124,7 +124,7 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     server.start_again().expect("it starts");
     wait::until(LIMIT, "two bases", || bases(&place) == 2);
     drop(server);
-    place.ok(&["verify", "--line", "4"]);
+    place.ok(&["verify", "--timeline", "4"]);
 
     let file = place.path("credentials");
     std::fs::write(

@@ -41,7 +41,10 @@ pub(super) fn round_trip(place: &Place) {
     let before = facts(&ctl);
     server.kill();
     for line in ["1", "2"] {
-        let restored = place.boot(place.launch(), &["--line", line, "--bump-revision", "0"]);
+        let restored = place.boot(
+            place.launch(),
+            &["--timeline", line, "--bump-revision", "0"],
+        );
         assert_same(&facts(&place.ctl(&restored)), &before);
         assert!(has_v2(&restored));
         assert_eq!(ok(place.ctl(&restored).run(&["user", "list"])), "ann\n");
@@ -91,7 +94,7 @@ fn a_time_or_a_revision_is_restored_and_the_old_line_stays_as_it_was() {
     let heir = place.boot(place.launch(), &["--at", shown.trim()]);
     assert_eq!(keys(&place.ctl(&heir)), "a 1 b 2");
     until_stored(heir.socket());
-    let listed = place.ok(&["list", "--line", "2"]);
+    let listed = place.ok(&["list", "--timeline", "2"]);
     assert!(listed.contains("), 2 keys\n"), "{listed}");
     assert_eq!(put(&place, &heir, "c", "3"), 1_000_000_004);
     let stale = place.ctl(&heir).run(&["get", "a", "--rev", "3"]);
@@ -99,7 +102,7 @@ fn a_time_or_a_revision_is_restored_and_the_old_line_stays_as_it_was() {
     assert!(place.files("").starts_with(&files));
     assert_eq!(keys(&place.ctl(&place.boot(plain(), &[]))), "a 1 b 2 c 3");
     // Clients of the heir must notice a second restore, too.
-    let second = place.boot(plain(), &["--line", "1", "--revision", "2"]);
+    let second = place.boot(plain(), &["--timeline", "1", "--revision", "2"]);
     assert_eq!(
         metric(second.socket(), "etcd_debugging_mvcc_current_revision"),
         2_000_000_002
@@ -172,14 +175,14 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
     let [said, _] = [0, 1].map(|member| ok(restore(member, &[])));
     let (_, flags) = said.split_once("restore them with ").expect("advice");
     let (flags, _) = flags.split_once('.').expect("a sentence");
-    assert!(flags.starts_with("--line 1 --index "), "{said}");
+    assert!(flags.starts_with("--timeline 1 --index "), "{said}");
     let _quorum = [0, 1].map(start);
     wait::until(LIMIT, "the new line", || {
-        place.run(&["restore", "--dry-run", "--line", "2"]).code == 0
+        place.run(&["restore", "--dry-run", "--timeline", "2"]).code == 0
     });
 
     // The third member comes late, and must not found a cluster of its own.
-    for point in [&[][..], &["--line", "1"]] {
+    for point in [&[][..], &["--timeline", "1"]] {
         let answer = restore(2, point);
         assert!(answer.code != 0 && answer.err.contains(flags), "{answer:?}");
     }
@@ -305,12 +308,12 @@ fn a_repository_of_format_1_opens() {
     place.ok(&["verify", "-i", &key]);
     let planned = place.ok(&["restore", "--dry-run", "-i", &key]);
     assert!(
-        planned.contains("a test cluster, add --line 1, "),
+        planned.contains("a test cluster, add --timeline 1, "),
         "{planned}"
     );
     let old = place.boot(
         Launch::new(&place.quorate),
-        &["--line", "1", "--revision", "3"],
+        &["--timeline", "1", "--revision", "3"],
     );
     assert_eq!(keys(&place.ctl(&old)), "a 1 b 2");
     let new = place.boot(Launch::new(&place.quorate), &["-i", &key]);

@@ -27,7 +27,7 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
     first.stop(Signal::TERM).expect("it stops");
 
     let mut empty = start(place.launch(), "empty");
-    until_logged(&empty, "quorate backup restore --line 1");
+    until_logged(&empty, "quorate backup restore --timeline 1");
     until_stored(empty.socket());
     assert_eq!(
         metric(empty.socket(), "quorate_backup_conflicting_timelines"),
@@ -44,7 +44,7 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
     let first = start(place.launch(), "first");
     until_logged(&first, "the backups have a gap");
     until_stored(first.socket());
-    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 2");
+    assert_eq!(place.restored_keys(&["--timeline", "1"]), "a 1 b 2");
     let report = place.ok(&["verify"]);
     assert_eq!(report.matches("GAP").count(), 1, "{report}");
 }
@@ -69,7 +69,7 @@ fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
     (0..20).for_each(|_| _ = ok(place.ctl(&copy).run(&["put", "x", "2"])));
     copy.stop_with_checkpoint();
     let mut copy = start(place.launch(), "copy");
-    until_logged(&copy, "quorate backup restore --line 1");
+    until_logged(&copy, "quorate backup restore --timeline 1");
     until_stored(copy.socket());
     copy.stop(Signal::TERM).expect("it stops");
     place.refuses(&["restore", "--dry-run"], "choose one");
@@ -85,7 +85,7 @@ fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
     start(Launch::new(&place.quorate), "copy").stop_with_checkpoint();
     let copy = start(place.launch(), "copy");
     put(&place, &copy, "x", "3");
-    assert_eq!(place.restored_keys(&["--line", "1"]), "a 1 b 1 c 1");
+    assert_eq!(place.restored_keys(&["--timeline", "1"]), "a 1 b 1 c 1");
 }
 
 #[test]

@@ -277,10 +277,10 @@ pub fn restore(world: &World, host: usize, cluster: &[usize], point: &[&str]) ->
     run(&[]).or_else(|why| {
         // The operator knows of the snapshot restore, and chooses the last timeline that is offered.
         let offered = why
-            .rsplit_once("  --line ")
+            .rsplit_once("  --timeline ")
             .and_then(|(_, rest)| rest.split_once(':'));
         match offered.filter(|_| world.has_reused_id) {
-            Some((number, _)) => run(&["--line", number]),
+            Some((number, _)) => run(&["--timeline", number]),
             None => Err(why),
         }
     })

@@ -104,7 +104,7 @@ fn no_restore_silently_takes_a_cluster_that_started_empty() {
         }
         for target in [TargetPoint::Newest, TargetPoint::Time(cluster.now_ms)] {
             let refusal = index_of(&cluster, restore_target(target)).unwrap_err();
-            assert!(refusal.contains("--line 1"), "{refusal}");
+            assert!(refusal.contains("--timeline 1"), "{refusal}");
         }
     }
 }

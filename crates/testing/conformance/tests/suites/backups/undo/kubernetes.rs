@@ -36,7 +36,7 @@ fn a_namespace_selects_its_objects_and_no_namesake() {
     for (names, prefix) in [
         ("shop", "/k"),
         ("specs", "k/"),
-        ("shop,specs", "/k --line 1"),
+        ("shop,specs", "/k --timeline 1"),
     ] {
         ok(ctl.run(&["del", "", "--prefix"]));
         let first = names.split(',').next().expect("a name");

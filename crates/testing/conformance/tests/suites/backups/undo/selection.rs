@@ -53,7 +53,7 @@ fn selectors_add_up_and_modes_limit_the_changes() {
 fn no_value_of_a_repeated_flag_is_dropped_silently() {
     let place = Place::folder();
     for (command, flag, outcome) in [
-        ("verify", "--line", "give it once"),
+        ("verify", "--timeline", "give it once"),
         ("restore", "--at", "give it once"),
         ("restore", "--initial-cluster", "give it once"),
         ("list", "--credentials-file", "only the last is used"),
@@ -83,8 +83,8 @@ fn a_prefix_of_v2_keys_points_to_restore() {
     let revision = put(&place, &server, "a", "1");
     put(&place, &server, "a", "2");
     assert_eq!(v2("DELETE"), 200);
-    // Only the backups, which `--line` selects, show that the keys existed.
-    for (more, code) in [("", 0), (" --line 1", 1)] {
+    // Only the backups, which `--timeline` selects, show that the keys existed.
+    for (more, code) in [("", 0), (" --timeline 1", 1)] {
         let answer = undo(
             &place,
             &server,
