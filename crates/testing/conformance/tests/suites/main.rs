@@ -38,6 +38,7 @@ mod recover;
 mod reference;
 mod rejoin;
 mod repair;
+mod rollback;
 mod root_password;
 mod secure;
 mod services;

@@ -252,6 +252,7 @@ fn a_panic_of_the_core_aborts_the_member_also_in_a_call_of_the_console() {
         }
         let status = server.wait_end().expect("it ends");
         assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{status}");
+        assert!(server.log().contains("QUORATE_TEST_FAILPOINTS is set"));
         assert!(
             server
                 .log()
