@@ -15,7 +15,7 @@
 //! - [`witness`], [`seaweedfs`]: two members with a witness, and an S3 server
 //! - [`history`]: clients whose histories are checked
 //! - [`certs`], [`tls`], [`identity`]: certificates and TLS clients
-//! - [`suite`]: settings of a run; makes a suite print why it did not run
+//! - [`suite`]: settings of a run
 //! - [`wait`]: waits for a condition
 //!
 //! It never uses the product's code, only its arguments, ports, files and exit codes. It names two
@@ -29,7 +29,7 @@
 //! |---|---|
 //! | `QUORATE_BIN` | the server to test. Default: the binary that cargo built beside the test |
 //! | `QUORATE_PEERS` | the folder filled by `scripts/install-peers.sh`. Default: `target/peers` |
-//! | `QUORATE_REQUIRE_ALL=1` | a suite that cannot run fails instead of being skipped (CI) |
+//! | `QUORATE_COMMIT_SEED` | replaces the clock as the source of new seeds (CI) |
 //! | `QUORATE_OPS`, `QUORATE_ROUNDS`, `QUORATE_SEED` | amount of work, and the seed to repeat |
 //! | `QUORATE_BLACKBOX_SECONDS`, `QUORATE_KILLS`, `QUORATE_POWER_CUTS` | length of `blackbox` |
 //! | `QUORATE_SEEDS`, `QUORATE_JOBS` | number of seeds of `operator`, and how many run at once |

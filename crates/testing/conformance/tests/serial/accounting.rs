@@ -167,9 +167,9 @@ macro_rules! kinds {
 
 kinds! {
     keys_are_accounted_for: Keys,
-    #[ignore = "takes half a minute; scripts/long-tests.sh runs it"]
+    #[ignore = "accounting: takes half a minute"]
     history_is_accounted_for: History,
-    #[ignore = "takes a minute; scripts/long-tests.sh runs it"]
+    #[ignore = "accounting: takes a minute"]
     leases_are_accounted_for: Leases,
     leased_keys_are_accounted_for: LeasedKeys,
     users_and_roles_are_accounted_for: Users,
@@ -178,6 +178,8 @@ kinds! {
     alarms_are_accounted_for: Alarms,
     watchers_are_accounted_for: Watchers,
     streams_are_accounted_for: Streams,
+    #[ignore = "accounting: takes 15 seconds"]
     v2_data_is_accounted_for: V2,
+    #[ignore = "accounting: takes 15 seconds"]
     calls_through_gateways_are_accounted_for: OfMethod,
 }

@@ -157,7 +157,7 @@ fn background_work(members: &[Member]) -> [(&'static str, u64); 5] {
 }
 
 #[test]
-#[ignore = "takes two hours: scripts/long-tests.sh soak"]
+#[ignore = "soak: takes two hours"]
 fn resource_use_is_level_with_every_feature_enabled() {
     let duration = Duration::from_secs(suite::number("QUORATE_SOAK_SECONDS", 7200));
     let interval = Duration::from_millis(suite::number("QUORATE_SOAK_ROUND_MS", 1500));
@@ -197,7 +197,7 @@ fn resource_use_is_level_with_every_feature_enabled() {
 /// Sequential writes reach a follower in one read each. If an entry shares the read buffer, the
 /// 5,000 entries of the Raft log hold 20 MiB. That growth ends too early for the soak to detect it.
 #[test]
-#[ignore = "scripts/long-tests.sh soak"]
+#[ignore = "soak: takes minutes"]
 fn log_entries_do_not_retain_read_buffers() {
     let mut cluster = Cluster::unstarted(&need!("soak", programs::quorate()), 3);
     cluster.bootstrap(&["--unsafe-no-fsync"]);

@@ -262,7 +262,7 @@ fn etcd_3_5_is_taken_over_and_comes_back() {
 }
 
 #[test]
-#[ignore = "needs etcd 3.6 and 3.7 in the peers' folders etcd-3.6 and etcd-3.7"]
+#[ignore = "etcd: needs etcd 3.6 and 3.7"]
 fn every_release_is_taken_over_in_every_layout() {
     for folder in [
         "etcd-3.2",

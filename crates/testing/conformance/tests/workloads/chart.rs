@@ -34,13 +34,13 @@ fn the_chart_installs_and_replaces_a_lost_volume() {
 }
 
 #[test]
-#[ignore = "takes minutes; scripts/long-tests.sh runs it"]
+#[ignore = "chart: takes minutes"]
 fn failures_scaling_and_adoption_lose_no_write() {
     run("helm", &["test_failures", "test_features", "test_adoption"]);
 }
 
 #[test]
-#[ignore = "takes minutes; scripts/long-tests.sh runs it"]
+#[ignore = "chart: takes minutes"]
 fn helm_3_installs_and_adopts() {
     run("helm-3", &["test_render", "test_install", "test_adoption"]);
 }

@@ -142,6 +142,7 @@ fn nodes_etcd3_works_as_documented() {
 }
 
 #[test]
+#[ignore = "integrations: compiles a client"]
 fn javas_jetcd_works_as_documented() {
     let suite = "Java jetcd";
     let found = need!(suite, programs::peer("jetcd", "lib/jetcd-core.jar"));
@@ -160,6 +161,7 @@ fn javas_jetcd_works_as_documented() {
 }
 
 #[test]
+#[ignore = "integrations: compiles a client"]
 fn the_rust_crate_etcd_client_works_as_documented() {
     let suite = "Rust etcd-client";
     let protoc = need!(suite, programs::peer("protoc", "bin/protoc"));
@@ -304,6 +306,7 @@ const LOADS: &[&[&str]] = &[
 /// The load generator counts wrong and missing answers as errors, and exits with 1 if there were
 /// any.
 #[test]
+#[ignore = "bench: runs every load"]
 fn every_load_of_the_generator_ends_without_errors() {
     let suite = "quorate-bench";
     let bench = need!(suite, programs::beside_quorate("quorate-bench"));

@@ -35,6 +35,7 @@ fn its_modules_convert_and_judge() {
 }
 
 #[test]
+#[ignore = "console: keeps a browser busy"]
 fn keys_are_found_changed_and_watched() {
     run("keys", &[]);
 }

@@ -66,6 +66,7 @@ fn wait(what: &str, is_so: impl FnMut() -> bool) {
 }
 
 #[test]
+#[ignore = "integrations: compiles a client"]
 fn services_are_found_while_their_programs_run() {
     let suite = "examples: register";
     let python = need!(suite, programs::peer("python", "bin/python"));
@@ -104,6 +105,7 @@ fn a_service_is_found_with_curl_alone() {
 }
 
 #[test]
+#[ignore = "integrations: compiles a client"]
 fn one_of_two_processes_leads() {
     let suite = "examples: elect";
     let go = need!(suite, build_go());

@@ -74,7 +74,7 @@ fn fixed_seeds_pass() {
 }
 
 #[test]
-#[ignore = "runs QUORATE_SEEDS seeds from QUORATE_SEED on, or fresh ones"]
+#[ignore = "operator: runs QUORATE_SEEDS seeds from QUORATE_SEED on, or fresh ones"]
 fn any_seeds_pass() {
     let first = suite::seed();
     let seeds: Vec<_> = (first..first + suite::number("QUORATE_SEEDS", 1)).collect();
@@ -134,7 +134,7 @@ fn fixed_seeds_run_with_and_without_each_feature() {
 }
 
 #[test]
-#[ignore = "prints the steps of QUORATE_SEEDS seeds from QUORATE_SEED on"]
+#[ignore = "operator: prints the steps of QUORATE_SEEDS seeds from QUORATE_SEED on"]
 fn show_steps() {
     let first = suite::seed();
     for seed in first..first + suite::number("QUORATE_SEEDS", 1) {

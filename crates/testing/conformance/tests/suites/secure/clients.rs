@@ -57,7 +57,7 @@ fn issued_files_work_with_python() {
 }
 
 #[test]
-#[ignore = "compiles a Go program"]
+#[ignore = "integrations: compiles a Go program"]
 fn issued_files_work_with_the_go_client() {
     let is_installed = |go: &&str| Command::new(go).arg("version").output().is_ok();
     let go = ["go", "/usr/local/go/bin/go"]
@@ -78,7 +78,7 @@ fn issued_files_work_with_the_go_client() {
 }
 
 #[test]
-#[ignore = "needs kube-apiserver, which is installed on request"]
+#[ignore = "integrations: needs kube-apiserver"]
 fn issued_files_work_with_kube_apiserver() {
     let program = need!(SUITE, programs::peer("kube-apiserver", "kube-apiserver"));
     let ([one], [port]) = (cluster(""), free_ports());

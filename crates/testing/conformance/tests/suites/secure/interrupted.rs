@@ -64,7 +64,7 @@ fn the_same_command_completes_after_a_kill_at_each_step() {
 }
 
 #[test]
-#[ignore = "takes minutes, with a fresh seed"]
+#[ignore = "secure: takes minutes, with a fresh seed"]
 fn the_same_command_completes_after_a_kill_at_any_time() {
     let mut dice = Dice(suite::seed());
     println!("QUORATE_SEED={}", dice.0);

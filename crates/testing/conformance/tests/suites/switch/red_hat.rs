@@ -15,6 +15,7 @@ sed -i 's|localhost:2379|&,http://localhost:4001|' /etc/etcd/etcd.conf
 systemctl enable --now etcd"#;
 
 #[test]
+#[ignore = "systemd: CI runs it with apt"]
 fn one_transaction_replaces_the_package_and_another_brings_it_back() {
     let tools = need!(SUITE, programs::peer("rpm", "root/usr/bin/rpm")).path;
     let etcd = need!(SUITE, programs::etcd("etcd-3.3")).path;

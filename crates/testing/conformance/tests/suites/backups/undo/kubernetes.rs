@@ -213,7 +213,7 @@ impl ApiServer {
 }
 
 #[test]
-#[ignore = "starts a real kube-apiserver"]
+#[ignore = "integrations: starts a real kube-apiserver"]
 fn a_real_api_server_serves_a_restored_namespace() {
     let program = need!(
         "kube-apiserver",
