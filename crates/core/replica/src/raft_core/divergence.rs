@@ -13,6 +13,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use storage::planted;
 
 use super::RaftCore;
+use super::translate::entry_out;
 use crate::lost_log::BOOTSTRAP_TERM;
 
 #[derive(Default)]
@@ -70,7 +71,8 @@ impl RaftCore {
     /// Bootstrap entries are exempt, because each member encodes its own.
     fn conflict_with_entry(&self, entry: &raftpb::Entry) -> Option<u64> {
         let index = entry.index();
-        let differs = |own: &Entry| own.term == entry.term() && own.data != entry.data();
+        let differs =
+            |own: &Entry| own.term == entry.term() && entry_out(own).data() != entry.data();
         let is_replaced = entry.term() > BOOTSTRAP_TERM
             && self.has_entry(index.saturating_sub(1), index, differs);
         self.conflict_at(index, entry.term())
@@ -215,6 +217,16 @@ mod tests {
         ] {
             assert_eq!(follower().conflict_with(&message), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_repeated_membership_change_is_no_conflict() {
+        let mut core = follower();
+        let mut change = append(3, (6, 3), &[(3, "change")]);
+        change.entries[0].set_type(raftpb::EntryType::EntryConfChange);
+        deliver(&mut core, &change);
+        assert_eq!(core.raft_state().last, 7);
+        assert_eq!(core.conflict_with(&change), None);
     }
 
     #[test]
