@@ -13,11 +13,20 @@ targets=${*:2}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
+# Only the crates that name a selected target are built.
+packages=(-p fuzz)
+for target in ${targets:=$(basename -s .txt "$corpus"/*.txt)}; do
+    [[ -f $corpus/$target.txt ]] || { echo "fuzz.sh: no such target: $target" >&2; exit 2; }
+    while IFS=/ read -r _ _ package _; do
+        packages+=(-p "$package")
+    done < <(grep -rl --include '*.rs' 'fuzz::target' crates | xargs grep -lF "\"$target\"")
+done
+
 tests=$(RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-fuzz.sh" cargo test --locked --no-run --message-format json-render-diagnostics \
-    -p fuzz -p go -p discovery -p http2 -p proxy -p api -p config -p member -p state -p backup -p archive -p commands -p services -p storage -p transport -p protojson -p ca -p witness --features fuzz/guided --lib --test state |
+    "${packages[@]}" --features fuzz/guided --tests |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 
-for target in ${targets:-$(basename -s .txt "$corpus"/*.txt)}; do
+for target in $targets; do
     folder=$work/$target
     mkdir "$folder"
     # Without counters, an input is only new if it takes a new branch. That keeps the corpus small.
