@@ -5,11 +5,6 @@
 
 use std::io::Write;
 
-/// Fails a test whose prerequisite is missing.
-pub fn skip(suite: &str, reason: &str) {
-    panic!("{suite} cannot run: {reason}");
-}
-
 /// Prints a line from a passing test. The test runner hides the `println!` output of passing tests,
 /// but not this.
 pub fn note(line: &str) {

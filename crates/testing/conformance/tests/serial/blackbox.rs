@@ -24,7 +24,7 @@ use conformance::cluster::{Cluster, Plan, admin};
 use conformance::history::{Recorder, Verdict, Workload};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::suite::{self, Dice, note, number, seed};
+use conformance::suite::{Dice, note, number, seed};
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
@@ -51,13 +51,13 @@ fn histories_stand_up_to_faults_of_processes_and_network() {
     note(&format!("{suite}: QUORATE_SEED={seed}, {seconds} s"));
     let mut dice = Dice(seed);
     let mut cluster = found(Plan::new(&three(&program)).network(network));
-    let has_lines = has_bad_lines(&cluster);
+    need!(suite, probe_packet_faults(&cluster));
     let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), dice.roll());
     let until = Instant::now() + Duration::from_secs(seconds);
     let mut faults = Vec::new();
     while Instant::now() < until {
         std::thread::sleep(ms(200 + dice.below(800)));
-        faults.push(one_fault(&mut cluster, &mut dice, has_lines).expect("the harness works"));
+        faults.push(one_fault(&mut cluster, &mut dice).expect("the harness works"));
     }
     let verdict = heal_and_judge(cluster, recorder)
         .unwrap_or_else(|wrong| panic!("seed {seed}, faults {faults:?}: {wrong}"));
@@ -275,23 +275,19 @@ fn all_ready(cluster: &mut Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether this machine can delay and lose packets at random. If not, prints so.
-fn has_bad_lines(cluster: &Cluster) -> bool {
+/// Checks that this machine can delay and drop packets, even if the seed chooses no such fault.
+fn probe_packet_faults(cluster: &Cluster) -> Result<(), String> {
     let network = cluster.network().expect("the plan has one");
     let quality = Quality {
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
         loss: 0,
     };
-    let tried = network.bad_line(0, quality, 0);
-    if let Err(why) = &tried {
-        suite::skip("delay and random loss", why);
-    }
-    tried.is_ok()
+    network.bad_line(0, quality, 0).map(drop)
 }
 
 /// Causes one fault on one or more members, and repairs it. Returns its description for the record.
-fn one_fault(cluster: &mut Cluster, dice: &mut Dice, has_lines: bool) -> Result<String, String> {
+fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
     let victim = dice.below(MEMBERS as u64) as usize;
     let other = (victim + 1 + dice.below(MEMBERS as u64 - 1) as usize) % MEMBERS;
     let leader = cluster.running().first().map(|member| {
@@ -311,7 +307,7 @@ fn one_fault(cluster: &mut Cluster, dice: &mut Dice, has_lines: bool) -> Result<
     };
     let time = ms(300 + dice.below(2_500));
     let network = || cluster.network().expect("the plan has one");
-    let name = match dice.below(if has_lines { 11 } else { 8 }) {
+    let name = match dice.below(11) {
         0 | 1 => {
             let victims = some_members(dice);
             victims.iter().for_each(|member| cluster.kill(*member));

@@ -249,13 +249,7 @@ fn at_a_terminal_the_log_is_short_text_and_ends_with_the_first_steps() {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn();
-        let mut child = match child {
-            Ok(child) => child,
-            Err(why) => {
-                conformance::suite::skip("a terminal", &format!("script: {why}"));
-                return None;
-            }
-        };
+        let mut child = need!("script", child);
         let mut output = child.stdout.take().expect("piped");
         let (mut text, mut part) = (String::new(), [0; 4096]);
         while !text.contains(last) {
@@ -267,11 +261,9 @@ fn at_a_terminal_the_log_is_short_text_and_ends_with_the_first_steps() {
         kill_process(Pid::from_child(&child), Signal::TERM).expect("it runs");
         child.wait().expect("ended");
         assert!(text.contains(last), "{text}");
-        Some(text)
+        text
     };
-    let Some(text) = run("", "1", "put hello world") else {
-        return;
-    };
+    let text = run("", "1", "put hello world");
     for wanted in [
         "info   ready to serve client requests",
         " is ready.",
@@ -285,9 +277,9 @@ fn at_a_terminal_the_log_is_short_text_and_ends_with_the_first_steps() {
         !text.contains("{\"level\"") && !text.contains('\x1b'),
         "{text}"
     );
-    let coloured = run("", "", "put hello world").expect("as before");
+    let coloured = run("", "", "put hello world");
     assert!(coloured.contains("\x1b[32minfo"), "{coloured}");
-    let json = run("--log-format=json", "", "serving client traffic").expect("as before");
+    let json = run("--log-format=json", "", "serving client traffic");
     assert!(json.contains("{\"level\":\"info\""), "{json}");
     assert!(!json.contains("is ready."), "{json}");
 }

@@ -1,5 +1,5 @@
 //! The layer below the calls: compressed messages, pings, deadlines. Each claim is also checked
-//! with real etcd, if it is installed.
+//! with real etcd.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use conformance::ctl::Ctl;

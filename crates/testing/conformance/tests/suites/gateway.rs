@@ -6,7 +6,7 @@
 
 use conformance::ctl::Ctl;
 use conformance::need;
-use conformance::programs::{self, Program};
+use conformance::programs;
 use conformance::server::{HttpReply, Launch, Server, http, http_with};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -149,25 +149,16 @@ fn strip(value: &mut Value) {
     }
 }
 
-fn both(suite: &str) -> Option<(Server, Server)> {
-    let start = |program: Result<Program, String>| program.map(|program| Server::start(&program));
-    match (
-        start(programs::quorate()),
-        start(programs::etcd_reference()),
-    ) {
-        (Ok(ours), Ok(theirs)) => Some((ours, theirs)),
-        (Err(why), _) | (_, Err(why)) => {
-            conformance::suite::skip(suite, &why);
-            None
-        }
-    }
+/// Starts Quorate and the reference etcd.
+fn both(suite: &str) -> (Server, Server) {
+    let ours = need!(suite, programs::quorate());
+    let theirs = need!(suite, programs::etcd_reference());
+    (Server::start(&ours), Server::start(&theirs))
 }
 
 #[test]
 fn the_gateway_answers_as_etcd() {
-    let Some((ours, theirs)) = both("gateway") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway");
     for request in REQUESTS {
         let (ours, theirs) = (post(&ours, request), post(&theirs, request));
         let seen = (ours.status, values(&ours));
@@ -199,9 +190,7 @@ fn the_gateway_answers_as_etcd() {
 /// Ours sends it while it is made.
 #[test]
 fn an_answer_of_megabytes_is_as_etcds() {
-    let Some((ours, theirs)) = both("gateway, megabytes") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, megabytes");
     let fill = |server: &Server| {
         let value = "QUJD".repeat(100_000);
         for key in ["YTA=", "YTE=", "YTI=", "YTM=", "YTQ=", "YTU="] {
@@ -271,9 +260,7 @@ impl Lines {
 
 #[test]
 fn a_watch_answers_line_by_line_as_in_etcd() {
-    let Some((ours, theirs)) = both("gateway, watch") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, watch");
     let watch = |server: &Server| {
         post(server, r#"/v3/kv/put {"key":"YQ==","value":"PA=="}"#);
         let body = r#"{"create_request":{"key":"YQ==","start_revision":"1","prev_kv":true}}"#;
@@ -338,9 +325,7 @@ fn queue(server: &Server, path: &str, more: &str) -> Vec<Value> {
 
 #[test]
 fn who_waits_for_a_lock_gets_it_in_turn_or_leaves_no_trace() {
-    let Some((ours, theirs)) = both("gateway, locks") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, locks");
     for (path, more) in [
         ("/v3/lock/lock", ""),
         ("/v3/election/campaign", ""),
@@ -365,9 +350,7 @@ fn who_waits_for_a_lock_gets_it_in_turn_or_leaves_no_trace() {
 
 #[test]
 fn an_observer_sees_every_leader_as_in_etcd() {
-    let Some((ours, theirs)) = both("gateway, observe") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, observe");
     let observe = |server: &Server| {
         for lease in ["1", "2"] {
             post(
@@ -400,9 +383,7 @@ fn an_observer_sees_every_leader_as_in_etcd() {
 /// The client does not know its lease any more.
 #[test]
 fn a_leader_that_names_no_lease_gets_a_new_one_as_in_etcd() {
-    let Some((ours, theirs)) = both("gateway, proclaim") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, proclaim");
     for server in [&ours, &theirs] {
         post(server, r#"/v3/lease/grant {"TTL":"1000","ID":"7"}"#);
         let campaign = r#"/v3/election/campaign {"name":"ZQ==","lease":"7","value":"MQ=="}"#;
@@ -571,9 +552,7 @@ fn byte(stream: &mut TcpStream) -> u8 {
 
 #[test]
 fn a_watch_over_a_websocket_is_that_of_etcd() {
-    let Some((ours, theirs)) = both("gateway, websocket") else {
-        return;
-    };
+    let (ours, theirs) = both("gateway, websocket");
     let watch = |server: &Server| {
         let mut socket = Websocket::open(server, "/v3/watch");
         socket.send(1, r#"{"create_request":{"key":"YQ=="}}"#);

@@ -83,39 +83,42 @@ fn real_tools_and_ours_say_the_same_of_our_snapshot() {
 
 #[test]
 fn etcd_boots_from_our_snapshot_has_the_same_data_and_gives_it_back() {
-    for (restorer, tool, boots) in [
-        ("etcd-3.5.1", "etcdutl", "etcd-3.5.1"),
-        ("etcd-3.4", "etcdctl", "etcd-late"),
-    ] {
-        let suite = format!("our snapshot, restored by {tool} of {restorer}, booted by {boots}");
-        let etcdctl = need!(&suite, programs::peer("etcd-3.5.1", "etcdctl"));
-        let restorer = need!(&suite, programs::peer(restorer, tool));
-        let etcd = match programs::etcd(boots) {
-            // The newer release cannot be installed everywhere.
-            Err(_) if boots == "etcd-late" => need!(&suite, programs::etcd("etcd-3.5.1")),
-            found => need!(&suite, found),
-        };
-        let quorate = need!(&suite, programs::quorate());
-        let ours = Server::start(&quorate);
-        let ctl = Ctl::new(&etcdctl, ours.address());
-        fill(&ctl);
-        let folder = tempfile::tempdir().expect("a scratch folder");
-        let [file, back] = ["ours.db", "back.db"].map(|name| folder.path().join(name));
-        save(&ctl, &file);
-        let expected = facts(&ctl);
+    check_round_trip("etcd-3.5.1", "etcdutl", "etcd-3.5.1");
+    check_round_trip("etcd-3.4", "etcdctl", "etcd-3.5.1");
+}
 
-        let theirs = Tool::real(&restorer).restore_and_boot(&file, &etcd, &[]);
-        let their_ctl = Ctl::new(&etcdctl, theirs.address());
-        assert_same(&facts(&their_ctl), &expected);
-        save(&their_ctl, &back);
-        assert_eq!(their_ctl.run(&["put", "after", "restore"]).code, 0);
-        drop(theirs);
+#[test]
+#[ignore = "v3: needs Debian's latest etcd 3.5"]
+fn the_latest_etcd_3_5_boots_from_our_snapshot_and_gives_it_back() {
+    check_round_trip("etcd-3.4", "etcdctl", "etcd-late");
+}
 
-        let again = Tool::ours(&quorate).restore_and_boot(&back, &quorate, &[]);
-        let our_ctl = Ctl::new(&etcdctl, again.address());
-        assert_same(&facts(&our_ctl), &expected);
-        assert_eq!(our_ctl.run(&["put", "after", "restore"]).code, 0);
-    }
+/// Restores our snapshot with `tool` of the release `restorer`, and starts the release `boots`.
+fn check_round_trip(restorer: &str, tool: &str, boots: &str) {
+    let suite = format!("our snapshot, restored by {tool} of {restorer}, booted by {boots}");
+    let etcdctl = need!(&suite, programs::peer("etcd-3.5.1", "etcdctl"));
+    let restorer = need!(&suite, programs::peer(restorer, tool));
+    let etcd = need!(&suite, programs::etcd(boots));
+    let quorate = need!(&suite, programs::quorate());
+    let ours = Server::start(&quorate);
+    let ctl = Ctl::new(&etcdctl, ours.address());
+    fill(&ctl);
+    let folder = tempfile::tempdir().expect("a scratch folder");
+    let [file, back] = ["ours.db", "back.db"].map(|name| folder.path().join(name));
+    save(&ctl, &file);
+    let expected = facts(&ctl);
+
+    let theirs = Tool::real(&restorer).restore_and_boot(&file, &etcd, &[]);
+    let their_ctl = Ctl::new(&etcdctl, theirs.address());
+    assert_same(&facts(&their_ctl), &expected);
+    save(&their_ctl, &back);
+    assert_eq!(their_ctl.run(&["put", "after", "restore"]).code, 0);
+    drop(theirs);
+
+    let again = Tool::ours(&quorate).restore_and_boot(&back, &quorate, &[]);
+    let our_ctl = Ctl::new(&etcdctl, again.address());
+    assert_same(&facts(&our_ctl), &expected);
+    assert_eq!(our_ctl.run(&["put", "after", "restore"]).code, 0);
 }
 
 #[test]

@@ -40,44 +40,50 @@ fn source(etcd: &Program, etcdctl: &Program) -> Source {
 
 #[test]
 fn files_of_every_etcd_are_judged_restored_and_served_alike() {
+    check_files_of("etcd-3.4");
+    check_files_of("etcd-3.5.1");
+}
+
+#[test]
+#[ignore = "v3: needs Debian's latest etcd 3.5"]
+fn files_of_the_latest_etcd_3_5_are_judged_restored_and_served_alike() {
+    check_files_of("etcd-late");
+}
+
+fn check_files_of(version: &str) {
     let suite = "snapshots of etcd";
     let etcdctl = need!(suite, programs::peer("etcd-3.5.1", "etcdctl"));
     let etcdutl = need!(suite, programs::peer("etcd-3.5.1", "etcdutl"));
     let quorate = need!(suite, programs::quorate());
     let (real, ours) = (Tool::real(&etcdutl), Tool::ours(&quorate));
-    for version in ["etcd-3.4", "etcd-3.5.1", "etcd-late"] {
-        let etcd = match programs::etcd(version) {
-            Err(_) if version == "etcd-late" => continue,
-            found => need!(suite, found),
-        };
-        let source = source(&etcd, &etcdctl);
-        for (file, more) in [
-            (&source.saved, &[][..]),
-            (&source.copied, &["--skip-hash-check"]),
-        ] {
-            let (theirs, said) = (real.status(file), ours.status(file));
-            for field in ["hash", "revision", "totalSize"] {
-                assert_eq!(said[field], theirs[field], "{field}, {version}");
-            }
-            assert_eq!(said["totalKey"], living(&source.facts), "{version}");
-            let hashed = json(&ours.run(&["hashkv", text(file), "-w", "json"]));
-            assert_eq!(hashed["hash"], source.facts.hashes[0].0, "{version}");
-            let server = ours.restore_and_boot(file, &quorate, more);
-            let ctl = Ctl::new(&etcdctl, server.address());
-            assert_same(&facts(&ctl), &source.facts);
-            assert_eq!(ctl.run(&["put", "after", "restore"]).code, 0);
+    let etcd = need!(suite, programs::etcd(version));
+    let source = source(&etcd, &etcdctl);
+    for (file, more) in [
+        (&source.saved, &[][..]),
+        (&source.copied, &["--skip-hash-check"]),
+    ] {
+        let (theirs, said) = (real.status(file), ours.status(file));
+        for field in ["hash", "revision", "totalSize"] {
+            assert_eq!(said[field], theirs[field], "{field}, {version}");
         }
-        let refused = Launch::new(&quorate).prepare();
-        let answer = ours.restore(&source.copied, &refused, &[]);
-        assert_eq!(answer.code, 1, "{answer:?}");
-        assert!(
-            answer
-                .err
-                .contains("snapshot missing hash but --skip-hash-check=false"),
-            "{answer:?}"
-        );
-        assert!(!refused.data_dir().exists());
+        assert_eq!(said["totalKey"], living(&source.facts), "{version}");
+        let hashed = json(&ours.run(&["hashkv", text(file), "-w", "json"]));
+        assert_eq!(hashed["hash"], source.facts.hashes[0].0, "{version}");
+        let server = ours.restore_and_boot(file, &quorate, more);
+        let ctl = Ctl::new(&etcdctl, server.address());
+        assert_same(&facts(&ctl), &source.facts);
+        assert_eq!(ctl.run(&["put", "after", "restore"]).code, 0);
     }
+    let refused = Launch::new(&quorate).prepare();
+    let answer = ours.restore(&source.copied, &refused, &[]);
+    assert_eq!(answer.code, 1, "{answer:?}");
+    assert!(
+        answer
+            .err
+            .contains("snapshot missing hash but --skip-hash-check=false"),
+        "{answer:?}"
+    );
+    assert!(!refused.data_dir().exists());
 }
 
 fn living(facts: &Facts) -> usize {

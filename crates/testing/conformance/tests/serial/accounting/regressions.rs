@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use conformance::cluster::admin;
 use conformance::server::metric;
-use conformance::{need, programs, suite, values};
+use conformance::{need, programs, values};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
 use rustix::process::Signal;
@@ -98,19 +98,22 @@ fn users_share_the_permissions_of_a_large_role() {
     assert_eq!(users.users.len(), 1_000);
 }
 
+fn tmpfs_dir() -> tempfile::TempDir {
+    let mounts = std::fs::read_to_string("/proc/mounts").expect("procfs");
+    assert!(
+        mounts.contains(" /dev/shm tmpfs "),
+        "/dev/shm is not a tmpfs"
+    );
+    tempfile::tempdir_in("/dev/shm").expect("a directory")
+}
+
 #[test]
 fn data_on_tmpfs_counts_against_the_limit_of_the_cgroup() {
     let program = need!(SUITE, programs::quorate());
-    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    if !mounts.contains(" /dev/shm tmpfs ") {
-        return suite::skip(SUITE, "/dev/shm is no tmpfs");
-    }
-    let folder = tempfile::tempdir_in("/dev/shm").expect("a folder");
+    let folder = tmpfs_dir();
     let data = folder.path().join("data");
     let mut capped = Capped::within(&program, 128 << 20, |launch| launch.data_dir(&data));
-    if !capped.has_cgroup() {
-        return suite::skip(SUITE, "this user may not make a cgroup");
-    }
+    assert!(capped.has_cgroup(), "this user cannot create a cgroup");
     let member = capped.server.socket();
     let put = |number| admin::put(member, &format!("{number}"), values::noise(number, 200_000));
     let refused = (0..1_000).find_map(|number| Some((number, put(number).err()?)));
@@ -139,17 +142,11 @@ fn data_on_tmpfs_counts_against_the_limit_of_the_cgroup() {
 #[test]
 fn backups_on_tmpfs_fail_before_they_exhaust_the_cgroup() {
     let program = need!(SUITE, programs::quorate());
-    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    if !mounts.contains(" /dev/shm tmpfs ") {
-        return suite::skip(SUITE, "/dev/shm is no tmpfs");
-    }
-    let folder = tempfile::tempdir_in("/dev/shm").expect("a folder");
+    let folder = tmpfs_dir();
     let url = format!("--backup-url=file://{}", folder.path().display());
     let flags = [url.as_str(), "--backup-interval=2s"];
     let mut capped = Capped::within(&program, 128 << 20, |launch| launch.flags(flags));
-    if !capped.has_cgroup() {
-        return suite::skip(SUITE, "this user may not make a cgroup");
-    }
+    assert!(capped.has_cgroup(), "this user cannot create a cgroup");
     let member = capped.server.socket();
     for number in 0..600 {
         let put = || admin::put(member, &format!("{number}"), values::noise(number, 200_000));

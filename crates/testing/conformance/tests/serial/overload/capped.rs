@@ -21,7 +21,8 @@ impl Capped {
         Capped::within(program, 256 << 20, |launch| launch)
     }
 
-    /// A member that may have `limit` bytes, with further settings.
+    /// A member that may have `limit` bytes, with further settings. Without a cgroup the member
+    /// gets `--memory-limit`. [`Capped::check`] verifies the peak in both cases.
     pub fn within(program: &Program, limit: u64, set: impl FnOnce(Launch) -> Launch) -> Capped {
         let group = Group::new(limit);
         let launch = match &group {

@@ -75,11 +75,22 @@ fn a_packed_snapshot_is_named_with_the_command_that_unpacks_it() {
         ("bzip2", "-c", "bunzip2"),
         ("lz4", "-c", "unlz4"),
     ] {
-        let packed = Command::new(program)
+        let path = match program {
+            "gzip" | "tar" => program.into(),
+            _ => {
+                need!(
+                    SUITE,
+                    programs::peer("compressors", &format!("bin/{program}"))
+                )
+                .path
+            }
+        };
+        let packed = Command::new(path)
             .args([flags, "s.db"])
             .current_dir(&scratch)
             .output()
             .expect(program);
+        assert!(packed.status.success(), "{program}: {packed:?}");
         fs::write(&file, packed.stdout).expect("written");
         for flags in [&[][..], &["--skip-hash-check"]] {
             let refused = Tool::ours(&ours).restore(&file, &target, flags);
