@@ -148,8 +148,7 @@ impl Cluster {
     /// Peak resident memory of a running member, in KiB.
     #[must_use]
     pub fn peak_kib(&self, member: usize) -> u64 {
-        let child = self.members[member].child.as_ref().expect("it runs");
-        crate::server::memory_kib(child.id(), "VmHWM:").expect("it runs")
+        crate::server::memory_kib(self[member].pid(), "VmHWM:").expect("it runs")
     }
 
     /// `etcdctl` for one member.

@@ -448,7 +448,7 @@ impl HttpReply {
 }
 
 /// A line of `/proc/PID/status`, in KiB.
-pub(crate) fn memory_kib(pid: u32, name: &str) -> Option<u64> {
+pub fn memory_kib(pid: u32, name: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with(name))?;
     line.split_whitespace().nth(1)?.parse().ok()

@@ -228,6 +228,11 @@ impl Member {
         Ok(())
     }
 
+    /// The process ID of a started member.
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the member is running").id()
+    }
+
     /// Whether it was started, and neither stopped nor killed since.
     pub fn is_started(&self) -> bool {
         self.child.is_some()

@@ -6,12 +6,12 @@
 mod load;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use conformance::cluster::{self, Cluster};
+use conformance::cluster::{self, Cluster, Parameters, Plan};
 use conformance::grpc::{self, Grpc};
-use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, free_ports, http_get, metric};
+use conformance::server::{free_ports, http_get, memory_kib, metric};
 use conformance::tls::World;
 use conformance::{need, suite, wait};
 
@@ -20,55 +20,66 @@ use load::Load;
 /// Authentication disables the v2 API, so it is off for the first fifth of each cycle.
 const CYCLES: u32 = 12;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+const FLAGS: &str = "--peer-client-cert-auth --election-timeout=5000 --bcrypt-cost=4
+    --auth-token-ttl=60 --metrics=extensive --enable-consul-catalog --auto-compaction-retention=1m
+    --corrupt-check-time=1m --feature-gates=CompactHashCheck=true,LeaseCheckpoint=true
+    --backup-interval=5m --backup-keep-log=10m";
 
 struct Member {
-    server: Server,
+    pid: u32,
+    client: SocketAddr,
     metrics: SocketAddr,
     dns: SocketAddr,
     catalog: SocketAddr,
+    audit_log: PathBuf,
 }
 
-fn start(program: &Program, world: &World) -> [Member; 3] {
-    let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let peers = free_ports::<3>().map(|port| format!("https://{}", local(port)));
-    let cluster = format!("m0={},m1={},m2={}", peers[0], peers[1], peers[2]);
+/// Clients log in with passwords. `Parameters::tls` would require certificates from them.
+fn start(world: &World) -> (Cluster, [Member; 3]) {
+    let parameters = Parameters {
+        backups: true,
+        ..Parameters::plain(3)
+    };
     let file = |name| world.folder.text(name);
-    std::fs::create_dir(file("backups")).expect("a directory");
+    let plan = Plan::with(parameters)
+        .dns()
+        .flags(FLAGS.split_whitespace())
+        .flags(world.open())
+        .flags([
+            format!("--services-user=root:{}", load::PASSWORD),
+            format!("--peer-cert-file={}", file("server.pem")),
+            format!("--peer-key-file={}", file("server-key.pem")),
+            format!("--peer-trusted-ca-file={}", file("ca.pem")),
+        ]);
+    let mut cluster = need!("soak", plan.prepare());
+    for member in &mut cluster.members {
+        member.client_scheme = "https";
+        member.peer_scheme = "https";
+    }
+    let voters = cluster.initial_cluster();
     let members = [0, 1, 2].map(|index| {
-        let [metrics, dns, catalog] = free_ports().map(local);
-        let peer = &peers[index];
-        let flags = format!(
-            "--name=m{index} --initial-cluster={cluster} --listen-peer-urls={peer}
-             --initial-advertise-peer-urls={peer} --peer-client-cert-auth --election-timeout=5000
-             --bcrypt-cost=4 --auth-token-ttl=60 --audit-log=audit.log
-             --metrics=extensive --listen-metrics-urls=http://{metrics}
-             --listen-dns={dns} --listen-catalog={catalog} --enable-consul-catalog
-             --services-user=root:{} --auto-compaction-retention=1m --corrupt-check-time=1m
-             --feature-gates=CompactHashCheck=true,LeaseCheckpoint=true
-             --backup-interval=5m --backup-keep-log=10m",
-            load::PASSWORD
-        );
-        let launch = Launch::new(program).https().without_founding();
-        let launch = launch
-            .flags(flags.split_whitespace())
-            .flags(world.open())
-            .flags([
-                format!("--peer-cert-file={}", file("server.pem")),
-                format!("--peer-key-file={}", file("server-key.pem")),
-                format!("--peer-trusted-ca-file={}", file("ca.pem")),
-                format!("--backup-url=file://{}", file("backups")),
-            ]);
+        let [metrics, catalog] = free_ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let audit_log = cluster[index].path("audit.log");
+        cluster[index].set_initial_cluster(&voters, "new");
+        cluster[index].flags.extend([
+            format!("--audit-log={}", audit_log.display()),
+            format!("--listen-metrics-urls=http://{metrics}"),
+            format!("--listen-catalog={catalog}"),
+        ]);
+        cluster.start(index).expect("the member starts");
         Member {
-            server: launch.spawn(),
+            pid: cluster[index].pid(),
+            client: cluster[index].socket(),
             metrics,
-            dns,
+            dns: cluster[index].dns_socket(),
             catalog,
+            audit_log,
         }
     });
     wait::until(cluster::TIMEOUT, "healthy members", || {
         members.iter().all(Member::is_healthy)
     });
-    members
+    (cluster, members)
 }
 
 /// The resources in a sample, with the growth that counts as noise.
@@ -82,8 +93,8 @@ impl Member {
 
     /// Excludes file-backed memory, which the kernel reclaims at any time.
     fn sample(&self) -> Sample {
-        let pid = self.server.pid().expect("a process");
-        let memory = |name| self.server.memory_kib(name).expect("the member is running");
+        let pid = self.pid;
+        let memory = |name| memory_kib(pid, name).expect("the member is running");
         let count = |name| {
             std::fs::read_dir(format!("/proc/{pid}/{name}"))
                 .expect("procfs")
@@ -101,7 +112,7 @@ impl Member {
         format!(
             "leader={} anon={memory}K rss={}K fds={descriptors} threads={threads}",
             metric(self.metrics, "etcd_server_is_leader"),
-            self.server.resident_kib().unwrap_or_default(),
+            memory_kib(self.pid, "VmRSS:").unwrap_or_default(),
         )
     }
 }
@@ -143,10 +154,7 @@ fn background_work(members: &[Member]) -> [(&'static str, u64); 5] {
                 .sum(),
         )
     };
-    let audit_bytes = |member: &Member| {
-        let path = member.server.data_dir().with_file_name("audit.log");
-        path.metadata().expect("an audit log").len()
-    };
+    let audit_bytes = |member: &Member| member.audit_log.metadata().expect("an audit log").len();
     [
         ("audit log", members.iter().map(audit_bytes).sum()),
         sum("etcd_debugging_server_lease_expired_total"),
@@ -162,7 +170,7 @@ fn resource_use_is_level_with_every_feature_enabled() {
     let duration = Duration::from_secs(suite::number("QUORATE_SOAK_SECONDS", 7200));
     let interval = Duration::from_millis(suite::number("QUORATE_SOAK_ROUND_MS", 1500));
     let world = World::default();
-    let members = start(&need!("soak", programs::quorate()), &world);
+    let (_cluster, members) = start(&world);
     let mut load = Load::new(&members, world.client());
     let (mut samples, mut halfway) = (Vec::new(), None);
     let (started, mut next_line) = (Instant::now(), Duration::ZERO);
@@ -199,8 +207,8 @@ fn resource_use_is_level_with_every_feature_enabled() {
 #[test]
 #[ignore = "soak: takes minutes"]
 fn log_entries_do_not_retain_read_buffers() {
-    let mut cluster = Cluster::unstarted(&need!("soak", programs::quorate()), 3);
-    cluster.bootstrap(&["--unsafe-no-fsync"]);
+    let plan = Plan::with(Parameters::plain(3)).flags(["--unsafe-no-fsync"]);
+    let cluster = plan.start().expect("a cluster");
     let leader = cluster.leader().expect("a leader");
     grpc::block_on(async {
         let connection = Grpc::connect(cluster.address(leader))

@@ -49,7 +49,7 @@ fn text(error: impl std::fmt::Display) -> String {
 
 async fn connect(tls: &Client, member: &Member) -> Result<Grpc, Failure> {
     let failed = |error| Failure::Transport(text(error));
-    let address = member.server.socket();
+    let address = member.client;
     let socket = tokio::net::TcpStream::connect(address)
         .await
         .map_err(failed)?;
@@ -222,7 +222,7 @@ impl<'a> Load<'a> {
 
     /// Sends one request on a new connection. `request` is a method and a path.
     fn https(&self, request: &str, body: &str) -> Result<HttpReply, String> {
-        let address = self.member().server.socket();
+        let address = self.member().client;
         let token = self
             .token
             .as_ref()

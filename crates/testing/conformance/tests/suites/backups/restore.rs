@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use conformance::cluster::Plan;
+use conformance::cluster::{Member, Parameters, Plan};
 use conformance::need;
-use conformance::server::{free_ports, http};
+use conformance::server::http;
 use conformance::snapshots::{Tool, assert_same, facts, fill, json};
 use rustix::process::Signal;
 
@@ -116,10 +116,19 @@ fn a_time_or_a_revision_is_restored_and_the_old_line_stays_as_it_was() {
     place.ok(&["verify"]);
 }
 
+/// Starts a member without any `--initial-*` flag, because the restored data has the membership.
+fn start_restored(member: &mut Member, place: &Place) {
+    let mut flags = member.basic_flags();
+    flags.retain(|flag| !flag.starts_with("--initial-"));
+    let mut command = member.quorate("");
+    command.args(flags).envs(place.environment());
+    member.spawn_command(&mut command).expect("it starts");
+}
+
 #[test]
 fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
     let place = Place::folder();
-    let plan = Plan::new(&vec![place.quorate.clone(); 3]).flags(["--backup-url", &place.url]);
+    let plan = Plan::with(Parameters::plain(3)).flags(["--backup-url", &place.url]);
     let mut cluster = plan.start().expect("a cluster");
     until_stored(cluster.address(cluster.leader().expect("a leader")));
     for round in 0..4 {
@@ -146,37 +155,22 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
     );
     place.ok(&["verify"]);
 
-    let ports: [u16; 3] = free_ports();
-    let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
-    let all = format!("a={},b={},c={}", urls[0], urls[1], urls[2]);
-    let clients: [u16; 3] = free_ports();
-    let names = ["a", "b", "c"];
-    let dirs = names.map(|name| place.path(name));
-    let own = |member: usize| ["--name", names[member], "--data-dir", &dirs[member]];
-    let restore = |member, more: &[&str]| {
-        place.run(
-            &[
-                &["restore", "--initial-cluster", &all],
-                &own(member)[..],
-                more,
-            ]
-            .concat(),
-        )
-    };
-    let start = |member: usize| {
-        let client = format!("http://127.0.0.1:{}", clients[member]);
-        let launch = place.launch().bare().flags(own(member));
-        launch
-            .flags(["--listen-peer-urls", &urls[member]])
-            .flags(["--listen-client-urls", &client])
-            .flags(["--advertise-client-urls", &client])
-            .spawn()
+    let mut cluster = Plan::with(Parameters::plain(3))
+        .prepare()
+        .expect("new members");
+    let all = cluster.initial_cluster();
+    let names = [0, 1, 2].map(|member| cluster[member].name.clone());
+    let dirs = [0, 1, 2].map(|member| cluster.data_dir(member));
+    let restore = |member: usize, more: &[&str]| {
+        let own = ["--name", &names[member], "--data-dir", text(&dirs[member])];
+        place.run(&[&["restore", "--initial-cluster", &all], &own[..], more].concat())
     };
     let [said, _] = [0, 1].map(|member| ok(restore(member, &[])));
     let (_, flags) = said.split_once("restore them with ").expect("advice");
     let (flags, _) = flags.split_once('.').expect("a sentence");
     assert!(flags.starts_with("--timeline 1 --index "), "{said}");
-    let _quorum = [0, 1].map(start);
+    start_restored(&mut cluster[0], &place);
+    start_restored(&mut cluster[1], &place);
     wait::until(LIMIT, "the new line", || {
         place.run(&["restore", "--dry-run", "--timeline", "2"]).code == 0
     });
@@ -187,8 +181,8 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
         assert!(answer.code != 0 && answer.err.contains(flags), "{answer:?}");
     }
     ok(restore(2, &flags.split(' ').collect::<Vec<_>>()));
-    let _third = start(2);
-    let ctl = |member: usize| Ctl::ours(&place.quorate, format!("127.0.0.1:{}", clients[member]));
+    start_restored(&mut cluster[2], &place);
+    let ctl = |member: usize| Ctl::ours(&place.quorate, cluster.address(member).to_string());
     wait::until(LIMIT, "a write", || {
         ctl(2).run(&["put", "0/0", "v"]).code == 0
     });
@@ -199,7 +193,8 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
             "restore",
             "--initial-cluster",
             &all,
-            "--name=c",
+            "--name",
+            &names[2],
             "--data-dir",
             &next,
         ];
