@@ -305,3 +305,47 @@ impl Values<'_> {
         Ok(is_used.then_some(tls))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::Parsed;
+    use crate::tests::parser;
+
+    /// The message with which `grpc-proxy start` rejects these flags.
+    fn rejection(flags: &str) -> String {
+        match parser(&format!("quorate grpc-proxy start {flags}")).parse() {
+            Ok(Parsed::Run(given)) => Values(&given).options().map(drop).expect_err(flags),
+            Ok(Parsed::Help(_)) => panic!("{flags} prints the help"),
+            Err(error) => format!("{}{}", error.prefix, error.text),
+        }
+    }
+
+    /// The texts are those of etcd 3.7.1.
+    #[test]
+    fn invalid_flags_get_etcds_texts() {
+        #[rustfmt::skip]
+        let cases = [
+            ("--resolver-prefix p", "invalid resolver-ttl 0"),
+            ("--resolver-ttl 5", "invalid resolver-prefix \"\""),
+            ("--resolver-prefix p --resolver-ttl 5 --advertise-client-url=", "invalid advertise-client-url \"\""),
+            ("--resolver-ttl x", "Error: invalid argument \"x\" for \"--resolver-ttl\" flag: strconv.ParseInt: parsing \"x\": invalid syntax"),
+            ("--max-concurrent-streams 4294967296", "Error: invalid argument \"4294967296\" for \"--max-concurrent-streams\" flag: strconv.ParseUint: parsing \"4294967296\": value out of range"),
+            ("--nonsense", "Error: unknown flag: --nonsense"),
+            ("--namespace", "Error: flag needs an argument: --namespace"),
+            ("--auto-tls --self-signed-cert-validity 0", "selfSignedCertValidity is invalid,it should be greater than 0"),
+            ("--tls-min-version TLS1.1", "tls-min-version is invalid: unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"),
+            ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "min version (TLS1.3) is greater than max version (TLS1.2)"),
+            ("--tls-min-version TLS1.3 --listen-cipher-suites TLS_AES_128_GCM_SHA256", "cipher suites cannot be configured when only TLS1.3 is enabled"),
+        ];
+        for (flags, expected) in cases {
+            assert_eq!(rejection(flags).lines().next(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn leasing_is_rejected() {
+        let message = rejection("--experimental-leasing-prefix p");
+        assert!(message.contains("not supported"), "{message}");
+    }
+}

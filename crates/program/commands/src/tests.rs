@@ -5,6 +5,7 @@ use std::path::Path;
 
 use cli::command_line::{CommandLine, Syntax};
 
+use crate::dispatch::unknown_command;
 use crate::help::{Page, overview};
 use crate::parse::{Parsed, Parser};
 use crate::table::{self, Action};
@@ -25,7 +26,7 @@ fn words(line: &str) -> Vec<String> {
         .collect()
 }
 
-fn parser(line: &str) -> Parser {
+pub(crate) fn parser(line: &str) -> Parser {
     let words = words(line);
     let args: Vec<_> = words[2..].iter().map(OsString::from).collect();
     Parser::new(table::find(&words[1]).expect(line), &args, false)
@@ -131,6 +132,49 @@ fn server_options_pass_through_unchanged() {
             let line = format!("quorate {} --{option}", row.name);
             assert_eq!(parser(&line).server_args.len(), 1, "{line}");
         }
+    }
+}
+
+#[test]
+fn an_unknown_command_gets_a_suggestion() {
+    #[rustfmt::skip]
+    let cases = [
+        ("quorate bakup list", 1, "Did you mean 'quorate backup'?"),
+        ("quorate migrat check", 1, "Did you mean 'quorate migrate'?"),
+        ("quorate restore", 1, "Did you mean 'quorate backup restore'?"),
+        ("quorate stray\x1b", 1, "unknown command \"stray\\u{1b}\" for \"quorate\"\nRun"),
+    ];
+    for (line, status, part) in cases {
+        let error = unknown_command(&words(line)[1..]);
+        assert!(
+            error.code == status && error.text.contains(part),
+            "{line}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn a_usage_error_has_its_cause_and_the_status_of_its_command() {
+    #[rustfmt::skip]
+    let cases = [
+        ("quorate backup restoer", 1, "Did you mean restore?"),
+        ("quorate backup list --form x", 1, "Did you mean --from?"),
+        ("quorate migrate help x", 2, "unknown command"),
+        ("quorate migrate", 2, "requires a subcommand"),
+        ("quorate migrate chek", 2, "Did you mean check?"),
+        ("quorate migrate cl --data-dir x", 2, "'cl'"),
+        ("quorate migrate clean --data-dir x --data-dir y", 2, "multiple times"),
+        ("quorate migrate back --data-dir x", 2, "--to"),
+        ("quorate verify x --waldir y", 2, "Did you mean --wal-dir?"),
+        ("quorate rejoin --setaside", 2, "Did you mean --set-aside?"),
+        ("quorate check-config a b", 2, "quorate check-config --help"),
+        ("quorate grpc-proxy start --endpoint x", 1, "Did you mean --endpoints?"),
+    ];
+    for (line, status, part) in cases {
+        let error = parser(line).parse().expect_err(line);
+        assert!(error.text.contains(part), "{line}: {error:?}");
+        let row = table::find(&words(line)[1]).expect(line);
+        assert_eq!(row.usage_status, status, "{line}");
     }
 }
 

@@ -214,3 +214,31 @@ fn is_voided(flag: &str, given: &[&str]) -> bool {
     let mut others = row.into_iter().flat_map(|(_, others)| *others);
     given.contains(&flag) || others.any(|other| given.contains(other))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_line_is_reported_with_its_number_and_cause() {
+        for (line, cause) in [
+            (
+                "ETCDCTL_ENDPIONTS=a",
+                "no flag has the variable ETCDCTL_ENDPIONTS",
+            ),
+            (
+                "ETCDCTL_DIAL_TIMEOUT=5",
+                "invalid value for ETCDCTL_DIAL_TIMEOUT",
+            ),
+            ("ETCDCTL_API=v2", "ETCDCTL_API must be 2 or 3"),
+            ("ETCDCTL_USER=\"a", "the value has no closing quote"),
+            ("--endpoints=a", "not NAME=value"),
+        ] {
+            let text = format!("# Defaults\n{line}\n");
+            let added = Defaults::default().add(Path::new("etcdctl.conf"), text.as_bytes(), None);
+            let why = added.expect_err(line);
+            let expected = format!("line 2 of etcdctl.conf: {cause}");
+            assert!(why.contains(&expected), "{why}");
+        }
+    }
+}

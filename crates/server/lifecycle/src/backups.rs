@@ -75,3 +75,34 @@ pub(super) fn access(config: &Config) -> Access {
 fn is_within(folder: &Path, data_dir: &Path) -> bool {
     absolute(data_dir).is_ok_and(|data_dir| folder.starts_with(data_dir))
 }
+
+#[cfg(test)]
+mod tests {
+    use config::{Env, Outcome};
+
+    use super::{OptionError, settings};
+
+    #[test]
+    fn an_invalid_backup_option_is_rejected_with_its_cause() {
+        for (flags, cause) in [
+            ("--backup-url=backups", "absolute path"),
+            ("--backup-interval=0", "at least 1s"),
+            ("--backup-upload-interval=2h", "between 100ms and 1h"),
+            ("--backup-keep-log=-1s", "negative"),
+        ] {
+            let line = format!("--backup-url=file:///backups {flags}");
+            let args: Vec<_> = line.split(' ').map(String::from).collect();
+            let env = Env {
+                default_host: &|| None,
+                ..Env::without_variables()
+            };
+            let Outcome::Run(config, _) = config::read(&args, &env) else {
+                panic!("{line} does not parse");
+            };
+            let Err(OptionError(_, why)) = settings(&config) else {
+                panic!("{line} is accepted");
+            };
+            assert!(why.contains(cause), "{line}: {why}");
+        }
+    }
+}

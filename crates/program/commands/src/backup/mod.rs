@@ -131,3 +131,27 @@ fn checked(
     check_repeated_flags(call.line)?;
     cli::memory::watched(|| run(call.given))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::check_repeated_flags;
+    use crate::tests::parser;
+
+    #[test]
+    fn a_restore_target_or_cluster_may_be_repeated_only_with_the_same_value() {
+        for (command, flag) in [
+            ("verify", "--timeline"),
+            ("restore", "--at"),
+            ("restore", "--initial-cluster"),
+        ] {
+            let check = |second| {
+                let line = format!("quorate backup {command} {flag} 1 {flag} {second}");
+                check_repeated_flags(&parser(&line).line)
+            };
+            check(1).expect(flag);
+            let error = check(2).expect_err(flag);
+            let expected = format!("{flag} is repeated with different values; give it once");
+            assert_eq!((error.code, error.text), (128, expected));
+        }
+    }
+}

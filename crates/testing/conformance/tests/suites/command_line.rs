@@ -102,6 +102,7 @@ fn every_command_has_help_an_example_a_man_page_and_completion() {
     }
 }
 
+/// One case for each path through the dispatcher. The `commands` crate tests the parser's errors.
 #[test]
 fn typos_get_suggestions_and_exit_statuses_stay() {
     let quorate = need!(SUITE, programs::quorate());
@@ -109,27 +110,15 @@ fn typos_get_suggestions_and_exit_statuses_stay() {
     let cases = [
         ("quorate version", 0, "\nQuorate Version: "),
         ("quorate bakup list", 1, "Did you mean 'quorate backup'?"),
-        ("quorate migrat check", 1, "Did you mean 'quorate migrate'?"),
-        ("quorate restore", 1, "Did you mean 'quorate backup restore'?"),
-        ("quorate stray\x1b", 1, "unknown command \"stray\\u{1b}\" for \"quorate\"\nRun"),
         ("quorate help rejion", 1, "Did you mean 'quorate rejoin'?"),
         ("quorate help etcdctl member add", 0, "--peer-urls"),
         ("quorate backup restoer", 1, "Did you mean restore?"),
-        ("quorate backup list --form x", 1, "Did you mean --from?"),
         ("quorate backup list x", 128, "takes only flags"),
         ("quorate --user=a:b service list", 2, "the command: quorate service --user ...\n"),
         ("quorate --user=a:b get service", 2, "Run: quorate etcdctl get"),
-        ("quorate migrate help x", 2, "unknown command"),
-        ("quorate migrate", 2, "requires a subcommand"),
         ("quorate migrate chek", 2, "Did you mean check?"),
-        ("quorate migrate cl --data-dir x", 2, "'cl'"),
-        ("quorate migrate clean --data-dir x --data-dir y", 2, "multiple times"),
-        ("quorate migrate back --data-dir x", 2, "--to"),
-        ("quorate verify x --waldir y", 2, "Did you mean --wal-dir?"),
         ("quorate rejoin --setaside", 2, "Did you mean --set-aside?"),
-        ("quorate check-config a b", 2, "quorate check-config --help"),
         ("quorate gateway strat", 0, "Did you mean start?"),
-        ("quorate grpc-proxy start --endpoint x", 1, "Did you mean --endpoints?"),
         ("etcd help", 1, "is not a valid flag"),
         ("etcd version", 1, "is not a valid flag"),
         ("etcd --help", 0, "\n  --data-dir ''\n"),

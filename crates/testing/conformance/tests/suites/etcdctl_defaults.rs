@@ -100,24 +100,11 @@ fn a_mistake_in_the_file_is_named_and_no_command_runs() {
     let server = Server::start(&program);
     let user = User::new(&program);
     let put = format!("--endpoints {} put a 1", server.address());
-    for (line, cause) in [
-        (
-            "ETCDCTL_ENDPIONTS=a",
-            "no flag has the variable ETCDCTL_ENDPIONTS",
-        ),
-        (
-            "ETCDCTL_DIAL_TIMEOUT=5",
-            "invalid value for ETCDCTL_DIAL_TIMEOUT",
-        ),
-        ("ETCDCTL_API=v2", "ETCDCTL_API must be 2 or 3"),
-        ("ETCDCTL_USER=\"a", "the value has no closing quote"),
-        ("--endpoints=a", "not NAME=value"),
-    ] {
-        user.save(&format!("# Defaults\n{line}\n"));
-        let why = user.run(&put).expect_err(line);
-        let expected = format!("line 2 of {}: {cause}", user.home.text(FILE));
-        assert!(why.contains(&expected), "{why}");
-    }
+    user.save("# Defaults\nETCDCTL_ENDPIONTS=a\n");
+    let why = user.run(&put).expect_err("a misspelled variable");
+    let cause = "no flag has the variable ETCDCTL_ENDPIONTS";
+    let expected = format!("line 2 of {}: {cause}", user.home.text(FILE));
+    assert!(why.contains(&expected), "{why}");
     for line in ["version", "put --help"] {
         user.run(line).expect(line);
     }

@@ -233,30 +233,19 @@ fn launch(program: &Program, flags: &str) -> (i32, String) {
     (ended.shell_status(), ended.output)
 }
 
-/// The texts are those of etcd 3.7.1.
+/// A validation error and a syntax error. The `commands` crate tests the other texts.
 #[test]
 fn wrong_flags_get_etcds_texts() {
     let program = need!(SUITE, programs::quorate());
     #[rustfmt::skip]
     let cases = [
         ("--resolver-prefix p", "invalid resolver-ttl 0"),
-        ("--resolver-ttl 5", "invalid resolver-prefix \"\""),
-        ("--resolver-prefix p --resolver-ttl 5 --advertise-client-url=", "invalid advertise-client-url \"\""),
-        ("--resolver-ttl x", "Error: invalid argument \"x\" for \"--resolver-ttl\" flag: strconv.ParseInt: parsing \"x\": invalid syntax"),
-        ("--max-concurrent-streams 4294967296", "Error: invalid argument \"4294967296\" for \"--max-concurrent-streams\" flag: strconv.ParseUint: parsing \"4294967296\": value out of range"),
         ("--nonsense", "Error: unknown flag: --nonsense"),
-        ("--namespace", "Error: flag needs an argument: --namespace"),
-        ("--auto-tls --self-signed-cert-validity 0", "selfSignedCertValidity is invalid,it should be greater than 0"),
-        ("--tls-min-version TLS1.1", "tls-min-version is invalid: unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"),
-        ("--tls-min-version TLS1.3 --tls-max-version TLS1.2", "min version (TLS1.3) is greater than max version (TLS1.2)"),
-        ("--tls-min-version TLS1.3 --listen-cipher-suites TLS_AES_128_GCM_SHA256", "cipher suites cannot be configured when only TLS1.3 is enabled"),
     ];
     for (flags, expected) in cases {
         let (status, output) = launch(&program, flags);
         assert_eq!((status, output.lines().next()), (1, Some(expected)));
     }
-    let (status, output) = launch(&program, "--experimental-leasing-prefix p");
-    assert!(status == 1 && output.contains("not supported"), "{output}");
 }
 
 #[test]

@@ -184,13 +184,11 @@ fn mistakes_in_the_options_stop_the_start_and_show_no_secret() {
             "s3://id:TOP-SECRET@bucket",
             "AWS_ACCESS_KEY_ID",
         ),
-        ("ETCD_BACKUP_URL", "backups", "absolute path"),
         (
             "ETCD_BACKUP_RECIPIENTS",
             "AGE-SECRET-KEY-1TOP-SECRET",
             "age-keygen -y",
         ),
-        ("ETCD_BACKUP_INTERVAL", "0", "at least 1s"),
     ] {
         let ended = place.launch().environment(name, value).run_to_end();
         assert!(

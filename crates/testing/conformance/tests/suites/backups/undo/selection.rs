@@ -54,8 +54,6 @@ fn no_value_of_a_repeated_flag_is_dropped_silently() {
     let place = Place::folder();
     for (command, flag, outcome) in [
         ("verify", "--timeline", "give it once"),
-        ("restore", "--at", "give it once"),
-        ("restore", "--initial-cluster", "give it once"),
         ("list", "--credentials-file", "only the last is used"),
     ] {
         let message = format!("{flag} is repeated with different values; {outcome}");
