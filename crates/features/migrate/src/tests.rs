@@ -1,4 +1,4 @@
-//! Both directions on a disk in memory, cut by every crash. The suite `takeover` has real etcd.
+//! Both directions on a disk in memory, cut by every crash. The suite `migration` has real etcd.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

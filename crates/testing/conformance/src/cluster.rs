@@ -10,10 +10,10 @@
 pub mod admin;
 mod clients;
 pub mod disk;
-pub mod line;
 mod managed;
 mod member;
 pub mod network;
+pub mod packet_faults;
 mod parameters;
 mod plan;
 

@@ -3,7 +3,7 @@
 //! The same steps run against real etcd and against ours. After [`normalised`], the outputs must be
 //! equal, byte for byte.
 
-pub mod lines;
+pub mod scenarios;
 
 use crate::programs::Program;
 use rustix::process::Pid;

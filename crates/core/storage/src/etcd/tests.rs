@@ -1,4 +1,4 @@
-//! etcd's log and snapshots by its rules. The suite `takeover` has files of real etcd.
+//! etcd's log and snapshots by its rules. The suite `migration` has files of real etcd.
 
 use std::path::Path;
 

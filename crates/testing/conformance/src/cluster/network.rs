@@ -10,7 +10,7 @@
 //! The first two use `ip` and `tc` of iproute2. Names contain the process id, so that simultaneous
 //! runs do not collide. Each run removes the leftovers of killed ones.
 
-use super::line::{BadLine, Quality};
+use super::packet_faults::{BadLine, Quality};
 use super::tool;
 use crate::suite::Dice;
 use std::net::Ipv4Addr;

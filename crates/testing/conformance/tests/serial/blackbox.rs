@@ -18,8 +18,8 @@
 //! | `QUORATE_SEED` | choice of the faults |
 
 use conformance::cluster::disk::Disk;
-use conformance::cluster::line::Quality;
 use conformance::cluster::network::Network;
+use conformance::cluster::packet_faults::Quality;
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::history::{Recorder, Verdict, Workload};
 use conformance::need;

@@ -3,21 +3,21 @@
 #![cfg(target_os = "linux")]
 
 mod accounting;
-mod bad_line;
 mod blackbox;
+mod diagnostics;
 mod disk_full;
 mod hostile;
-mod insight;
-mod large_answers;
 mod large_events;
+mod large_responses;
 mod large_store;
 mod memory;
 mod metrics;
 mod operator;
 mod overload;
+mod packet_faults;
+mod shutdown;
 mod soak;
-mod stops;
-mod tls_life;
+mod tls_lifecycle;
 mod traces;
 mod transport;
 

@@ -1,7 +1,7 @@
 //! Compares `/metrics` with real etcd's: the same names, types, labels and buckets, and the same
 //! counts after the same operations.
 
-mod movements;
+mod deltas;
 
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;

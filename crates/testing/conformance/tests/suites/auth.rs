@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use conformance::certs::Ask;
 use conformance::cluster::{Cluster, Plan};
 use conformance::ctl::Ctl;
-use conformance::ctl::lines::{AUTH, Difference, in_our_words, play, show, without};
+use conformance::ctl::scenarios::{AUTH, Difference, in_our_words, play, show, without};
 use conformance::grpc::{Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};

@@ -13,7 +13,7 @@ mod connections;
 mod headers;
 mod scripts;
 
-use conformance::ctl::lines::{
+use conformance::ctl::scenarios::{
     AUTH, Difference, SCENARIOS, Step, in_our_words, play, show, without,
 };
 use conformance::ctl::{Answer, Ctl};

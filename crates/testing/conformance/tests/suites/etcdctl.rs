@@ -5,7 +5,7 @@
 //! adjustment. `DIFFERENCES` lists the permitted differences, with their reasons. Snapshots and
 //! running watches have tests of their own below.
 
-use conformance::ctl::lines::{Difference, SCENARIOS, play, show, without};
+use conformance::ctl::scenarios::{Difference, SCENARIOS, play, show, without};
 use conformance::ctl::{Ctl, Follow, normalised};
 use conformance::need;
 use conformance::programs::{self, Program};

@@ -12,6 +12,6 @@ mod examples;
 mod kill;
 mod mixed;
 mod operator;
-mod snapshot_damage;
+mod snapshot_corruption;
 
 conformance::test_threads!(2);

@@ -1,5 +1,4 @@
-//! TLS for clients over time: files that change while the server runs, certificates that expire,
-//! handshakes that never end.
+//! Client TLS on a running server: file reloads, certificate expiry and stalled handshakes.
 
 use conformance::certs::{Ask, Authority};
 use conformance::ctl::Ctl;
@@ -66,13 +65,13 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
         put("before");
     }
 
-    // The revocation list: the certificate of the watch's client is now revoked.
+    // Revoke the certificate of the watching client.
     world.folder.put("revoked.crl", old.revoke_pem(&[5]));
     client(old, old, 6).is_in(at).expect("another is");
     assert!(client(old, old, 5).is_in(at).is_err());
     assert_ne!(put("refused").code, 0);
 
-    // Certificate and key: from another authority, and not replaced at the same time.
+    // Replace the certificate and the key one at a time, with a pair from another CA.
     let issued = new.issue(&Ask::default());
     world.folder.put("server.pem", &issued.certificate);
     client(old, old, 6).is_in(at).expect("the old pair is kept");
@@ -86,7 +85,7 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     client(new, old, 6).is_in(at).expect("the new pair");
     assert!(client(old, old, 6).is_in(at).is_err());
 
-    // The CA file: first both authorities, then only the new one.
+    // Trust both CAs first, then only the new one.
     assert!(client(new, new, 6).is_in(at).is_err());
     world
         .folder

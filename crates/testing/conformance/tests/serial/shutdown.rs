@@ -1,4 +1,4 @@
-//! How long clients and operators wait when members of a cluster are stopped.
+//! Graceful shutdown of cluster members: its duration, and the latency that clients see.
 
 use conformance::cluster::Cluster;
 use conformance::grpc::{self, Failure, Grpc};
@@ -8,9 +8,9 @@ use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-const SUITE: &str = "stops";
+const SUITE: &str = "shutdown";
 
-/// Puts a key. Returns the answer and its duration.
+/// Puts a key. Returns the response and the latency.
 async fn put(member: &Grpc) -> (Result<pb::PutResponse, Failure>, Duration) {
     let begun = Instant::now();
     let outcome = member.put("k", "v").await;
@@ -50,11 +50,11 @@ fn a_leader_that_stops_hands_over_and_nobody_fails_or_waits_long() {
     note(&format!(
         "{SUITE}: the longest put while a leader stops took {longest:?}"
     ));
-    // Without a transfer it would take at least an election timeout.
+    // Without a leadership transfer, a write would stall for at least an election timeout.
     assert!(longest < Duration::from_millis(800), "{longest:?}");
 }
 
-/// etcd's leader waits seven seconds for a member that has stopped, too.
+/// A stopping etcd leader waits seven seconds if its successor has also stopped.
 #[test]
 fn members_that_are_stopped_together_end_at_once() {
     let program = need!(SUITE, programs::quorate());

@@ -1,4 +1,4 @@
-//! Answers that are read while they are sent: they are those of etcd, and need little memory.
+//! Large responses are streamed from storage. They must match etcd's and use little memory.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -50,7 +50,7 @@ fn replace(key: String) -> pb::PutRequest {
     }
 }
 
-/// Keys of 500 bytes. Their values differ only at the end, and have another order.
+/// Writes 500-byte keys. The values differ only at the end, and sort differently from the keys.
 fn fill(server: &Server, keys: usize, value_bytes: usize) {
     let pair = |number: usize| {
         let value = format!("{}{:05}", "v".repeat(value_bytes), number * 7_919 % keys);
@@ -158,9 +158,9 @@ fn they_are_those_of_etcd() {
     });
 }
 
-/// A member that has the keys, but whose peak of memory is not that of writing them.
+/// Starts a filled member whose peak memory excludes the writes.
 fn with_little_memory(program: &programs::Program, fill: impl FnOnce(&Server)) -> Server {
-    // The cache of blocks gets an eighth of the limit.
+    // The block cache gets an eighth of the limit.
     let mut server = Launch::new(program)
         .flags(["--memory-limit=134217728"])
         .start();
@@ -180,7 +180,7 @@ fn many_at_once_wait_for_each_other() {
         let mut calls = tokio::task::JoinSet::new();
         for number in 0..200 {
             let mut requests = vec![Request::RequestRange(all(|range| range.key = "k".into()))];
-            // Those that write once waited for each other's memory.
+            // Transactions that write must not deadlock on each other's memory.
             requests.extend((number % 2 == 0).then(|| put("a".into(), "b".into())));
             let connection = connection.clone();
             calls.spawn(async move {
@@ -200,7 +200,7 @@ fn small_ones_that_many_connections_do_not_read_need_little_memory() {
     let program = need!(SUITE, programs::quorate());
     let server = with_little_memory(&program, |server| fill(server, 50, 600));
     let before = server.peak_kib();
-    // Streams get no window, and each asks for all keys.
+    // Each stream requests all keys, with a flow control window of zero.
     let mut frames =
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0".to_vec();
     let head = b"\x82\x86\x01\x01a\x04\x10/v3/text/?prefix";
@@ -227,7 +227,7 @@ fn small_ones_that_many_connections_do_not_read_need_little_memory() {
     assert!(grown < 64 << 10, "{grown} KiB more");
 }
 
-/// A connection that makes this call many times, and reads nothing.
+/// Opens a connection that sends the request `count` times and reads no response.
 fn mute(server: &Server, path: &str, request: &impl Message, count: u32) -> TcpStream {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let frames = [preface, &calls(path, request, 0..count)[..]].concat();
@@ -236,7 +236,7 @@ fn mute(server: &Server, path: &str, request: &impl Message, count: u32) -> TcpS
     client
 }
 
-/// The frames of a connection's calls with these numbers.
+/// Encodes the HTTP/2 frames of the calls with these numbers.
 fn calls(path: &str, request: &impl Message, numbers: Range<u32>) -> Vec<u8> {
     let mut head = b"\x83\x86\x01\x01a\x04".to_vec();
     head.extend([&[path.len() as u8], path.as_bytes()].concat());
@@ -254,7 +254,7 @@ fn calls(path: &str, request: &impl Message, numbers: Range<u32>) -> Vec<u8> {
     frames
 }
 
-/// Waits until the member no longer begins and ends calls, and returns both numbers.
+/// Waits until the counts of started and finished calls are stable, and returns both.
 fn settled_calls(server: &Server) -> (u64, u64) {
     let count = || {
         let page = http(server.socket(), "GET", "/metrics", "").expect("the metrics");
@@ -276,7 +276,7 @@ fn settled_calls(server: &Server) -> (u64, u64) {
     panic!("after two minutes calls still begin and end: {before:?}");
 }
 
-/// Its paused calls kept their turns, or got them, and never passed them on.
+/// A stalled connection's calls must not hold slots that other clients wait for.
 #[test]
 fn a_client_that_reads_nothing_holds_up_no_other() {
     let program = need!(SUITE, programs::quorate());
@@ -289,7 +289,7 @@ fn a_client_that_reads_nothing_holds_up_no_other() {
         ..Default::default()
     });
     let write = txn([big, put("a".into(), "b".into())]);
-    // Without the big value: a large answer may wait for those of its own address.
+    // Excludes the large value: a large response may wait for others to the same address.
     let long = all(|range| {
         range.key = "k".into();
         range.sort_target = SortTarget::Mod as i32;
@@ -298,7 +298,7 @@ fn a_client_that_reads_nothing_holds_up_no_other() {
     });
     let huge = all(|_| ());
     let before = server.peak_kib();
-    // Connections go to the threads in turn.
+    // Connections are assigned to threads round-robin.
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut clients = Vec::new();
     clients.extend((0..threads).map(|_| mute(&server, grpc::RANGE, &huge, 10)));
@@ -335,7 +335,7 @@ fn the_paused_calls_of_a_connection_need_little_memory() {
     assert!(grown < 64 << 10, "{grown} KiB more");
 }
 
-/// Its paused call was never dropped, so its key would have got the lock.
+/// The server must drop the paused call, or its key would acquire the lock.
 #[test]
 fn a_client_that_reads_nothing_can_give_up_its_wait_for_a_lock() {
     let server = with_little_memory(&need!(SUITE, programs::quorate()), |server| {
@@ -386,7 +386,7 @@ fn previous_pairs_of_puts_need_little_memory() {
     assert!(grown < 64 << 10, "{grown} KiB more");
 }
 
-/// They were built whole, so a request of 1 KB could make the kernel kill the member.
+/// If these responses were buffered, a 1 KB request could exhaust the member's memory.
 #[test]
 fn they_may_be_larger_than_the_memory() {
     let program = need!(SUITE, programs::quorate());
@@ -431,7 +431,7 @@ fn one_that_is_slow_to_send_has_a_line_in_the_log() {
     // A slow client: the server warns after 300 ms.
     std::thread::sleep(Duration::from_millis(500));
     drop(client);
-    // The line is written when the server notices that the client has gone.
+    // The server logs the warning when it detects that the client has disconnected.
     let until = Instant::now() + Duration::from_secs(20);
     while !server.log().contains(r#""sending":"#) {
         assert!(Instant::now() < until, "no such line");

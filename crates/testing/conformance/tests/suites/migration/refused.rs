@@ -1,4 +1,4 @@
-//! Directories that are damaged or can't be used: taken over whole, or refused untouched.
+//! Corrupt or unusable directories are either migrated completely or rejected without changes.
 
 use super::*;
 use conformance::cluster::disk::Disk;
@@ -9,10 +9,10 @@ use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-/// The files of a log are mostly zeros. Only this much is looked at.
+/// WAL files are mostly zeros, so only this prefix is read.
 const HEAD_BYTES: u64 = 1 << 20;
 
-/// Every name below the folders, with the length and a hash of each file.
+/// Lists the directories recursively, with the length and hash of each file.
 pub(super) fn files(folders: &[&Path]) -> BTreeMap<PathBuf, (u64, u64)> {
     let mut found = BTreeMap::new();
     for entry in folders
@@ -166,7 +166,7 @@ fn a_removed_member_is_refused() {
     // A leader learns of its own removal in any case.
     let leader = cluster.leader().expect("a leader");
     let id = cluster.id(leader).expect("an id");
-    // It may end before it answers.
+    // The leader may exit before it responds.
     let _ = admin::member_remove(cluster.address(leader), id);
     cluster.wait_end(leader).expect("it ends");
     is_refused(&programs, &cluster.data_dir(leader), "permanently removed");

@@ -1,5 +1,5 @@
-//! Gives the same load to etcd and to us, step by step, and compares how every counter, gauge and
-//! histogram count moves.
+//! Sends the same load to etcd and Quorate, and compares the delta of every counter, gauge and
+//! histogram count after each step.
 //!
 //! `QUORATE_REFERENCE` names a folder with another etcd, such as 3.7.1.
 
@@ -18,9 +18,9 @@ use rustix::process::Signal;
 
 use super::Page;
 
-const SUITE: &str = "movements of metrics";
+const SUITE: &str = "metric deltas";
 
-/// Series that move differently on purpose, as parts of their names. docs/compat.md has the reasons.
+/// Substrings of the series that differ on purpose. docs/compat.md has the reasons.
 const EXCEPTIONS: &[&str] = &[
     // The process and its runtime.
     "go_",
@@ -28,7 +28,7 @@ const EXCEPTIONS: &[&str] = &[
     "quorate_memory_used_",
     "os_fd_",
     "promhttp_",
-    // Other files, written at other times.
+    // The storage engines write different files at different times.
     "etcd_disk_wal_",
     "disk_backend_commit_",
     "etcd_mvcc_db_",
@@ -39,7 +39,7 @@ const EXCEPTIONS: &[&str] = &[
     "msg_sent_total{grpc_method=\"Snapshot",
     // One measurement for a batch of entries.
     "etcd_server_apply_duration_",
-    // These depend on time, or on the random ids in the headers of answers.
+    // These depend on timing, or on the random IDs in response headers.
     "_bucket",
     "_seconds_sum",
     "_milliseconds_sum",
@@ -58,19 +58,19 @@ const EXCEPTIONS: &[&str] = &[
     "etcd_debugging_store_",
 ];
 
-/// Series that etcd 3.5 lacks or moves differently from 3.7. Steps name the movements of 3.7.1.
+/// Series that etcd 3.5 lacks or updates differently from 3.7. Steps list the deltas of 3.7.1.
 const CHANGED_SINCE_3_5: &[&str] = &[
     "etcd_debugging_mvcc_range_total",
     "etcd_server_request_duration_",
     "etcd_server_range_duration_",
     "_watch_send_loop_",
     "grpc_server_msg_",
-    // A call that is given up has one of these codes.
+    // A canceled call has one of these codes.
     "grpc_code=\"Canceled",
     "grpc_code=\"Unknown",
 ];
 
-/// A load, and movements that etcd 3.7.1 shows for it: parts of a name, and the sum of its series.
+/// A load and its deltas in etcd 3.7.1: substrings of a name, and the sum over the matching series.
 type Step = (&'static str, Load, &'static [(&'static str, f64)]);
 
 #[derive(Clone, Copy)]
@@ -79,7 +79,7 @@ enum Load {
     Json(&'static str, &'static str),
     Get(&'static str),
     Run(fn(SocketAddr)),
-    /// A request that the client gives up by closing its connection: method, path, body.
+    /// A request that the client cancels by closing its connection: method, path, body.
     Closed(&'static str, &'static str, &'static str),
     /// A gRPC call about the key `a` that the client cancels.
     Cancelled(&'static str),
@@ -326,7 +326,7 @@ fn send(mut connection: &TcpStream, method: &str, path: &str, body: &str) {
     connection.write_all(request.as_bytes()).expect("sent");
 }
 
-/// Checks that an answer counts with the bytes of its message.
+/// Checks that a response is counted with the size of its message.
 fn status(member: SocketAddr) {
     let sent = "etcd_network_client_grpc_sent_bytes_total";
     let before = value(member, sent);
@@ -398,7 +398,7 @@ fn until(member: SocketAddr, name: &str, is_right: impl Fn(f64) -> bool) {
 
 type Series = BTreeMap<String, f64>;
 
-/// Our member and etcd's, and their pages before the next step.
+/// A Quorate member and an etcd member, with their metrics before the next step.
 struct Comparison {
     members: [SocketAddr; 2],
     before: [Series; 2],
@@ -442,7 +442,7 @@ impl Comparison {
         }
     }
 
-    /// Beside etcd 3.5 only our member gets the load, and shows the movements that the steps name.
+    /// If the reference is etcd 3.5, only Quorate gets the load, and must show the listed deltas.
     fn run_since_3_6(&mut self, steps: &[Step], targets: [SocketAddr; 2]) {
         if !self.is_etcd_3_5 {
             return self.run(steps, targets);
@@ -453,7 +453,7 @@ impl Comparison {
         }
     }
 
-    /// Waits until the movements are right, because some series move after the answer.
+    /// Polls until the deltas match, because some series are updated after the response.
     fn compare(&mut self, step: &str, expected: &[(&str, f64)], with_etcd: bool) {
         let timeout = if self.wrong.is_empty() { 10 } else { 1 };
         let deadline = Instant::now() + Duration::from_secs(timeout);
@@ -501,7 +501,7 @@ impl Comparison {
     }
 }
 
-/// The series that have changed, with their movements.
+/// The series that have changed, with their deltas.
 fn moved(before: &Series, now: &Series) -> Series {
     let all = now
         .iter()

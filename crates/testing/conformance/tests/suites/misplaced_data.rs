@@ -1,5 +1,5 @@
-//! A member serves no empty store because its data is somewhere else, and acknowledges nothing into files
-//! that have lost their names.
+//! Misplaced data directories. A member must not start empty when its data is elsewhere, or
+//! acknowledge writes to files that were moved or deleted.
 
 use conformance::server::{Launch, Server};
 use conformance::{need, programs, wait};
@@ -24,7 +24,7 @@ fn no_cluster_is_founded_beside_the_data_of_etcd() {
         assert!(!wrong.join("member").exists());
     }
 
-    // A member that has data starts whatever lies beside it.
+    // A member that has data starts regardless of sibling directories.
     let aside = folder.path().join("default.old");
     fs::rename(&old, &aside).expect("a move");
     let mut server = Launch::new(&program).data_dir(&own).start();
@@ -56,7 +56,7 @@ fn a_member_whose_directory_is_gone_stops() {
         let mut server: Server = launch
             .flags([format!("--wal-dir={}", log.display())])
             .start();
-        // Its rename would make a removal fail.
+        // Wait for the spare file, because its rename would make a concurrent removal fail.
         wait::until(Duration::from_secs(60), "a spare", || {
             !files(&log, ".spare").is_empty()
         });

@@ -1,5 +1,4 @@
-//! What a member says about its work: the audit log, the lines about slow requests, profiles, and
-//! the level of the log at run time.
+//! Diagnostics: the audit log, slow request warnings, profiling, and runtime log levels.
 
 use conformance::cluster::Plan;
 use conformance::grpc::{Grpc, block_on};
@@ -16,7 +15,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Stands for everything that must never be in a log.
+/// A value that must never appear in a log.
 const SECRET: &str = "hunter2";
 
 /// The lines of a log that are JSON objects.
@@ -153,7 +152,7 @@ fn the_line_of_a_slow_write_names_the_member_that_was_waited_for() {
     for member in &others {
         cluster.pause(*member).expect("paused");
     }
-    // Shorter than an election timeout, so that the leader stays.
+    // Shorter than an election timeout, so that the leader does not change.
     std::thread::scope(|scope| {
         scope.spawn(|| {
             std::thread::sleep(Duration::from_millis(600));

@@ -1,4 +1,4 @@
-//! A bad network line: packets are delayed, reordered and lost at random.
+//! Injects packet faults: delay, reordering and random loss.
 //!
 //! Many kernels lack the emulator for this (netem). So a firewall rule passes the packets to this
 //! process (`iptables`, target NFQUEUE). A thread in the host's namespace holds each packet for its
@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 
 /// The queue's number; each namespace has its own.
 const QUEUE: u16 = 0;
-/// Packets held at once on one line. Further ones are lost.
+/// Maximum number of packets held for one host. Further packets are dropped.
 const PACKETS_MAX: u32 = 20_000;
-/// Pause between two checks. It limits the precision of the delays.
+/// Polling interval of the queue. It limits the precision of the delays.
 const LOOK: Duration = Duration::from_micros(500);
 
 /// The faults of a line.
@@ -123,7 +123,7 @@ pub fn enter(namespace: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Opens the queue of a namespace. The calling thread enters the namespace for good.
+/// Opens the queue of a namespace. The calling thread stays in that namespace.
 fn open(namespace: &str) -> Result<Queue, String> {
     let text = |error: std::io::Error| format!("a packet queue (NFQUEUE): {error}");
     enter(namespace).map_err(text)?;

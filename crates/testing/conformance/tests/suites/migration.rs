@@ -1,5 +1,5 @@
-//! Quorate starts on the data directory of real etcd, and `quorate migrate back` writes one on which
-//! real etcd starts. `workloads/mixed.rs` does both under load.
+//! In-place migration: Quorate starts on etcd's data directory, and `quorate migrate back` converts
+//! it for etcd again. `workloads/mixed.rs` does both under load.
 
 mod refused;
 mod tools;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const ROOT: &str = "--user=root:secret";
-/// Elections of a single member take no time.
+/// Short timeouts, so that a single member elects itself quickly.
 const QUICK: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
 
 /// A release of etcd, and our program.
@@ -65,7 +65,7 @@ impl Programs {
         program.args(more).output().expect("it starts").into()
     }
 
-    /// Writes something of every kind, and enables authentication. Names end with `round`.
+    /// Writes every kind of data, and enables authentication. Names end with `round`.
     fn fill(&self, server: SocketAddr, round: u32) {
         let ctl = |line: &str| self.ctl(server, line);
         match round {
@@ -98,7 +98,7 @@ impl Programs {
         ctl("auth enable");
     }
 
-    /// All that clients can see and that must stay, except the keys from `own/` on.
+    /// The client-visible state that a migration must preserve, except the keys from `own/` on.
     fn picture(&self, server: SocketAddr) -> Value {
         // This fails unless authentication is on. Our v2 API is closed while it is.
         let ctl = Ctl::ours(&self.ours, server.to_string());
@@ -143,8 +143,8 @@ impl Programs {
         picture
     }
 
-    /// Changes a role, writes as its user, and kills the server at once. So it has these only in its log.
-    /// Returns the picture that it must come back with.
+    /// Changes a role, writes as its user, and kills the server while these changes are only in its
+    /// WAL. Returns the state that a restart must recover.
     fn kill_after_a_write(&self, server: &mut Server) -> Value {
         let mut picture = self.picture(server.socket());
         let revision = picture["revision"].as_i64().expect("a revision") + 1;
@@ -167,7 +167,7 @@ fn done(answer: &Answer, text: &str) {
     assert!(answer.code == 0 && answer.out.contains(text), "{answer:?}");
 }
 
-/// Takes over after `kill -9`, goes back after another one, and takes over again.
+/// Migrates after `kill -9`, rolls back after another one, and migrates again.
 fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) {
     let programs = need!(
         format!("takeover of {folder}").as_str(),
@@ -280,7 +280,7 @@ fn every_release_is_taken_over_in_every_layout() {
     }
 }
 
-/// Without its backend file all entries are applied again, by us.
+/// Without etcd's backend file, Quorate replays all entries.
 #[test]
 fn entries_of_etcd_3_2_have_the_effect_that_they_had_there() {
     let programs = need!("entries of etcd 3.2", Programs::of("etcd-3.2"));
@@ -332,7 +332,7 @@ fn auth_revision(programs: &Programs, cluster: &Cluster, member: usize) -> Strin
     programs.ctl(cluster.address(member), &format!("{ROOT} auth status"))
 }
 
-/// One member is restarted after changes of users, so it counts them twice.
+/// One member restarts after user changes, so its auth revision counts them twice.
 #[test]
 fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
     let programs = need!("takeover of a cluster of 3.3", Programs::of("etcd-3.3"));
@@ -375,7 +375,7 @@ fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
     ok(cluster.wait_ready(0));
     assert_eq!(programs.picture(first), picture);
 
-    // A member of 3.3 that comes back gets nothing.
+    // A returning etcd 3.3 member receives no entries.
     let log_of = |dir: &Path| {
         let report = programs.migrate("check", dir, &[]).out;
         let line = report.lines().find(|line| line.starts_with("log"));
@@ -406,7 +406,7 @@ fn a_cluster_of_3_3_is_stopped_first_and_its_auth_revision_is_settled() {
         revisions.iter().all(|revision| *revision == revisions[0]),
         "{revisions:?}"
     );
-    // Each member of 3.3 has salted the passwords by itself. Nothing else may differ.
+    // Each etcd 3.3 member has its own password salts. Nothing else may differ.
     wait::until(LIMIT, "the members have compared their data", || {
         cluster.log(2).contains("different password hashes")
     });

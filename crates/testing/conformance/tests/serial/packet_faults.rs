@@ -1,7 +1,7 @@
 //! Tests the harness's own packet delay and loss, which need root.
 
-use conformance::cluster::line::{Quality, enter};
 use conformance::cluster::network::Network;
+use conformance::cluster::packet_faults::{Quality, enter};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Directories that tools have made: `snapshot restore`, `etcdctl backup`, `etcdutl migrate` and
-//! the build of a container image.
+//! Migration of directories created by `snapshot restore`, `etcdctl backup`, `etcdutl migrate` and
+//! container image builds.
 
 use super::*;
 use rustix::process::Signal;
@@ -70,7 +70,7 @@ fn backup_starts(
             201
         );
     }
-    // 3.3 leaves entries out, so the keys that `POST` has made get other names.
+    // etcd 3.3 omits entries, so the keys created by `POST` get different names.
     let keys = |server: &Server| {
         let listed = http_get(server.socket(), "/v2/keys/queue?sorted=true").expect("v2");
         let listed: Value = serde_json::from_str(&listed.body).expect("JSON");

@@ -1,15 +1,15 @@
-//! Command lines of `etcdctl` that suites run against different servers, or with different clients.
+//! `etcdctl` scenarios that suites run against different servers, or with different clients.
 //!
 //! To test another command line, add a [`Step`] to a scenario.
 
 use super::{Answer, Ctl, normalised};
 use crate::server::Server;
 
-/// Lines that may differ: start of the command, part of the line, reason.
+/// An allowed difference in the output: command prefix, substring of the line, and reason.
 pub type Difference = (&'static str, &'static str, &'static str);
 
-/// One step: the arguments, separated by blanks (`~` stands for a blank inside an argument), and
-/// the standard input.
+/// One command: its space-separated arguments (`~` is a space inside an argument), and its standard
+/// input.
 pub struct Step(pub &'static str, pub &'static str);
 
 /// The scenarios. `$L1`, `$L2`, … are the leases granted so far.
@@ -372,7 +372,7 @@ pub const AUTH: &[Step] = &[
     Step("user list", ""),
 ];
 
-/// Runs the steps one after the other. The answers are normalised.
+/// Runs the steps in order, and returns their normalized output.
 pub fn play(ctl: &Ctl, server: &Server, steps: &[Step]) -> Vec<Answer> {
     let mut leases: Vec<String> = Vec::new();
     let mut answers = Vec::new();
@@ -406,7 +406,7 @@ pub fn play(ctl: &Ctl, server: &Server, steps: &[Step]) -> Vec<Answer> {
     answers
 }
 
-/// The id in hexadecimal, as commands need it, from `lease <id> granted with …` or from JSON.
+/// Extracts the hexadecimal lease ID from `lease <id> granted with …` or from JSON.
 fn lease_of(out: &str) -> String {
     match serde_json::from_str::<serde_json::Value>(out) {
         Ok(json) => format!("{:016x}", json["ID"].as_i64().expect("an ID")),
@@ -418,7 +418,7 @@ fn lease_of(out: &str) -> String {
     }
 }
 
-/// An answer without the lines that may differ.
+/// Removes the lines that are allowed to differ.
 pub fn without(differences: &[Difference], command: &str, answer: &Answer) -> Answer {
     let allowed = |line: &&str| {
         !differences
@@ -438,7 +438,7 @@ pub fn without(differences: &[Difference], command: &str, answer: &Answer) -> An
     }
 }
 
-/// etcd's output with the one text that we change on purpose: etcd's shows that a user exists.
+/// Replaces the one message that Quorate changes on purpose: etcd's reveals that a user exists.
 pub fn in_our_words(output: &str) -> String {
     output.replace(
         "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user",
@@ -446,7 +446,7 @@ pub fn in_our_words(output: &str) -> String {
     )
 }
 
-/// An answer on one line.
+/// Formats a command's output on one line.
 pub fn show(answer: &Answer) -> String {
     format!(
         "exit {}, out {:?}, err {:?}",

@@ -1,6 +1,6 @@
-//! Damaged or wrong snapshot files. Each must be rejected with a message that says why, without a
-//! panic, within bounds of memory and time, and without leftovers. If real etcd can read a damaged
-//! file, Quorate must read the same data.
+//! Corrupt or invalid snapshot files. Each must be rejected with its cause, without a panic or
+//! leftover files, and in bounded memory and time. If etcd can read a corrupt file, Quorate must
+//! read the same data.
 
 use conformance::ctl::{Answer, Ctl};
 use conformance::need;
@@ -13,7 +13,7 @@ use std::process::Command;
 
 const PAGE: usize = 4096;
 
-/// A scratch folder with an undamaged snapshot.
+/// A scratch directory with an intact snapshot.
 struct Scratch {
     folder: tempfile::TempDir,
     quorate: Program,
@@ -232,7 +232,7 @@ fn structure_that_contradicts_itself_is_named_by_its_page() {
         skip,
         "points outside its page",
     );
-    // Two meta pages with another page size and right checksums.
+    // Two meta pages with a different page size and valid checksums.
     let mut metas = sound.to_vec();
     for page in [0, 1] {
         let meta = page * PAGE + 16;
@@ -314,8 +314,8 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
         let file = s.write("changed.db", &bytes);
         let [status, ..] = s.try_all(&file, &["--skip-hash-check"]);
         refused += u64::from(status.code == 1);
-        // If both can read the file, both must read the same. Real etcdutl may crash on such a
-        // file, or go in a circle until the memory is full; ours must not.
+        // If both tools can read the file, they must agree. etcd's may crash on such a file, or
+        // loop until it runs out of memory; ours must not.
         let real = ["20", text(&etcdutl.path), "snapshot", "status", text(&file)];
         let real = Tool::real(&timeout).run(&[&real[..], &["-w", "json"]].concat());
         if status.code == 0 && real.code == 0 {
@@ -333,8 +333,8 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
     );
 }
 
-/// Damages a used page (one bit, a number in its header or table, or the whole page), or cuts the
-/// file.
+/// Corrupts a used page (one bit, a number in its header or table, or the whole page), or truncates
+/// the file.
 fn mutate(dice: &mut Dice, bytes: &mut Vec<u8>, used: &[usize]) {
     let page = |dice: &mut Dice| used[dice.below(used.len() as u64) as usize] * PAGE;
     let at = page(dice);
@@ -400,7 +400,7 @@ fn an_unreadable_file_and_a_full_or_forbidden_target_leave_nothing() {
             "{blocks}: {done:?}"
         );
     }
-    // The same target, now with enough room.
+    // The same target, now with enough space.
     let answer = s.tool().run(&[
         "snapshot",
         "restore",
