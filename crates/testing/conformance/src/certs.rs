@@ -23,21 +23,21 @@ pub struct Authority {
 /// The properties of a new certificate. The default is valid for 127.0.0.1, for clients and
 /// servers, from yesterday for thirty days.
 #[derive(Clone)]
-pub struct Ask<'a> {
+pub struct CertSpec<'a> {
     pub common_name: &'a str,
     /// Host names and addresses.
     pub hosts: &'a [&'a str],
     pub serial: u64,
-    /// Begin of validity, in days from now.
+    /// Start of the validity period, in days from now.
     pub from: i64,
     pub until: i64,
     pub for_servers: bool,
     pub for_clients: bool,
 }
 
-impl Default for Ask<'_> {
+impl Default for CertSpec<'_> {
     fn default() -> Self {
-        Ask {
+        CertSpec {
             common_name: "quorate",
             hosts: &["127.0.0.1", "localhost"],
             serial: 100,
@@ -94,21 +94,21 @@ impl Authority {
     }
 
     /// Signs a certificate.
-    pub fn issue(&self, ask: &Ask) -> Issued {
-        let hosts: Vec<_> = ask.hosts.iter().map(|host| (*host).to_owned()).collect();
+    pub fn issue(&self, spec: &CertSpec) -> Issued {
+        let hosts: Vec<_> = spec.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("names");
         let name = &mut params.distinguished_name;
-        name.push(DnType::CommonName, ask.common_name);
-        params.serial_number = Some(SerialNumber::from(ask.serial));
-        params.not_before = in_days(ask.from).into();
-        params.not_after = in_days(ask.until).into();
+        name.push(DnType::CommonName, spec.common_name);
+        params.serial_number = Some(SerialNumber::from(spec.serial));
+        params.not_before = in_days(spec.from).into();
+        params.not_after = in_days(spec.until).into();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        if ask.for_servers {
+        if spec.for_servers {
             params
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        if ask.for_clients {
+        if spec.for_clients {
             params
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ClientAuth);

@@ -25,7 +25,7 @@ pub use plan::{ETCD, Plan};
 use crate::certs::{Authority, Folder};
 use crate::cluster::disk::Disk;
 use crate::cluster::network::Network;
-use crate::ctl::{Answer, Ctl};
+use crate::ctl::{CommandOutput, Ctl};
 use crate::grpc;
 use crate::programs::Program;
 use crate::server::free_ports;
@@ -157,7 +157,7 @@ impl Cluster {
     }
 
     /// Repeats a command until it succeeds.
-    pub fn insist(&self, program: &Program, member: usize, args: &[&str]) -> Answer {
+    pub fn insist(&self, program: &Program, member: usize, args: &[&str]) -> CommandOutput {
         let until = Instant::now() + TIMEOUT;
         loop {
             let answer = self.ctl(program, member).run(args);

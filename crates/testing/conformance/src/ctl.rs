@@ -25,17 +25,20 @@ pub struct Ctl {
     endpoint: String,
 }
 
-/// The result of a command.
+/// The exit code, standard output and standard error of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct CommandOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl From<Output> for Answer {
+/// The name that the smoke tests import.
+pub type Answer = CommandOutput;
+
+impl From<Output> for CommandOutput {
     fn from(done: Output) -> Self {
-        Answer {
+        CommandOutput {
             code: done.status.code().unwrap_or(-1),
             out: String::from_utf8_lossy(&done.stdout).into_owned(),
             err: String::from_utf8_lossy(&done.stderr).into_owned(),
@@ -67,18 +70,18 @@ impl Ctl {
     }
 
     /// Runs a command and waits for its end.
-    pub fn run(&self, args: &[&str]) -> Answer {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         self.run_with(args, "")
     }
 
     /// Runs a command with flags before it.
-    pub fn run_flagged(&self, flags: &[String], args: &[&str]) -> Answer {
+    pub fn run_flagged(&self, flags: &[String], args: &[&str]) -> CommandOutput {
         let flags = flags.iter().map(String::as_str);
         self.run(&flags.chain(args.iter().copied()).collect::<Vec<_>>())
     }
 
     /// Runs a command with text on its standard input.
-    pub fn run_with(&self, args: &[&str], input: &str) -> Answer {
+    pub fn run_with(&self, args: &[&str], input: &str) -> CommandOutput {
         let mut child = self
             .command(args)
             .stdin(Stdio::piped())

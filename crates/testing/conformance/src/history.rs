@@ -16,7 +16,7 @@ pub mod watchers;
 
 use crate::cluster::admin;
 use crate::grpc::{Failure, Grpc, code};
-use crate::suite::Dice;
+use crate::suite::Rng;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use sim::checker;
@@ -187,16 +187,16 @@ impl Recorder {
             stop_following: AtomicBool::new(false),
             seen: Mutex::new(Seen::default()),
         });
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let callers = (0..workload.clients)
-            .map(|_| runtime.spawn(clients::work(shared.clone(), Dice(dice.roll()))))
+            .map(|_| runtime.spawn(clients::work(shared.clone(), Rng(rng.next_u64()))))
             .collect();
         let followers = addresses
             .iter()
             .map(|address| runtime.spawn(watchers::follow(shared.clone(), *address)))
             .collect();
         let watchers = (0..workload.watchers)
-            .map(|_| runtime.spawn(watchers::wander(shared.clone(), Dice(dice.roll()))))
+            .map(|_| runtime.spawn(watchers::wander(shared.clone(), Rng(rng.next_u64()))))
             .collect();
         Recorder {
             shared,
@@ -325,9 +325,9 @@ impl Shared {
     }
 
     /// A random member for a request.
-    fn some_member(&self, dice: &mut Dice) -> SocketAddr {
+    fn some_member(&self, rng: &mut Rng) -> SocketAddr {
         let addresses = self.addresses();
-        addresses[dice.below(addresses.len() as u64) as usize]
+        addresses[rng.below(addresses.len() as u64) as usize]
     }
 
     /// Whether clients may still use this member.

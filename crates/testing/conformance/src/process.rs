@@ -1,6 +1,6 @@
 //! Commands with a time limit, and background processes that end with the test.
 
-use crate::ctl::Answer;
+use crate::ctl::CommandOutput;
 use crate::server::shell_status;
 use crate::wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 pub const LIMIT: Duration = Duration::from_secs(120);
 
 /// Runs a command to its end. After [`LIMIT`] it is killed, and its exit code is -1.
-pub fn run(command: &mut Command) -> Answer {
+pub fn run(command: &mut Command) -> CommandOutput {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     finish(command.spawn().expect("the command starts"), LIMIT)
 }
@@ -28,7 +28,7 @@ pub fn ok(command: &mut Command) -> String {
 }
 
 /// Collects the output of a process, and kills it after `limit`.
-pub(crate) fn finish(child: Child, limit: Duration) -> Answer {
+pub(crate) fn finish(child: Child, limit: Duration) -> CommandOutput {
     let pid = Pid::from_child(&child);
     let (ended, watchdog) = channel::<()>();
     std::thread::spawn(move || {

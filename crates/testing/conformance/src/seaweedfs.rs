@@ -8,17 +8,17 @@ use std::process::{Child, Command, Stdio};
 
 const PARTS: [&str; 4] = ["s3", "filer", "master", "volume"];
 
-/// A running server, killed when dropped.
-pub struct Weed {
+/// A running SeaweedFS server, killed when dropped.
+pub struct SeaweedFs {
     child: Child,
     host: Ipv4Addr,
     /// An HTTP port and a gRPC port for each of the [`PARTS`].
     ports: [u16; 8],
 }
 
-impl Weed {
+impl SeaweedFs {
     /// Starts a server in `dir`, with the identities in its `users.json`. Does not wait.
-    pub fn spawn(program: &Program, dir: &Path, host: Ipv4Addr, flags: &[&str]) -> Weed {
+    pub fn spawn(program: &Program, dir: &Path, host: Ipv4Addr, flags: &[&str]) -> SeaweedFs {
         let ports = free_ports();
         let names = PARTS.map(|part| [format!("-{part}.port"), format!("-{part}.port.grpc")]);
         let listeners = names.iter().flatten().zip(ports);
@@ -35,7 +35,7 @@ impl Weed {
             .stderr(Stdio::null())
             .spawn()
             .expect("SeaweedFS starts");
-        Weed { child, host, ports }
+        SeaweedFs { child, host, ports }
     }
 
     pub fn s3(&self) -> SocketAddr {
@@ -52,11 +52,11 @@ impl Weed {
     }
 }
 
-impl Drop for Weed {
+impl Drop for SeaweedFs {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // It has a socket in /tmp for most ports.
+        // SeaweedFS leaves a Unix socket in /tmp for most ports.
         for (part, port) in PARTS.iter().flat_map(|part| [part; 2]).zip(self.ports) {
             for kind in ["", "-grpc"] {
                 let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{part}{kind}-{port}.sock"));

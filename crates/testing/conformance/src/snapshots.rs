@@ -1,7 +1,7 @@
 //! Snapshot files between servers: the offline tools of Quorate and etcd, a varied history to save,
 //! and the facts that must be equal on two servers when one was restored from the other's snapshot.
 
-use crate::ctl::{Answer, Ctl};
+use crate::ctl::{CommandOutput, Ctl};
 use crate::programs::Program;
 use crate::server::{Launch, Server};
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Tool {
     }
 
     /// Runs a command to its end.
-    pub fn run(&self, args: &[&str]) -> Answer {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(&self.program.path);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("ETCD") {
@@ -46,7 +46,7 @@ impl Tool {
             .args(args)
             .output()
             .expect("the tool starts");
-        Answer::from(done)
+        CommandOutput::from(done)
     }
 
     /// `snapshot status` of an undamaged file.
@@ -58,7 +58,7 @@ impl Tool {
     }
 
     /// `snapshot restore` for a cluster whose only member will be `server`.
-    pub fn restore(&self, file: &Path, server: &Server, more: &[&str]) -> Answer {
+    pub fn restore(&self, file: &Path, server: &Server, more: &[&str]) -> CommandOutput {
         let peer = format!("http://{}", server.peer_address());
         let cluster = format!("default={peer}");
         let mut args = vec!["snapshot", "restore", text(file)];
@@ -234,7 +234,7 @@ pub fn assert_same(left: &Facts, right: &Facts) {
 
 /// The JSON that a command printed.
 #[track_caller]
-pub fn json(answer: &Answer) -> Value {
+pub fn json(answer: &CommandOutput) -> Value {
     serde_json::from_str(&answer.out).unwrap_or_else(|error| panic!("{error}: {answer:?}"))
 }
 

@@ -30,12 +30,12 @@ pub fn seed() -> u64 {
     number("QUORATE_SEED", default % 1_000_000_007)
 }
 
-/// A small deterministic generator (SplitMix64), the same on every platform.
-pub struct Dice(pub u64);
+/// A seeded random number generator (SplitMix64), the same on every platform.
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     /// The next 64 bits.
-    pub fn roll(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -45,7 +45,7 @@ impl Dice {
 
     /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.roll() % bound
+        self.next_u64() % bound
     }
 }
 

@@ -1,7 +1,7 @@
 //! A small TLS client that can be misused: any version, any cipher suite, any certificate, or a
 //! handshake that stops in the middle.
 
-use crate::certs::{Ask, Authority, Folder, Issued};
+use crate::certs::{Authority, CertSpec, Folder, Issued};
 use crate::server::{HttpReply, parse_reply};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -196,7 +196,7 @@ impl Default for World {
             authority: Authority::new("the authority"),
             stranger: Authority::new("a stranger"),
         };
-        let server = world.authority.issue(&Ask::default());
+        let server = world.authority.issue(&CertSpec::default());
         world.folder.put_pair("server", &server);
         world.folder.put("ca.pem", world.authority.pem());
         world

@@ -1,8 +1,8 @@
 //! Requests and commands that use the credentials that a cluster's parameters call for.
 
 use super::{Cluster, TIMEOUT, admin};
-use crate::certs::Ask;
-use crate::ctl::Answer;
+use crate::certs::CertSpec;
+use crate::ctl::CommandOutput;
 use crate::identity::Identity;
 use crate::process;
 use crate::server::{HttpReply, http_get};
@@ -17,11 +17,11 @@ impl Cluster {
     /// Issues a user's client certificate for the members without managed certificates.
     pub fn issue(&self, user: &str) {
         let authority = self.authority.as_ref().expect("the cluster has TLS");
-        let issued = authority.issue(&Ask {
+        let issued = authority.issue(&CertSpec {
             common_name: user,
             hosts: &[],
             for_servers: false,
-            ..Ask::default()
+            ..CertSpec::default()
         });
         std::fs::create_dir_all(self.files.path(user)).expect("a directory");
         self.files.put(&format!("{user}/ca.crt"), authority.pem());
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Runs a `quorate` command as root against one member.
-    pub fn run(&self, member: usize, args: &[&str]) -> Answer {
+    pub fn run(&self, member: usize, args: &[&str]) -> CommandOutput {
         let mut command = self.tool(member, "");
         command.args(args).args(self.tls_flags(member, "root"));
         if self.parameters.tls {
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Runs a `quorate` command that takes a member's options. Spaces separate the words of `line`.
-    pub fn run_with_options(&self, member: usize, line: &str, flags: &[&str]) -> Answer {
+    pub fn run_with_options(&self, member: usize, line: &str, flags: &[&str]) -> CommandOutput {
         process::run(
             self.tool(member, line)
                 .args(self.options(member))
@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     /// Runs the built-in `etcdctl` once. Spaces separate the words of `line`.
-    pub fn try_etcdctl(&self, member: usize, line: &str) -> Answer {
+    pub fn try_etcdctl(&self, member: usize, line: &str) -> CommandOutput {
         let mut args = vec!["etcdctl"];
         args.extend(line.split(' '));
         self.run(member, &args)

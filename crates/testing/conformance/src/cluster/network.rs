@@ -10,9 +10,9 @@
 //! The first two use `ip` and `tc` of iproute2. Names contain the process id, so that simultaneous
 //! runs do not collide. Each run removes the leftovers of killed ones.
 
-use super::packet_faults::{BadLine, Quality};
+use super::packet_faults::{LinkQuality, PacketFaults};
 use super::tool;
-use crate::suite::Dice;
+use crate::suite::Rng;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -179,11 +179,16 @@ impl Network {
         );
     }
 
-    /// Packets from `host` to other hosts use a bad line until the returned value is dropped.
-    /// Packets to clients do not. The error says what is missing on this machine.
-    pub fn bad_line(&self, host: usize, quality: Quality, seed: u64) -> Result<BadLine, String> {
+    /// Delays and drops packets from `host` to other hosts until the returned value is dropped.
+    /// Packets to clients are exempt. The error says what is missing on this machine.
+    pub fn inject_packet_faults(
+        &self,
+        host: usize,
+        quality: LinkQuality,
+        seed: u64,
+    ) -> Result<PacketFaults, String> {
         let clients = self.host_address(OWN_HOST).to_string();
-        BadLine::lay(self.namespace(host), clients, quality, Dice(seed))
+        PacketFaults::inject(self.namespace(host), clients, quality, Rng(seed))
     }
 
     fn host_address(&self, last: u8) -> Ipv4Addr {

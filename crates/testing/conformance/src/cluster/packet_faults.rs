@@ -7,7 +7,7 @@
 use super::network::path;
 use super::{as_text, tool};
 use crate::programs;
-use crate::suite::Dice;
+use crate::suite::Rng;
 use nfq::{Message, Queue, Verdict};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeMap;
@@ -25,11 +25,11 @@ const QUEUE: u16 = 0;
 /// Maximum number of packets held for one host. Further packets are dropped.
 const PACKETS_MAX: u32 = 20_000;
 /// Polling interval of the queue. It limits the precision of the delays.
-const LOOK: Duration = Duration::from_micros(500);
+const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-/// The faults of a line.
+/// The delay and loss of a network link.
 #[derive(Debug, Clone, Copy)]
-pub struct Quality {
+pub struct LinkQuality {
     /// Delay of every packet.
     pub delay: Duration,
     /// Random additional delay, up to this. Packets sent within this time may arrive in another
@@ -39,43 +39,43 @@ pub struct Quality {
     pub loss: u64,
 }
 
-/// While this exists, packets from one host to other hosts use the bad line.
-pub struct BadLine {
+/// Delays and drops the packets from one host to other hosts, until this value is dropped.
+pub struct PacketFaults {
     namespace: String,
     /// Packets to this address are not affected.
-    spared: String,
+    exempt: String,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl BadLine {
-    /// Applies the faults to all packets that leave `namespace`, except those to `spared`. The
+impl PacketFaults {
+    /// Applies the faults to all packets that leave `namespace`, except those to `exempt`. The
     /// error says what this machine lacks.
-    pub(super) fn lay(
+    pub(super) fn inject(
         namespace: String,
-        spared: String,
-        quality: Quality,
-        dice: Dice,
-    ) -> Result<BadLine, String> {
+        exempt: String,
+        quality: LinkQuality,
+        rng: Rng,
+    ) -> Result<PacketFaults, String> {
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, opened) = channel();
         let (inside, stopping) = (namespace.clone(), stop.clone());
         let thread = std::thread::spawn(move || match open(&inside) {
-            Ok(queue) => carry(queue, quality, dice, &ready, &stopping),
+            Ok(queue) => forward(queue, quality, rng, &ready, &stopping),
             Err(why) => drop(ready.send(Err(why))),
         });
-        let line = BadLine {
+        let faults = PacketFaults {
             namespace,
-            spared,
+            exempt,
             stop,
             thread: Some(thread),
         };
         // Without a thread that reads the queue, the rule would let every packet pass.
         opened
             .recv()
-            .map_err(|_| "the thread of a line has ended")??;
-        line.rule("-A")?;
-        Ok(line)
+            .map_err(|_| "the packet thread has exited")??;
+        faults.rule("-A")?;
+        Ok(faults)
     }
 
     fn rule(&self, change: &str) -> Result<(), String> {
@@ -93,7 +93,7 @@ impl BadLine {
             "e0",
             "!",
             "-d",
-            &self.spared,
+            &self.exempt,
             "-j",
             "NFQUEUE",
             "--queue-num",
@@ -104,7 +104,7 @@ impl BadLine {
     }
 }
 
-impl Drop for BadLine {
+impl Drop for PacketFaults {
     fn drop(&mut self) {
         // First remove the rule, so that no new packets arrive. Then the thread releases the
         // packets it holds. If the rule could not be made, there is none to remove.
@@ -118,8 +118,8 @@ impl Drop for BadLine {
 
 /// Moves the calling thread into this namespace. All its later sockets belong there.
 pub fn enter(namespace: &str) -> std::io::Result<()> {
-    let door = File::open(path(namespace))?;
-    move_into_link_name_space(door.as_fd(), Some(LinkNameSpaceType::Network))?;
+    let file = File::open(path(namespace))?;
+    move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?;
     Ok(())
 }
 
@@ -136,36 +136,36 @@ fn open(namespace: &str) -> Result<Queue, String> {
 }
 
 /// Holds every packet for its delay. When stopped, releases all at once.
-fn carry(
+fn forward(
     mut queue: Queue,
-    quality: Quality,
-    mut dice: Dice,
+    quality: LinkQuality,
+    mut rng: Rng,
     ready: &Sender<Result<(), String>>,
     stop: &AtomicBool,
 ) {
     let _ = ready.send(Ok(()));
     let jitter_us = quality.jitter.as_micros() as u64;
-    let mut under_way: BTreeMap<(Instant, u64), Message> = BTreeMap::new();
+    let mut in_flight: BTreeMap<(Instant, u64), Message> = BTreeMap::new();
     let mut number = 0;
     loop {
         let is_over = stop.load(Ordering::Relaxed);
         loop {
             match queue.recv() {
-                Ok(mut packet) if dice.below(1000) < quality.loss => {
+                Ok(mut packet) if rng.below(1000) < quality.loss => {
                     packet.set_verdict(Verdict::Drop);
                     let _ = queue.verdict(packet);
                 }
                 Ok(packet) => {
-                    let more = Duration::from_micros(dice.below(jitter_us + 1));
+                    let more = Duration::from_micros(rng.below(jitter_us + 1));
                     number += 1;
-                    under_way.insert((Instant::now() + quality.delay + more, number), packet);
+                    in_flight.insert((Instant::now() + quality.delay + more, number), packet);
                 }
                 Err(none) if none.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => panic!("a packet queue: {error}"),
             }
         }
         let now = Instant::now();
-        while let Some(first) = under_way.first_entry()
+        while let Some(first) = in_flight.first_entry()
             && (is_over || first.key().0 <= now)
         {
             // The verdict of a packet is "accept" unless set otherwise.
@@ -174,6 +174,6 @@ fn carry(
         if is_over {
             return;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -3,7 +3,7 @@
 use super::disk::Disk;
 use super::network::Network;
 use super::{Bootstrap, Cluster, Parameters, ROOT_USER, TIMEOUT, admin};
-use crate::certs::{Ask, Authority, Folder};
+use crate::certs::{Authority, CertSpec, Folder};
 use crate::programs::{self, Program};
 use crate::wait;
 use crate::witness::Store;
@@ -309,9 +309,9 @@ impl Cluster {
     /// Creates the CA of the members that have no managed certificates.
     fn create_authority(&mut self) {
         let authority = Authority::new("the CA");
-        let lasting = Ask {
+        let lasting = CertSpec {
             until: 365,
-            ..Ask::default()
+            ..CertSpec::default()
         };
         self.files.put("ca.pem", authority.pem());
         self.files.put_pair("member", &authority.issue(&lasting));

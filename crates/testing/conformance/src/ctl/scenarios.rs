@@ -2,7 +2,7 @@
 //!
 //! To test another command line, add a [`Step`] to a scenario.
 
-use super::{Answer, Ctl, normalised};
+use super::{CommandOutput, Ctl, normalised};
 use crate::server::Server;
 
 /// An allowed difference in the output: command prefix, substring of the line, and reason.
@@ -373,7 +373,7 @@ pub const AUTH: &[Step] = &[
 ];
 
 /// Runs the steps in order, and returns their normalized output.
-pub fn play(ctl: &Ctl, server: &Server, steps: &[Step]) -> Vec<Answer> {
+pub fn play(ctl: &Ctl, server: &Server, steps: &[Step]) -> Vec<CommandOutput> {
     let mut leases: Vec<String> = Vec::new();
     let mut answers = Vec::new();
     for Step(line, input) in steps {
@@ -397,7 +397,7 @@ pub fn play(ctl: &Ctl, server: &Server, steps: &[Step]) -> Vec<Answer> {
             leases.push(lease_of(&answer.out));
         }
         let own = [&*server.address(), &*server.peer_address()];
-        answers.push(Answer {
+        answers.push(CommandOutput {
             code: answer.code,
             out: normalised(&answer.out, &own),
             err: normalised(&answer.err, &own),
@@ -419,7 +419,7 @@ fn lease_of(out: &str) -> String {
 }
 
 /// Removes the lines that are allowed to differ.
-pub fn without(differences: &[Difference], command: &str, answer: &Answer) -> Answer {
+pub fn without(differences: &[Difference], command: &str, answer: &CommandOutput) -> CommandOutput {
     let allowed = |line: &&str| {
         !differences
             .iter()
@@ -431,7 +431,7 @@ pub fn without(differences: &[Difference], command: &str, answer: &Answer) -> An
             .map(|line| format!("{line}\n"))
             .collect::<String>()
     };
-    Answer {
+    CommandOutput {
         code: answer.code,
         out: filtered(&answer.out),
         err: filtered(&answer.err),
@@ -447,7 +447,7 @@ pub fn in_our_words(output: &str) -> String {
 }
 
 /// Formats a command's output on one line.
-pub fn show(answer: &Answer) -> String {
+pub fn show(answer: &CommandOutput) -> String {
     format!(
         "exit {}, out {:?}, err {:?}",
         answer.code, answer.out, answer.err

@@ -27,18 +27,18 @@ const REPLICATED: [&error::RpcError; 4] = [
 const REFUSED: [&str; 1] = ["etcdserver: too many requests"];
 
 /// Sends requests until the test stops it.
-pub(super) async fn work(shared: Arc<Shared>, mut dice: Dice) {
-    let mut member = shared.some_member(&mut dice);
+pub(super) async fn work(shared: Arc<Shared>, mut rng: Rng) {
+    let mut member = shared.some_member(&mut rng);
     let mut connection: Option<Grpc> = None;
     while !shared.stop_calling.load(Ordering::Relaxed) {
         let think = shared.pace().think.as_micros() as u64;
-        tokio::time::sleep(Duration::from_micros(dice.below(think.max(1)))).await;
-        if dice.below(100) == 0 || !shared.serves(member) {
+        tokio::time::sleep(Duration::from_micros(rng.below(think.max(1)))).await;
+        if rng.below(100) == 0 || !shared.serves(member) {
             connection = None;
-            member = shared.some_member(&mut dice);
+            member = shared.some_member(&mut rng);
         }
         let Some(open) = connection_to(member, &mut connection).await else {
-            member = shared.some_member(&mut dice);
+            member = shared.some_member(&mut rng);
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
@@ -50,7 +50,7 @@ pub(super) async fn work(shared: Arc<Shared>, mut dice: Dice) {
         if !shared.serves(member) {
             continue;
         }
-        let number = shared.call_begins(member, &mut dice);
+        let number = shared.call_begins(member, &mut rng);
         let request = shared.seen().ops[number].request.clone();
         let timeout = shared.workload.timeout;
         let answer = match tokio::time::timeout(timeout, ask(&open, &request)).await {
@@ -62,7 +62,7 @@ pub(super) async fn work(shared: Arc<Shared>, mut dice: Dice) {
         shared.call_ends(number, outcome);
         if !is_settled {
             connection = None;
-            member = shared.some_member(&mut dice);
+            member = shared.some_member(&mut rng);
         }
     }
 }
@@ -187,12 +187,12 @@ fn outcome_of(request: &Request, failure: &Failure) -> Outcome {
 
 impl Shared {
     /// Records the start of a call.
-    fn call_begins(&self, member: SocketAddr, dice: &mut Dice) -> usize {
+    fn call_begins(&self, member: SocketAddr, rng: &mut Rng) -> usize {
         let member = self.number_of(member);
         let mut seen = self.seen();
         let request = Draw {
             seen: &mut seen,
-            dice,
+            rng,
             workload: &self.workload,
         }
         .request();
@@ -250,17 +250,17 @@ impl Seen {
 /// Draws requests from the known keys and revisions.
 struct Draw<'a> {
     seen: &'a mut Seen,
-    dice: &'a mut Dice,
+    rng: &'a mut Rng,
     workload: &'a Workload,
 }
 
 impl Draw<'_> {
     fn chance(&mut self, of_1000: u64) -> bool {
-        self.dice.below(1000) < of_1000
+        self.rng.below(1000) < of_1000
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.dice.below(from.len() as u64) as usize]
+        from[self.rng.below(from.len() as u64) as usize]
     }
 
     fn request(&mut self) -> Request {
@@ -270,7 +270,7 @@ impl Draw<'_> {
         if self.chance(self.workload.leases) {
             return self.lease_call();
         }
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..40 => Request::Put(self.put()),
             40..52 => Request::Delete(self.delete()),
             52..80 => Request::Range(self.range()),
@@ -283,12 +283,12 @@ impl Draw<'_> {
     /// stay complete.
     fn compaction(&mut self) -> Request {
         let logged = self.seen.log.len() as i64 + 1;
-        let revision = match self.dice.below(3) {
+        let revision = match self.rng.below(3) {
             _ if self.workload.spares_old_etcd => logged - FAR_BEHIND,
             // A watcher that starts there must still see the deletion.
             0 if self.seen.deleted_at > 0 => self.seen.deleted_at,
             1 => logged,
-            _ => logged - self.dice.below(200) as i64,
+            _ => logged - self.rng.below(200) as i64,
         };
         let revision = revision.min(logged).max(1);
         self.seen.compacted = self.seen.compacted.max(revision);
@@ -306,7 +306,7 @@ impl Draw<'_> {
             };
         }
         let id = self.pick(&known);
-        match self.dice.below(10) {
+        match self.rng.below(10) {
             0..6 => Request::LeaseKeepAlive { id },
             6..8 => Request::LeaseTimeToLive { id },
             _ => Request::LeaseRevoke { id },
@@ -314,13 +314,13 @@ impl Draw<'_> {
     }
 
     fn key(&mut self) -> Bytes {
-        key(self.dice, self.workload.keys)
+        key(self.rng, self.workload.keys)
     }
 
     fn put(&mut self) -> pb::PutRequest {
         self.seen.values += 1;
         let mut value = format!("v{}.", self.seen.values).into_bytes();
-        let length = self.dice.below(self.workload.value_bytes.max(1)) as usize;
+        let length = self.rng.below(self.workload.value_bytes.max(1)) as usize;
         value.resize(value.len().max(length), b'.');
         let leases = self.seen.leases.clone();
         let lease = if leases.is_empty() || !self.chance(200) {
@@ -339,7 +339,7 @@ impl Draw<'_> {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let (key, range_end) = if self.chance(150) {
-            span(self.dice, self.workload.keys)
+            span(self.rng, self.workload.keys)
         } else {
             (self.key(), Bytes::new())
         };
@@ -351,10 +351,10 @@ impl Draw<'_> {
     }
 
     fn range(&mut self) -> pb::RangeRequest {
-        let (key, range_end) = span(self.dice, self.workload.keys);
+        let (key, range_end) = span(self.rng, self.workload.keys);
         let newest = self.seen.revision;
         let revision = if self.chance(200) {
-            (newest - self.dice.below(30) as i64 + 3).max(0)
+            (newest - self.rng.below(30) as i64 + 3).max(0)
         } else {
             0
         };
@@ -366,7 +366,7 @@ impl Draw<'_> {
             ..Default::default()
         };
         if self.chance(300) {
-            range.limit = 1 + self.dice.below(5) as i64;
+            range.limit = 1 + self.rng.below(5) as i64;
         }
         // Sort only by key. Several keys may have the same revision, and their order is not
         // defined.
@@ -380,7 +380,7 @@ impl Draw<'_> {
 
     /// All keys differ, because a transaction may change a key only once.
     fn txn(&mut self, depth: u64) -> pb::TxnRequest {
-        let compare = (0..self.dice.below(3)).map(|_| self.compare()).collect();
+        let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
         let mut success = self.ops(depth);
         let failure = self.ops(depth);
         if success.is_empty() && failure.is_empty() {
@@ -396,8 +396,8 @@ impl Draw<'_> {
     fn ops(&mut self, depth: u64) -> Vec<pb::RequestOp> {
         let mut taken: Vec<Bytes> = Vec::new();
         let mut ops = Vec::new();
-        for _ in 0..self.dice.below(4) {
-            let request = match self.dice.below(10) {
+        for _ in 0..self.rng.below(4) {
+            let request = match self.rng.below(10) {
                 0..5 => {
                     let put = self.put();
                     if taken.contains(&put.key) {
@@ -439,7 +439,7 @@ impl Draw<'_> {
 
     fn read_txn(&mut self) -> pb::TxnRequest {
         let serializable = self.chance(300);
-        let compare = (0..self.dice.below(2)).map(|_| self.compare()).collect();
+        let compare = (0..self.rng.below(2)).map(|_| self.compare()).collect();
         let mut ranges = |count| -> Vec<pb::RequestOp> {
             let one = |_| {
                 let mut range = self.range();
@@ -459,7 +459,7 @@ impl Draw<'_> {
     fn compare(&mut self) -> pb::Compare {
         let key = self.key();
         let (modified, version) = self.seen.known.get(&key).copied().unwrap_or_default();
-        let (target, value) = match self.dice.below(5) {
+        let (target, value) = match self.rng.below(5) {
             0 | 1 => (CompareTarget::Mod, TargetUnion::ModRevision(modified)),
             2 => (CompareTarget::Version, TargetUnion::Version(version)),
             3 => (CompareTarget::Create, TargetUnion::CreateRevision(modified)),
@@ -497,20 +497,20 @@ fn op(request: InTxn) -> pb::RequestOp {
 }
 
 /// Keys live under two prefixes, so that ranges can name one of them.
-fn key(dice: &mut Dice, keys: u64) -> Bytes {
-    let number = dice.below(keys);
+fn key(rng: &mut Rng, keys: u64) -> Bytes {
+    let number = rng.below(keys);
     let prefix = if number.is_multiple_of(2) { "a" } else { "b" };
     format!("{prefix}/{number:02}").into()
 }
 
 /// Key and end: mostly one key, sometimes a prefix, a range, or everything.
-pub(super) fn span(dice: &mut Dice, keys: u64) -> (Bytes, Bytes) {
-    match dice.below(10) {
-        0..5 => (key(dice, keys), Bytes::new()),
+pub(super) fn span(rng: &mut Rng, keys: u64) -> (Bytes, Bytes) {
+    match rng.below(10) {
+        0..5 => (key(rng, keys), Bytes::new()),
         5 | 6 => (Bytes::from_static(b"a/"), Bytes::from_static(b"a0")),
         7 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
         _ => {
-            let (from, to) = (key(dice, keys), key(dice, keys));
+            let (from, to) = (key(rng, keys), key(rng, keys));
             if from < to {
                 (from, to)
             } else {

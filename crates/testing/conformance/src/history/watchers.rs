@@ -54,9 +54,9 @@ pub(super) async fn follow(shared: Arc<Shared>, member: SocketAddr) {
 }
 
 /// Watches some keys, on one member after another, and records every message.
-pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
-    let (key, range_end) = clients::span(&mut dice, shared.workload.keys);
-    let filters = match dice.below(6) {
+pub(super) async fn wander(shared: Arc<Shared>, mut rng: Rng) {
+    let (key, range_end) = clients::span(&mut rng, shared.workload.keys);
+    let filters = match rng.below(6) {
         0 => vec![FilterType::Noput as i32],
         1 => vec![FilterType::Nodelete as i32],
         _ => Vec::new(),
@@ -65,14 +65,14 @@ pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
         key,
         range_end,
         filters,
-        prev_kv: dice.below(2) == 0,
-        fragment: dice.below(2) == 0,
+        prev_kv: rng.below(2) == 0,
+        fragment: rng.below(2) == 0,
         ..Default::default()
     };
     // 0 means "from now on". The exact revision is known only after the watcher is created.
-    let mut next = dice.below(2) as i64;
+    let mut next = rng.below(2) as i64;
     while shared.last.get().is_none() {
-        let member = shared.some_member(&mut dice);
+        let member = shared.some_member(&mut rng);
         let create = pb::WatchCreateRequest {
             start_revision: next,
             ..wish.clone()
@@ -82,7 +82,7 @@ pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
             tokio::time::sleep(AGAIN).await;
             continue;
         };
-        let stay = Duration::from_millis(200 + dice.below(STAY_MS));
+        let stay = Duration::from_millis(200 + rng.below(STAY_MS));
         let mut watch = Watch {
             member: shared.number_of(member),
             call_us,
@@ -90,7 +90,7 @@ pub(super) async fn wander(shared: Arc<Shared>, mut dice: Dice) {
             messages: Vec::new(),
             must_reach: 0,
         };
-        attend(&shared, member, stream, &mut watch, stay, &mut dice).await;
+        attend(&shared, member, stream, &mut watch, stay, &mut rng).await;
         next = resume_from(&watch, next);
         shared.seen().watches.push(watch);
     }
@@ -103,7 +103,7 @@ async fn attend(
     mut stream: Call,
     watch: &mut Watch,
     stay: Duration,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) {
     let since = Instant::now();
     loop {
@@ -135,7 +135,7 @@ async fn attend(
         if !is_ending && (since.elapsed() > stay || !shared.serves(member)) {
             return;
         }
-        if !shared.workload.spares_old_etcd && dice.below(40) == 0 {
+        if !shared.workload.spares_old_etcd && rng.below(40) == 0 {
             let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
             let request = pb::WatchRequest {
                 request_union: Some(ask),

@@ -2,7 +2,7 @@
 
 use crate::cluster::{TIMEOUT, admin};
 use crate::programs::{self, Program};
-use crate::seaweedfs::Weed;
+use crate::seaweedfs::SeaweedFs;
 use crate::server::{Launch, Server, http, http_get, http_with};
 use crate::{grpc, wait};
 use proto::etcdserverpb as pb;
@@ -16,7 +16,7 @@ const FILE: &str = "/buckets/witnesses/shop-17";
 
 enum Backend {
     Etcd(Box<Server>, SocketAddr),
-    S3(Weed),
+    S3(SeaweedFs),
 }
 
 /// A running store, killed when dropped.
@@ -46,7 +46,7 @@ impl Store {
             return Store { backend, dir };
         }
         write_users(&dir, "test", "test-secret");
-        let weed = Weed::spawn(program, dir.path(), host, &[]);
+        let weed = SeaweedFs::spawn(program, dir.path(), host, &[]);
         wait::until(TIMEOUT, "SeaweedFS serves", || {
             // The filer creates the bucket. The first write through S3 can take many seconds.
             let put = |at, path| http(at, "PUT", path, "text").is_ok_and(|it| it.status < 300);
@@ -154,7 +154,7 @@ impl Store {
     }
 }
 
-fn change_file(weed: &Weed, method: &str, body: &str) {
+fn change_file(weed: &SeaweedFs, method: &str, body: &str) {
     let reply = http(weed.filer(), method, FILE, body).expect("a response");
     assert!(reply.status < 300, "{reply:?}");
 }

@@ -19,12 +19,12 @@
 
 use conformance::cluster::disk::Disk;
 use conformance::cluster::network::Network;
-use conformance::cluster::packet_faults::Quality;
+use conformance::cluster::packet_faults::LinkQuality;
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::history::{Recorder, Verdict, Workload};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::suite::{Dice, note, number, seed};
+use conformance::suite::{Rng, note, number, seed};
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
@@ -49,15 +49,15 @@ fn histories_stand_up_to_faults_of_processes_and_network() {
     let seed = seed();
     let seconds = number("QUORATE_BLACKBOX_SECONDS", 20);
     note(&format!("{suite}: QUORATE_SEED={seed}, {seconds} s"));
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let mut cluster = found(Plan::new(&three(&program)).network(network));
     need!(suite, probe_packet_faults(&cluster));
-    let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), dice.roll());
+    let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), rng.next_u64());
     let until = Instant::now() + Duration::from_secs(seconds);
     let mut faults = Vec::new();
     while Instant::now() < until {
-        std::thread::sleep(ms(200 + dice.below(800)));
-        faults.push(one_fault(&mut cluster, &mut dice).expect("the harness works"));
+        std::thread::sleep(ms(200 + rng.below(800)));
+        faults.push(one_fault(&mut cluster, &mut rng).expect("the harness works"));
     }
     let verdict = heal_and_judge(cluster, recorder)
         .unwrap_or_else(|wrong| panic!("seed {seed}, faults {faults:?}: {wrong}"));
@@ -76,18 +76,18 @@ fn nothing_acknowledged_is_lost_by_kills() {
     let rounds = number("QUORATE_KILLS", 6);
     note(&format!("{suite}: QUORATE_SEED={seed}, {rounds} rounds"));
     let plan = || Plan::new(&three(&program));
-    let done = rounds_of(rounds, seed, plan, |cluster, dice| {
-        let victims = some_members(dice);
+    let done = rounds_of(rounds, seed, plan, |cluster, rng| {
+        let victims = some_members(rng);
         for victim in &victims {
             cluster.kill(*victim);
         }
-        std::thread::sleep(ms(dice.below(300)));
+        std::thread::sleep(ms(rng.below(300)));
         for victim in &victims {
             cluster.start(*victim)?;
         }
         // Kill them once more while they recover.
-        if dice.below(4) == 0 {
-            std::thread::sleep(ms(dice.below(200)));
+        if rng.below(4) == 0 {
+            std::thread::sleep(ms(rng.below(200)));
             for victim in &victims {
                 cluster.kill(*victim);
                 cluster.start(*victim)?;
@@ -217,13 +217,13 @@ impl Silence {
 }
 
 /// Cuts the power of some or all members, and starts them again.
-fn cut_power(cluster: &mut Cluster, dice: &mut Dice) -> Result<(), String> {
-    let victims = match dice.below(2) {
+fn cut_power(cluster: &mut Cluster, rng: &mut Rng) -> Result<(), String> {
+    let victims = match rng.below(2) {
         0 => (0..MEMBERS).collect(),
-        _ => some_members(dice),
+        _ => some_members(rng),
     };
     cluster.cut_power(&victims)?;
-    std::thread::sleep(ms(dice.below(100)));
+    std::thread::sleep(ms(rng.below(100)));
     victims.iter().try_for_each(|victim| cluster.start(*victim))
 }
 
@@ -233,18 +233,18 @@ fn rounds_of(
     rounds: u64,
     seed: u64,
     plan: impl Fn() -> Plan,
-    fault: impl Fn(&mut Cluster, &mut Dice) -> Result<(), String>,
+    fault: impl Fn(&mut Cluster, &mut Rng) -> Result<(), String>,
 ) -> Result<usize, String> {
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let (mut done, mut acknowledged) = (0, 0);
     while done < rounds {
         let mut cluster = found(plan());
-        let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), dice.roll());
+        let recorder = Recorder::start(Workload::MIXED, &cluster.addresses(), rng.next_u64());
         let piece = ROUNDS_MAX.min(rounds - done);
         for round in 0..piece {
-            std::thread::sleep(ms(200 + dice.below(800)));
+            std::thread::sleep(ms(200 + rng.below(800)));
             let at = |wrong: String| format!("round {}: {wrong}", done + round);
-            fault(&mut cluster, &mut dice).map_err(at)?;
+            fault(&mut cluster, &mut rng).map_err(at)?;
             all_ready(&mut cluster).map_err(at)?;
             writes_go_on(&recorder).map_err(at)?;
         }
@@ -278,25 +278,25 @@ fn all_ready(cluster: &mut Cluster) -> Result<(), String> {
 /// Checks that this machine can delay and drop packets, even if the seed chooses no such fault.
 fn probe_packet_faults(cluster: &Cluster) -> Result<(), String> {
     let network = cluster.network().expect("the plan has one");
-    let quality = Quality {
+    let quality = LinkQuality {
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
         loss: 0,
     };
-    network.bad_line(0, quality, 0).map(drop)
+    network.inject_packet_faults(0, quality, 0).map(drop)
 }
 
 /// Causes one fault on one or more members, and repairs it. Returns its description for the record.
-fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
-    let victim = dice.below(MEMBERS as u64) as usize;
-    let other = (victim + 1 + dice.below(MEMBERS as u64 - 1) as usize) % MEMBERS;
+fn one_fault(cluster: &mut Cluster, rng: &mut Rng) -> Result<String, String> {
+    let victim = rng.below(MEMBERS as u64) as usize;
+    let other = (victim + 1 + rng.below(MEMBERS as u64 - 1) as usize) % MEMBERS;
     let leader = cluster.running().first().map(|member| {
         let status = admin::status(cluster.address(*member)).unwrap_or_default();
         let own = |m: &usize| cluster.id(*m).is_ok_and(|id| id == status.leader);
         (0..MEMBERS).find(own).unwrap_or(victim)
     });
     // Half of the faults hit the leader, where they matter most.
-    let victim = match dice.below(2) {
+    let victim = match rng.below(2) {
         0 => leader.unwrap_or(victim),
         _ => victim,
     };
@@ -305,11 +305,11 @@ fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
     } else {
         other
     };
-    let time = ms(300 + dice.below(2_500));
+    let time = ms(300 + rng.below(2_500));
     let network = || cluster.network().expect("the plan has one");
-    let name = match dice.below(11) {
+    let name = match rng.below(11) {
         0 | 1 => {
-            let victims = some_members(dice);
+            let victims = some_members(rng);
             victims.iter().for_each(|member| cluster.kill(*member));
             std::thread::sleep(time / 3);
             for member in &victims {
@@ -333,7 +333,7 @@ fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
             format!("isolate[{victim}]")
         }
         5 => {
-            let all = dice.below(2) == 0;
+            let all = rng.below(2) == 0;
             for to in (0..MEMBERS).filter(|to| *to != victim && (all || *to == other)) {
                 network().cut(victim, to)?;
             }
@@ -350,35 +350,35 @@ fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
             format!("deaf[{victim}]")
         }
         8.. => {
-            let quality = Quality {
-                delay: ms(dice.below(60)),
-                jitter: ms(dice.below(60)),
-                loss: dice.below(250),
+            let quality = LinkQuality {
+                delay: ms(rng.below(60)),
+                jitter: ms(rng.below(60)),
+                loss: rng.below(250),
             };
-            let victims = some_members(dice);
-            let lines: Result<Vec<_>, _> = victims
+            let victims = some_members(rng);
+            let faults: Result<Vec<_>, _> = victims
                 .iter()
-                .map(|member| network().bad_line(*member, quality, dice.roll()))
+                .map(|member| network().inject_packet_faults(*member, quality, rng.next_u64()))
                 .collect();
-            let lines = lines?;
+            let faults = faults?;
             std::thread::sleep(time);
-            drop(lines);
-            let Quality {
+            drop(faults);
+            let LinkQuality {
                 delay,
                 jitter,
                 loss,
             } = quality;
-            format!("line{victims:?}({delay:?}+{jitter:?},{loss}/1000)")
+            format!("packets{victims:?}({delay:?}+{jitter:?},{loss}/1000)")
         }
         _ => {
-            network().slow(victim, 300 + dice.below(1_500) as u32, 100)?;
+            network().slow(victim, 300 + rng.below(1_500) as u32, 100)?;
             let until = Instant::now() + time;
             // In addition, short cuts of the line: real packets are lost in bursts.
             while Instant::now() < until {
                 network().cut(victim, other)?;
-                std::thread::sleep(ms(5 + dice.below(30)));
+                std::thread::sleep(ms(5 + rng.below(30)));
                 network().join(victim, other)?;
-                std::thread::sleep(ms(50 + dice.below(150)));
+                std::thread::sleep(ms(50 + rng.below(150)));
             }
             network().heal()?;
             format!("slow[{victim}]")
@@ -388,9 +388,9 @@ fn one_fault(cluster: &mut Cluster, dice: &mut Dice) -> Result<String, String> {
 }
 
 /// One, two or all members.
-fn some_members(dice: &mut Dice) -> Vec<usize> {
-    let first = dice.below(MEMBERS as u64) as usize;
-    let count = match dice.below(4) {
+fn some_members(rng: &mut Rng) -> Vec<usize> {
+    let first = rng.below(MEMBERS as u64) as usize;
+    let count = match rng.below(4) {
         0 | 1 => 1,
         2 => 2,
         _ => MEMBERS,

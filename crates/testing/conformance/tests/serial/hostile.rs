@@ -10,7 +10,7 @@ use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs;
 use conformance::server::Server;
-use conformance::suite::{Dice, note};
+use conformance::suite::{Rng, note};
 use proto::etcdserverpb as pb;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{ErrorKind, Read, Write};
@@ -67,8 +67,8 @@ fn opened() -> Vec<u8> {
 
 /// The attacks: a name, and the bytes to send on one connection.
 fn attacks() -> Vec<(&'static str, Vec<u8>)> {
-    let mut dice = Dice(1);
-    let mut noise = |size: usize| (0..size).map(|_| dice.roll() as u8).collect::<Vec<u8>>();
+    let mut rng = Rng(1);
+    let mut noise = |size: usize| (0..size).map(|_| rng.next_u64() as u8).collect::<Vec<u8>>();
     let headers = put_headers();
     let after_open = |frames: &[Vec<u8>]| [opened(), frames.concat()].concat();
     let request = |stream: u32, flags: u8| frame(HEADERS, flags, stream, &headers);

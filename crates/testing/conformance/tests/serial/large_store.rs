@@ -8,7 +8,7 @@ use conformance::cluster::{Cluster, admin, joining};
 use conformance::grpc;
 use conformance::programs::{self, Program};
 use conformance::server::metric;
-use conformance::suite::{self, Dice};
+use conformance::suite::{self, Rng};
 use conformance::values::pod;
 use conformance::{need, wait};
 use proto::etcdserverpb as pb;
@@ -52,8 +52,8 @@ fn put(member: SocketAddr, count: u64, step: u64) {
 }
 
 fn serves(member: SocketAddr, count: u64) {
-    let mut dice = Dice(count);
-    for number in (0..5_000).map(|_| dice.below(count)) {
+    let mut rng = Rng(count);
+    for number in (0..5_000).map(|_| rng.below(count)) {
         let request = pb::RangeRequest {
             key: key(number).into(),
             serializable: true,

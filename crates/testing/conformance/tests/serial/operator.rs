@@ -2,7 +2,7 @@
 //! release or none, at a terminal, checked by `check-config`.
 
 use bytes::Bytes;
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::grpc::{self, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -304,7 +304,7 @@ fn ca_file_in_a_yaml_file_demands_certificates_of_clients_and_peers() {
             .flags(["--config-file", file.as_str()])
     };
     let server = launch(&text).start();
-    let known = world.with(&world.authority.issue(&Ask::default()));
+    let known = world.with(&world.authority.issue(&CertSpec::default()));
     for port in [client, peer] {
         let address = ([127, 0, 0, 1], port).into();
         assert!(

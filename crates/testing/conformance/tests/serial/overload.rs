@@ -18,7 +18,7 @@ use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc};
 use conformance::server::{Launch, http_get, metric};
 use conformance::snapshots::{self, Tool, text};
-use conformance::suite::{self, Dice};
+use conformance::suite::{self, Rng};
 use conformance::{need, programs, wait};
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
@@ -275,11 +275,11 @@ fn random_mixes_of_all_loads_never_kill_a_member() {
     const ROUND: Duration = Duration::from_secs(4);
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let (member, seed) = (capped.server.socket(), suite::number("QUORATE_SEED", 6));
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     put(member, "witness", 10).expect("a put");
     for round in 0..suite::number("QUORATE_ROUNDS", 4) {
-        let mix: Vec<_> = (0..1 + dice.below(5))
-            .map(|_| loads::pick(&mut dice))
+        let mix: Vec<_> = (0..1 + rng.below(5))
+            .map(|_| loads::pick(&mut rng))
             .collect();
         let names: Vec<_> = mix.iter().map(|(name, _)| name).collect();
         suite::note(&format!(
@@ -288,15 +288,15 @@ fn random_mixes_of_all_loads_never_kill_a_member() {
         let (is_over, until) = (AtomicBool::new(false), Instant::now() + ROUND);
         thread::scope(|scope| {
             for client in 0..CLIENTS as usize {
-                let (load, mut dice, is_over) =
-                    (mix[client % mix.len()].1, Dice(dice.roll()), &is_over);
+                let (load, mut rng, is_over) =
+                    (mix[client % mix.len()].1, Rng(rng.next_u64()), &is_over);
                 scope.spawn(move || {
                     let mut stalled = Vec::new();
                     while !is_over.load(Ordering::Relaxed)
                         && Instant::now() < until
                         && stalled.len() < 25
                     {
-                        stalled.extend(load(member, &mut dice));
+                        stalled.extend(load(member, &mut rng));
                     }
                     thread::sleep(until.saturating_duration_since(Instant::now()));
                 });

@@ -1,7 +1,7 @@
 //! Tests the harness's own packet delay and loss, which need root.
 
 use conformance::cluster::network::Network;
-use conformance::cluster::packet_faults::{Quality, enter};
+use conformance::cluster::packet_faults::{LinkQuality, enter};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 #[test]
 fn a_bad_line_delays_reorders_and_loses_as_it_should() {
     const COUNT: u64 = 1_000;
-    let suite = "a bad line between two hosts";
+    let suite = "packet faults between two hosts";
     let mut network = conformance::need!(suite, Network::create());
     let (near, far) = (network.add_host().unwrap(), network.add_host().unwrap());
-    let quality = Quality {
+    let quality = LinkQuality {
         delay: Duration::from_millis(30),
         jitter: Duration::from_millis(20),
         loss: 200,
     };
-    let line = conformance::need!(suite, network.bad_line(near, quality, 7));
+    let faults = conformance::need!(suite, network.inject_packet_faults(near, quality, 7));
     let address = SocketAddr::from((network.address(far), 9));
     let receiver = within(network.namespace(far), move || {
         UdpSocket::bind(address).unwrap()
@@ -49,7 +49,7 @@ fn a_bad_line_delays_reorders_and_loses_as_it_should() {
         last = last.max(word(0));
     }
     sending.join().unwrap();
-    drop(line);
+    drop(faults);
     arrived.sort_unstable();
     let (count, least, median) = (arrived.len(), arrived[0], arrived[arrived.len() / 2]);
     conformance::suite::note(&format!(

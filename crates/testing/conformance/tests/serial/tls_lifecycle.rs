@@ -1,6 +1,6 @@
 //! Client TLS on a running server: file reloads, certificate expiry and stalled handshakes.
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::ctl::Ctl;
 use conformance::grpc::block_on;
 use conformance::need;
@@ -19,9 +19,9 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     let (old, new) = (&world.authority, &world.stranger);
     world.folder.put_pair(
         "client",
-        &old.issue(&Ask {
+        &old.issue(&CertSpec {
             serial: 5,
-            ..Ask::default()
+            ..CertSpec::default()
         }),
     );
     let crl = world.folder.put("revoked.crl", old.revoke(&[]));
@@ -33,9 +33,9 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     let server = Launch::new(&program).https().flags(flags).start();
     let at = server.socket();
     let client = |trusted: &Authority, by: &Authority, serial| {
-        Client::trusting(trusted).showing(&by.issue(&Ask {
+        Client::trusting(trusted).showing(&by.issue(&CertSpec {
             serial,
-            ..Ask::default()
+            ..CertSpec::default()
         }))
     };
     let ctl = Ctl::new(&etcdctl, format!("https://{}", server.address()));
@@ -72,7 +72,7 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     assert_ne!(put("refused").code, 0);
 
     // Replace the certificate and the key one at a time, with a pair from another CA.
-    let issued = new.issue(&Ask::default());
+    let issued = new.issue(&CertSpec::default());
     world.folder.put("server.pem", &issued.certificate);
     client(old, old, 6).is_in(at).expect("the old pair is kept");
     assert!(server.log().contains("cannot reload the TLS files"));
@@ -96,7 +96,9 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
     assert!(client(new, old, 6).is_in(at).is_err());
 
     // The watch is still open after all these changes.
-    world.folder.put_pair("client", &new.issue(&Ask::default()));
+    world
+        .folder
+        .put_pair("client", &new.issue(&CertSpec::default()));
     assert_eq!(put("after").code, 0);
     let mut lines = Vec::new();
     while !lines.contains(&"after".to_owned()) {
@@ -137,9 +139,9 @@ fn changed_files_count_at_once_and_open_connections_go_on() {
 fn what_ends_soon_is_told_in_the_log() {
     let program = need!("certificates that end", programs::quorate());
     let world = World::default();
-    let soon = world.authority.issue(&Ask {
+    let soon = world.authority.issue(&CertSpec {
         until: 3,
-        ..Ask::default()
+        ..CertSpec::default()
     });
     world.folder.put_pair("server", &soon);
     let server = Launch::new(&program).https().flags(world.closed()).start();
@@ -160,7 +162,7 @@ fn ghsa_6vch_q96h_7gc3_handshakes_that_do_not_end_are_cut_and_hold_up_nobody_els
     let program = need!("slow handshakes", programs::quorate());
     let world = World::default();
     let server = Launch::new(&program).https().flags(world.closed()).start();
-    let good = world.with(&world.authority.issue(&Ask::default()));
+    let good = world.with(&world.authority.issue(&CertSpec::default()));
     let begun = Instant::now();
     let slow: Vec<_> = block_on(async {
         let mut slow = Vec::new();

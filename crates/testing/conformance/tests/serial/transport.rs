@@ -26,9 +26,9 @@ fn servers(suite: &str) -> Vec<Server> {
         .into()
 }
 
-/// An answer: the `grpc-encoding`, the messages with their flags, the status and its text.
+/// A gRPC response: `grpc-encoding`, the messages with their flags, the status and its text.
 #[derive(Debug, Default)]
-struct Answer {
+struct Response {
     encoding: Option<String>,
     messages: Vec<(u8, Bytes)>,
     status: String,
@@ -44,7 +44,7 @@ async fn connect(server: SocketAddr) -> SendRequest<Bytes> {
     requests.ready().await.expect("ready")
 }
 
-async fn call(server: SocketAddr, path: &str, headers: &[(&str, &str)], body: Bytes) -> Answer {
+async fn call(server: SocketAddr, path: &str, headers: &[(&str, &str)], body: Bytes) -> Response {
     let mut request = http::Request::post(format!("http://localhost{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers");
@@ -60,7 +60,7 @@ async fn call(server: SocketAddr, path: &str, headers: &[(&str, &str)], body: By
     answer.await.expect("an answer in time")
 }
 
-async fn read(response: h2::client::ResponseFuture) -> Answer {
+async fn read(response: h2::client::ResponseFuture) -> Response {
     let (head, mut body) = response.await.expect("headers").into_parts();
     let text = |headers: &http::HeaderMap, name: &str| {
         let value = headers.get(name);
@@ -74,7 +74,7 @@ async fn read(response: h2::client::ResponseFuture) -> Answer {
     }
     let trailers = body.trailers().await.expect("trailers");
     let trailers = trailers.unwrap_or_else(|| head.headers.clone());
-    let mut answer = Answer {
+    let mut answer = Response {
         encoding: text(&head.headers, "grpc-encoding"),
         status: text(&trailers, "grpc-status").unwrap_or_default(),
         text: text(&trailers, "grpc-message").unwrap_or_default(),

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, Plan};
 use conformance::ctl::Ctl;
 use conformance::ctl::scenarios::{AUTH, Difference, in_our_words, play, show, without};
@@ -368,9 +368,9 @@ fn cve_2018_16886_the_gateway_refuses_a_certificate_with_a_name() {
     let quorate = need!("certificates at the gateway", programs::quorate());
     let world = World::default();
     let server = Launch::new(&quorate).https().flags(world.closed()).start();
-    let root = world.authority.issue(&Ask {
+    let root = world.authority.issue(&CertSpec {
         common_name: "root",
-        ..Ask::default()
+        ..CertSpec::default()
     });
     world.folder.put_pair("root", &root);
     let get = |path| {

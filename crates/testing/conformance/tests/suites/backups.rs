@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http_get, metric, metric_as};
 use conformance::snapshots::text;
@@ -24,18 +24,18 @@ pub(crate) use corruption::diverged;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A repository, and what reaches it.
-struct Place {
+/// A backup repository, with the program and the environment that access it.
+struct Repository {
     quorate: Program,
     dir: TempDir,
     url: String,
     variables: Vec<(&'static str, String)>,
 }
 
-impl Place {
-    fn folder() -> Place {
+impl Repository {
+    fn folder() -> Repository {
         let dir = tempfile::tempdir().expect("a scratch folder");
-        Place {
+        Repository {
             quorate: programs::quorate().expect("the program"),
             url: format!("file://{}/backups", text(dir.path())),
             variables: vec![
@@ -75,7 +75,7 @@ impl Place {
         command
     }
 
-    fn run(&self, args: &[&str]) -> Answer {
+    fn run(&self, args: &[&str]) -> CommandOutput {
         self.command(args).output().expect("the tool starts").into()
     }
 
@@ -84,7 +84,7 @@ impl Place {
         ok(self.run(args))
     }
 
-    /// Checks that the command fails and says this. Returns all that it printed.
+    /// Asserts that the command fails with `cause`. Returns all its output.
     #[track_caller]
     fn refuses(&self, args: &[&str], cause: &str) -> String {
         let answer = self.run(args);
@@ -116,7 +116,7 @@ impl Place {
         keys(&self.ctl(&self.boot(Launch::new(&self.quorate), more)))
     }
 
-    /// The files of all lines whose names begin with `kind`, in order.
+    /// The files of all timelines whose names begin with `kind`, in order.
     fn files(&self, kind: &str) -> Vec<PathBuf> {
         let paths = |dir: PathBuf| {
             dir.read_dir()
@@ -134,7 +134,7 @@ impl Place {
 }
 
 #[track_caller]
-fn ok(answer: Answer) -> String {
+fn ok(answer: CommandOutput) -> String {
     assert_eq!(answer.code, 0, "{answer:?}");
     answer.out
 }
@@ -158,8 +158,8 @@ fn until_logged(server: &Server, line: &str) {
 }
 
 /// Puts a key, and waits for its own piece of the log.
-fn put(place: &Place, server: &Server, key: &str, value: &str) -> u64 {
-    ok(place.ctl(server).run(&["put", key, value]));
+fn put(repo: &Repository, server: &Server, key: &str, value: &str) -> u64 {
+    ok(repo.ctl(server).run(&["put", key, value]));
     until_stored(server.socket())
 }
 

@@ -3,7 +3,7 @@
 mod container;
 mod volumes;
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::ctl::Ctl;
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -122,7 +122,7 @@ fn data_of_real_etcd_is_adopted_and_rolls_back_for_user_1001() {
 fn variables_files_and_health_checks_apply() {
     let project = need!(SUITE, Project::new());
     let authority = Authority::new("ca");
-    let issued = authority.issue(&Ask::default());
+    let issued = authority.issue(&CertSpec::default());
     project.shell("mkdir secrets conf bind");
     for (name, text) in [
         ("secrets/name", "from-file\r\n"),

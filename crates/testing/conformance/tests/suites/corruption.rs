@@ -11,7 +11,7 @@ use conformance::grpc::{self, Failure, Grpc};
 use conformance::programs::{self, Program};
 use conformance::server::{Server, http, http_get};
 use conformance::snapshots::{Tool, save, text};
-use conformance::suite::{Dice, note};
+use conformance::suite::{Rng, note};
 use conformance::{need, wait};
 use proto::etcdserverpb as pb;
 use std::net::SocketAddr;
@@ -360,15 +360,15 @@ fn a_member_with_other_data_does_not_start_if_wanted() {
 
 /// Puts and deletes a few keys through all members, until `stop` is set.
 async fn write(members: &[SocketAddr], stop: &AtomicBool) -> Result<(), Failure> {
-    let mut dice = Dice(7);
+    let mut rng = Rng(7);
     let mut connections = Vec::new();
     for member in members {
         connections.push(Grpc::connect(*member).await?);
     }
     while !stop.load(Ordering::Relaxed) {
-        let member = &connections[dice.below(members.len() as u64) as usize];
-        let key = format!("k{}", dice.below(40));
-        if dice.below(4) == 0 {
+        let member = &connections[rng.below(members.len() as u64) as usize];
+        let key = format!("k{}", rng.below(40));
+        if rng.below(4) == 0 {
             let request = pb::DeleteRangeRequest {
                 key: key.into(),
                 ..Default::default()
@@ -377,7 +377,7 @@ async fn write(members: &[SocketAddr], stop: &AtomicBool) -> Result<(), Failure>
                 .call::<_, pb::DeleteRangeResponse>(grpc::DELETE_RANGE, &request)
                 .await?;
         } else {
-            let value = vec![b'v'; dice.below(300) as usize];
+            let value = vec![b'v'; rng.below(300) as usize];
             let request = pb::PutRequest {
                 key: key.into(),
                 value: value.into(),

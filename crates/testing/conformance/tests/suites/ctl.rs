@@ -16,7 +16,7 @@ mod scripts;
 use conformance::ctl::scenarios::{
     AUTH, Difference, SCENARIOS, Step, in_our_words, play, show, without,
 };
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http};
@@ -478,7 +478,7 @@ fn transcript(etcd: &Program, begin: impl Fn(String) -> Ctl) -> Vec<String> {
         let server = with_whole_id(etcd);
         let played = play(&begin(server.address()), &server, steps);
         for (Step(line, input), answer) in steps.iter().zip(played) {
-            let Answer { code, out, err } = without(DIFFERENCES, line, &answer);
+            let CommandOutput { code, out, err } = without(DIFFERENCES, line, &answer);
             let mut text = format!("$ etcdctl {line}\n");
             for (mark, lines) in [('<', *input), ('|', &out), ('!', &err)] {
                 // Empty lines of errors stand between the parts of etcd's help.

@@ -1,6 +1,6 @@
 //! `etcdctl` takes its defaults from a file. The suite `switch` has the file of the machine.
 
-use conformance::certs::{Ask, Folder};
+use conformance::certs::{CertSpec, Folder};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
@@ -22,7 +22,7 @@ fn nobody_types_the_flags_for_certificates_again() {
         "\u{feff}ETCDCTL_ENDPOINTS='https://{}'\r\n",
         server.address()
     );
-    let issued = world.authority.issue(&Ask::default());
+    let issued = world.authority.issue(&CertSpec::default());
     world.folder.put_pair("client", &issued);
     for flag in world.ctl_flags(Some("client")).chunks(2) {
         let (name, path) = (&flag[0][2..], &flag[1]);

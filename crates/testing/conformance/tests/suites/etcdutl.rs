@@ -1,7 +1,7 @@
 //! The offline tools in our binary: `etcdutl` answers as etcd's tool does, `defrag` frees space,
 //! and `verify` finds damage and changes nothing.
 
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
@@ -70,7 +70,7 @@ fn mistakes_have_the_texts_and_exit_codes_of_the_real_tool() {
     for args in &cases {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let (got, expected) = (ours.run(&args), real.run(&args));
-        let complaint = |answer: &Answer| {
+        let complaint = |answer: &CommandOutput| {
             let mut lines = answer
                 .err
                 .lines()
@@ -176,7 +176,7 @@ fn help_has_the_form_of_the_real_tool_and_the_program_answers_to_its_name() {
         &["version", "-h"],
     ] {
         // 3.5.1 does not have the flag --timeout, which is new in 3.7.
-        let rest = |answer: Answer| {
+        let rest = |answer: CommandOutput| {
             let lines = answer
                 .out
                 .lines()
@@ -253,13 +253,13 @@ fn defrag_gives_back_what_a_compaction_has_freed_and_keeps_the_rest() {
     assert_eq!(ctl.run(&["put", "after", "defrag"]).code, 0);
 }
 
-fn verify(quorate: &Program, data_dir: &Path) -> Answer {
+fn verify(quorate: &Program, data_dir: &Path) -> CommandOutput {
     let done = Command::new(&quorate.path)
         .arg("verify")
         .arg(data_dir)
         .output()
         .expect("it starts");
-    Answer::from(done)
+    CommandOutput::from(done)
 }
 
 /// Every file below a folder.

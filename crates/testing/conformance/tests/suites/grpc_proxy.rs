@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::Plan;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
@@ -774,9 +774,9 @@ fn tls_is_checked_on_both_sides() {
     let program = need!(SUITE, programs::quorate());
     let world = World::default();
     let issue = |common_name| {
-        world.authority.issue(&Ask {
+        world.authority.issue(&CertSpec {
             common_name,
-            ..Ask::default()
+            ..CertSpec::default()
         })
     };
     world.folder.put_pair("nameless", &issue(""));
@@ -803,7 +803,7 @@ fn tls_is_checked_on_both_sides() {
             .body
             .contains("etcd_server_has_leader")
     );
-    let stranger = world.with(&world.stranger.issue(&Ask::default()));
+    let stranger = world.with(&world.stranger.issue(&CertSpec::default()));
     assert!(stranger.get(proxy.socket, "/proxy/metrics").is_err());
     assert!(world.client().get(proxy.socket, "/proxy/metrics").is_err());
     assert!(http_get(proxy.socket, "/proxy/metrics").is_err());

@@ -5,7 +5,7 @@ mod refused;
 mod tools;
 
 use conformance::cluster::{Cluster, Plan, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, http, http_get};
 use conformance::{grpc, need, wait};
@@ -59,7 +59,7 @@ impl Programs {
     }
 
     /// Runs `quorate migrate COMMAND --data-dir DIR`.
-    fn migrate(&self, command: &str, dir: &Path, more: &[&str]) -> Answer {
+    fn migrate(&self, command: &str, dir: &Path, more: &[&str]) -> CommandOutput {
         let mut program = Command::new(&self.ours.path);
         program.args(["migrate", command, "--data-dir"]).arg(dir);
         program.args(more).output().expect("it starts").into()
@@ -163,7 +163,7 @@ impl Programs {
     }
 }
 
-fn done(answer: &Answer, text: &str) {
+fn done(answer: &CommandOutput, text: &str) {
     assert!(answer.code == 0 && answer.out.contains(text), "{answer:?}");
 }
 

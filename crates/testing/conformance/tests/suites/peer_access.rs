@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::process::Command;
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, TIMEOUT};
 use conformance::ctl::Ctl;
 use conformance::programs::{self, Program};
@@ -153,9 +153,9 @@ fn tls_flags(world: &World, peer: &str, peer_ca: &str) -> Vec<String> {
 
 /// A client's certificate with the address of the members, which passes etcd's check of addresses.
 fn client(world: &World) -> conformance::certs::Issued {
-    let issued = world.authority.issue(&Ask {
+    let issued = world.authority.issue(&CertSpec {
         common_name: "ann",
-        ..Ask::default()
+        ..CertSpec::default()
     });
     world.folder.put_pair("client", &issued);
     issued
@@ -225,7 +225,7 @@ fn the_configurations_of_the_manual_close_every_route() {
     world.folder.put("peer-ca.pem", world.stranger.pem());
     world
         .folder
-        .put_pair("peer", &world.stranger.issue(&Ask::default()));
+        .put_pair("peer", &world.stranger.issue(&CertSpec::default()));
     let by_name = [
         tls_flags(&world, "server", "ca.pem"),
         vec!["--peer-cert-allowed-cn=quorate".to_owned()],
@@ -235,7 +235,7 @@ fn the_configurations_of_the_manual_close_every_route() {
         (by_name.concat(), &world.authority),
     ] {
         let scene = Scene::new(&ours, &flags, &world.ctl_flags(Some("client")));
-        let member = Client::trusting(peer_ca).showing(&peer_ca.issue(&Ask::default()));
+        let member = Client::trusting(peer_ca).showing(&peer_ca.issue(&CertSpec::default()));
         assert_eq!(
             scene
                 .forge(Some(&member), OPEN[0], false)

@@ -80,20 +80,20 @@ impl Target {
 
     /// The answer to one request: status, the headers that members read, and the body. Ids of this
     /// member are replaced by the same text for both programs.
-    fn ask(&self, ask: &Ask) -> String {
+    fn send(&self, case: &PeerRequest) -> String {
         let mut stream = self.connect();
         let mut headers = self.headers();
-        for (name, value) in &ask.changed {
+        for (name, value) in &case.changed {
             headers.retain(|(known, _)| known != name);
             if let Some(value) = value {
                 headers.push((name, value.clone()));
             }
         }
-        let mut request = format!("{} {} HTTP/1.1\r\nHost: peer\r\n", ask.method, ask.path);
+        let mut request = format!("{} {} HTTP/1.1\r\nHost: peer\r\n", case.method, case.path);
         for (name, value) in &headers {
             request += &format!("{name}: {value}\r\n");
         }
-        let body = (ask.body)(self);
+        let body = (case.body)(self);
         request += &format!(
             "Connection: close\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -125,8 +125,8 @@ impl Target {
     }
 }
 
-/// A request, and its differences from the headers of an honest one.
-struct Ask {
+/// A request to the peer port, with the headers that differ from those of a valid request.
+struct PeerRequest {
     name: &'static str,
     method: &'static str,
     path: &'static str,
@@ -134,8 +134,8 @@ struct Ask {
     body: fn(&Target) -> Vec<u8>,
 }
 
-fn ask(name: &'static str, method: &'static str, path: &'static str) -> Ask {
-    Ask {
+fn peer_request(name: &'static str, method: &'static str, path: &'static str) -> PeerRequest {
+    PeerRequest {
         name,
         method,
         path,
@@ -144,18 +144,18 @@ fn ask(name: &'static str, method: &'static str, path: &'static str) -> Ask {
     }
 }
 
-impl Ask {
-    fn with(mut self, name: &'static str, value: &str) -> Ask {
+impl PeerRequest {
+    fn with(mut self, name: &'static str, value: &str) -> PeerRequest {
         self.changed.push((name, Some(value.into())));
         self
     }
 
-    fn without(mut self, name: &'static str) -> Ask {
+    fn without(mut self, name: &'static str) -> PeerRequest {
         self.changed.push((name, None));
         self
     }
 
-    fn body(mut self, body: fn(&Target) -> Vec<u8>) -> Ask {
+    fn body(mut self, body: fn(&Target) -> Vec<u8>) -> PeerRequest {
         self.body = body;
         self
     }
@@ -167,49 +167,50 @@ fn framed(message: &Message) -> Vec<u8> {
     [&(bytes.len() as u64).to_be_bytes()[..], &bytes].concat()
 }
 
-fn asks() -> Vec<Ask> {
+fn cases() -> Vec<PeerRequest> {
     const MESSAGE: &str = "/raft/stream/message/99";
     const MSGAPP: &str = "/raft/stream/msgapp/99";
-    let mut asks = vec![
-        ask("message: another method", "PUT", "/raft"),
-        ask("message: garbage", "POST", "/raft").body(|_| b"\xff\xff\xff".to_vec()),
-        ask("message: cut off inside", "POST", "/raft").body(|to| {
+    let mut cases = vec![
+        peer_request("message: another method", "PUT", "/raft"),
+        peer_request("message: garbage", "POST", "/raft").body(|_| b"\xff\xff\xff".to_vec()),
+        peer_request("message: cut off inside", "POST", "/raft").body(|to| {
             let mut bytes = to.message(MessageType::MsgVote).encode_to_vec();
             bytes.pop();
             bytes
         }),
-        ask("message: an old vote of a stranger", "POST", "/raft")
+        peer_request("message: an old vote of a stranger", "POST", "/raft")
             .body(|to| to.message(MessageType::MsgVote).encode_to_vec()),
-        ask("snapshot: another method", "GET", "/raft/snapshot"),
-        ask("snapshot: nothing", "POST", "/raft/snapshot"),
-        ask("snapshot: half a size", "POST", "/raft/snapshot").body(|_| vec![0; 4]),
-        ask("snapshot: half a message", "POST", "/raft/snapshot")
+        peer_request("snapshot: another method", "GET", "/raft/snapshot"),
+        peer_request("snapshot: nothing", "POST", "/raft/snapshot"),
+        peer_request("snapshot: half a size", "POST", "/raft/snapshot").body(|_| vec![0; 4]),
+        peer_request("snapshot: half a message", "POST", "/raft/snapshot")
             .body(|_| vec![0, 0, 0, 0, 0, 0, 0, 9, 8]),
-        ask("snapshot: beyond every limit", "POST", "/raft/snapshot").body(|_| vec![0xff; 64]),
-        ask("snapshot: not one", "POST", "/raft/snapshot")
+        peer_request("snapshot: beyond every limit", "POST", "/raft/snapshot")
+            .body(|_| vec![0xff; 64]),
+        peer_request("snapshot: not one", "POST", "/raft/snapshot")
             .body(|to| framed(&to.message(MessageType::MsgApp))),
-        ask("stream: of a stranger", "GET", MESSAGE),
-        ask("stream: of a stranger", "GET", MSGAPP),
-        ask("stream: no such kind", "GET", "/raft/stream/other/99"),
-        ask("stream: no id", "GET", "/raft/stream/message/xyz"),
-        ask("stream: another method", "POST", MESSAGE),
-        ask("no such path below raft", "GET", "/raft/other"),
-        ask("no such path", "GET", "/other"),
+        peer_request("stream: of a stranger", "GET", MESSAGE),
+        peer_request("stream: of a stranger", "GET", MSGAPP),
+        peer_request("stream: no such kind", "GET", "/raft/stream/other/99"),
+        peer_request("stream: no id", "GET", "/raft/stream/message/xyz"),
+        peer_request("stream: another method", "POST", MESSAGE),
+        peer_request("no such path below raft", "GET", "/raft/other"),
+        peer_request("no such path", "GET", "/other"),
     ];
     for (name, method, path) in [
         ("message", "POST", "/raft"),
         ("snapshot", "POST", "/raft/snapshot"),
         ("stream", "GET", MESSAGE),
     ] {
-        asks.extend([
-            ask(name, method, path).with("X-Etcd-Cluster-ID", "abc"),
-            ask(name, method, path).without("X-Etcd-Cluster-ID"),
-            ask(name, method, path).with("X-Server-Version", "2.3.0"),
-            ask(name, method, path).without("X-Server-Version"),
-            ask(name, method, path).with("X-Min-Cluster-Version", "9.9.0"),
+        cases.extend([
+            peer_request(name, method, path).with("X-Etcd-Cluster-ID", "abc"),
+            peer_request(name, method, path).without("X-Etcd-Cluster-ID"),
+            peer_request(name, method, path).with("X-Server-Version", "2.3.0"),
+            peer_request(name, method, path).without("X-Server-Version"),
+            peer_request(name, method, path).with("X-Min-Cluster-Version", "9.9.0"),
         ]);
     }
-    asks
+    cases
 }
 
 #[test]
@@ -217,21 +218,21 @@ fn strangers_and_liars_are_told_what_etcd_tells_them() {
     let etcd = need!("peers", programs::etcd("etcd-late"));
     let quorate = need!("peers", programs::quorate());
     let targets = [etcd, quorate].map(|program| Target::start(&program));
-    let asks = asks();
+    let cases = cases();
     // etcd closes a connection slowly, so the test opens all at once.
     let answers: Vec<[String; 2]> = std::thread::scope(|scope| {
-        let asking: Vec<_> = asks
+        let asking: Vec<_> = cases
             .iter()
-            .map(|ask| scope.spawn(|| targets.each_ref().map(|target| target.ask(ask))))
+            .map(|case| scope.spawn(|| targets.each_ref().map(|target| target.send(case))))
             .collect();
         let answers = asking.into_iter();
         answers.map(|asked| asked.join().expect("asked")).collect()
     });
     let mut different = Vec::new();
-    for (ask, [theirs, ours]) in asks.iter().zip(answers) {
+    for (case, [theirs, ours]) in cases.iter().zip(answers) {
         if theirs != ours {
-            let what = format!("{} {} {:?}", ask.method, ask.path, ask.changed);
-            let name = ask.name;
+            let what = format!("{} {} {:?}", case.method, case.path, case.changed);
+            let name = case.name;
             different.push(format!(
                 "{name}: {what}\n  etcd:    {theirs}\n  quorate: {ours}"
             ));
@@ -247,12 +248,12 @@ fn strangers_and_liars_are_told_what_etcd_tells_them() {
 fn a_message_for_another_member_does_not_end_its_sender() {
     let quorate = need!("peers", programs::quorate());
     let target = Target::start(&quorate);
-    let message = ask("for somebody else", "POST", "/raft").body(|to| {
+    let message = peer_request("for somebody else", "POST", "/raft").body(|to| {
         let mut message = to.message(MessageType::MsgVote);
         message.to = Some(to.id + 1);
         message.encode_to_vec()
     });
-    let answer = target.ask(&message);
+    let answer = target.send(&message);
     assert!(answer.starts_with("500"), "{answer}");
     assert!(answer.contains("error processing raft message"), "{answer}");
 }
@@ -315,8 +316,8 @@ fn slow_and_broken_connections_are_closed_and_harm_nobody() {
     let grown = grown.saturating_sub(before);
     note(&format!("peers: slow connections cost {grown} KiB"));
     assert!(grown < 64 * 1024, "{grown} KiB more");
-    let fine = ask("after it all", "GET", "/raft/stream/message/99");
-    assert!(target.ask(&fine).starts_with("404"), "it serves on");
+    let fine = peer_request("after it all", "GET", "/raft/stream/message/99");
+    assert!(target.send(&fine).starts_with("404"), "it serves on");
 }
 
 fn is_closed(stream: &mut TcpStream) -> bool {
@@ -335,7 +336,7 @@ fn a_probe_is_answered_as_etcd_answers_it() {
     let quorate = need!("peers", programs::quorate());
     for program in [etcd, quorate] {
         let target = Target::start(&program);
-        let answer = target.ask(&ask("probe", "GET", "/raft/probing"));
+        let answer = target.send(&peer_request("probe", "GET", "/raft/probing"));
         let start =
             "200 [\"content-type=text/plain; charset=utf-8\"] \"{\\\"OK\\\":true,\\\"Now\\\":\\\"2";
         assert!(answer.starts_with(start), "{}: {answer}", program.name);

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::Cluster;
 use conformance::ctl::Ctl;
 use conformance::dns::Dns;
@@ -111,9 +111,9 @@ fn cve_2020_15136_the_gateway_leaves_out_a_server_with_a_strangers_certificate()
     let ours = need!(SUITE, programs::quorate());
     let worlds = [World::default(), World::default()];
     let [trusted, stranger] = worlds.each_ref().map(|world| {
-        let issued = world.authority.issue(&Ask {
+        let issued = world.authority.issue(&CertSpec {
             hosts: &["one.a.test", "127.0.0.1", "localhost"],
-            ..Ask::default()
+            ..CertSpec::default()
         });
         world.folder.put_pair("server", &issued);
         Launch::new(&ours).https().flags(world.open()).start()

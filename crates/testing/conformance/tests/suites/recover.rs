@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use conformance::cluster::{Cluster, TIMEOUT, admin};
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 use conformance::programs::{self, Program};
 use conformance::server::{free_ports, http_get};
 use conformance::tls::World;
@@ -128,7 +128,7 @@ impl Scene {
 
     #[track_caller]
     fn run(&self, member: usize, line: &str, code: i32, text: &str) -> String {
-        let answer = Answer::from(self.command(member, line).output().expect("it starts"));
+        let answer = CommandOutput::from(self.command(member, line).output().expect("it starts"));
         let said = answer.out + &answer.err;
         assert!(
             answer.code == code && said.contains(text),
@@ -152,7 +152,9 @@ impl Scene {
                 .arg(self.scratch.path().join("backups"))
                 .args(flags)
                 .output();
-            Answer::from(plan.expect("it starts")).out.contains(&wanted)
+            CommandOutput::from(plan.expect("it starts"))
+                .out
+                .contains(&wanted)
         });
     }
 }
@@ -324,7 +326,7 @@ fn newer_backups_replace_outdated_missing_or_corrupt_data() {
 fn encrypted_backups_need_their_key() {
     let ours = need!(SUITE, programs::quorate());
     let keygen = need!(SUITE, programs::peer("age", "age-keygen"));
-    let secret = Answer::from(Command::new(&keygen.path).output().expect("it starts")).out;
+    let secret = CommandOutput::from(Command::new(&keygen.path).output().expect("it starts")).out;
     let public = secret
         .split_whitespace()
         .find(|word| word.starts_with("age1"));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{free_ports, metric};
 use conformance::tls::World;
@@ -137,7 +137,7 @@ impl Scene {
 }
 
 fn ends(command: &mut Command, code: i32, text: &str) {
-    let answer = Answer::from(command.output().expect("it starts"));
+    let answer = CommandOutput::from(command.output().expect("it starts"));
     let has_text = answer.out.contains(text) || answer.err.contains(text);
     assert!(answer.code == code && has_text, "{text}: {answer:?}");
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use conformance::cluster::{Cluster, TIMEOUT, admin, joining};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{free_ports, http_get};
 use conformance::snapshots::{Tool, save, text};
@@ -120,7 +120,7 @@ impl Scene {
         self.start(member, &[]);
     }
 
-    fn rejoin(&self, member: usize, flags: &[&str]) -> Answer {
+    fn rejoin(&self, member: usize, flags: &[&str]) -> CommandOutput {
         self.cluster.run_with_options(member, "rejoin", flags)
     }
 

@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, Plan, TIMEOUT, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports};
 use conformance::tls::World;
@@ -15,7 +15,7 @@ use serde_json::Value;
 const SUITE: &str = "status";
 
 /// Runs a shell command with the program under test as `quorate`.
-fn shell(ours: &Program, line: &str) -> Answer {
+fn shell(ours: &Program, line: &str) -> CommandOutput {
     let bin = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(
         ours.path.canonicalize().unwrap(),
@@ -28,7 +28,7 @@ fn shell(ours: &Program, line: &str) -> Answer {
         .args(["60", "sh", "-c", line])
         .env_clear()
         .env("PATH", path);
-    Answer::from(shell.output().unwrap())
+    CommandOutput::from(shell.output().unwrap())
 }
 
 fn at_terminal(ours: &Program, line: &str) -> String {
@@ -222,9 +222,9 @@ fn an_expiring_certificate_is_reported_until_it_is_replaced() {
         let issue = |name, until| {
             world.folder.put_pair(
                 name,
-                &world.authority.issue(&Ask {
+                &world.authority.issue(&CertSpec {
                     until,
-                    ..Ask::default()
+                    ..CertSpec::default()
                 }),
             );
         };

@@ -3,7 +3,7 @@
 
 mod tls_rules;
 
-use conformance::certs::{Ask, Folder, Issued};
+use conformance::certs::{CertSpec, Folder, Issued};
 use conformance::ctl::Ctl;
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -29,8 +29,8 @@ struct Setup {
 
 fn setups(world: &World) -> Vec<Setup> {
     let (authority, stranger) = (&world.authority, &world.stranger);
-    let issue = |ask: Ask| world.with(&authority.issue(&ask));
-    let good = || issue(Ask::default());
+    let issue = |spec: CertSpec| world.with(&authority.issue(&spec));
+    let good = || issue(CertSpec::default());
     let flag = |flags: Vec<String>, more: &[&str]| -> Vec<String> {
         flags
             .into_iter()
@@ -42,9 +42,9 @@ fn setups(world: &World) -> Vec<Setup> {
         .put("revoked.crl", authority.revoke(&[66, 0x8001]));
     let revoked = world.folder.text("revoked.crl");
     let host = |host: &'static str| {
-        issue(Ask {
+        issue(CertSpec {
             hosts: &[host][..],
-            ..Ask::default()
+            ..CertSpec::default()
         })
     };
     vec![
@@ -97,63 +97,69 @@ fn setups(world: &World) -> Vec<Setup> {
                 ),
                 (
                     "one without names",
-                    issue(Ask {
+                    issue(CertSpec {
                         hosts: &[],
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     true,
                 ),
                 ("one of another address", host("192.0.2.1"), true),
                 (
                     "one that has expired",
-                    issue(Ask {
+                    issue(CertSpec {
                         from: -9,
                         until: -1,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
                 (
                     "one of the future",
-                    issue(Ask {
+                    issue(CertSpec {
                         from: 1,
                         until: 9,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
                 (
                     "one for servers",
-                    issue(Ask {
+                    issue(CertSpec {
                         for_clients: false,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
                 (
                     "one for anything",
-                    issue(Ask {
+                    issue(CertSpec {
                         for_clients: false,
                         for_servers: false,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     true,
                 ),
                 (
                     "a stranger's",
-                    world.with(&stranger.issue(&Ask::default())),
+                    world.with(&stranger.issue(&CertSpec::default())),
                     false,
                 ),
                 ("the authority's own", world.with(&authority.itself()), true),
                 (
                     "one of an authority between",
-                    world.with(&authority.intermediate("between").issue(&Ask::default())),
+                    world.with(
+                        &authority
+                            .intermediate("between")
+                            .issue(&CertSpec::default()),
+                    ),
                     true,
                 ),
                 (
                     "one without the authority between",
                     {
-                        let issued = authority.intermediate("between").issue(&Ask::default());
+                        let issued = authority
+                            .intermediate("between")
+                            .issue(&CertSpec::default());
                         let first = issued
                             .certificate
                             .split_inclusive("-----END CERTIFICATE-----\n");
@@ -185,26 +191,26 @@ fn setups(world: &World) -> Vec<Setup> {
                 ("a good one", good(), true),
                 (
                     "a revoked one",
-                    issue(Ask {
+                    issue(CertSpec {
                         serial: 66,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
                 (
                     "a revoked one, TLS 1.2",
-                    issue(Ask {
+                    issue(CertSpec {
                         serial: 66,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     })
                     .only_12(),
                     false,
                 ),
                 (
                     "a revoked one with a high bit",
-                    issue(Ask {
+                    issue(CertSpec {
                         serial: 0x8001,
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
@@ -223,10 +229,10 @@ fn setups(world: &World) -> Vec<Setup> {
                 ("another name", host("b.example.com"), false),
                 (
                     "the name as common name",
-                    issue(Ask {
+                    issue(CertSpec {
                         common_name: "a.example.com",
                         hosts: &[],
-                        ..Ask::default()
+                        ..CertSpec::default()
                     }),
                     false,
                 ),
@@ -313,7 +319,7 @@ fn the_same_connections_come_in_as_with_etcd() {
 fn metrics_by_tls_want_a_certificate_of_the_address_as_with_etcd() {
     let programs = programs("metrics by TLS");
     let world = World::default();
-    let issue = |ask: Ask| world.with(&world.authority.issue(&ask));
+    let issue = |spec: CertSpec| world.with(&world.authority.issue(&spec));
     let revoked = world
         .folder
         .put("revoked.crl", world.authority.revoke(&[66]));
@@ -326,36 +332,36 @@ fn metrics_by_tls_want_a_certificate_of_the_address_as_with_etcd() {
         let _server = Launch::new(program).https().flags(flags).start();
         for (what, client, expected) in [
             ("none", world.client(), false),
-            ("the address", issue(Ask::default()), true),
+            ("the address", issue(CertSpec::default()), true),
             (
                 "nobody",
-                issue(Ask {
+                issue(CertSpec {
                     hosts: &[],
-                    ..Ask::default()
+                    ..CertSpec::default()
                 }),
                 true,
             ),
             (
                 "another address",
-                issue(Ask {
+                issue(CertSpec {
                     hosts: &["192.0.2.1"],
-                    ..Ask::default()
+                    ..CertSpec::default()
                 }),
                 false,
             ),
             (
                 "a name of it",
-                issue(Ask {
+                issue(CertSpec {
                     hosts: &["localhost"],
-                    ..Ask::default()
+                    ..CertSpec::default()
                 }),
                 true,
             ),
             (
                 "revoked",
-                issue(Ask {
+                issue(CertSpec {
                     serial: 66,
-                    ..Ask::default()
+                    ..CertSpec::default()
                 }),
                 false,
             ),
@@ -420,10 +426,10 @@ fn etcdctl_of_both_versions_works_and_needs_its_certificate() {
     let world = World::default();
     world
         .folder
-        .put_pair("client", &world.authority.issue(&Ask::default()));
+        .put_pair("client", &world.authority.issue(&CertSpec::default()));
     world
         .folder
-        .put_pair("stranger", &world.stranger.issue(&Ask::default()));
+        .put_pair("stranger", &world.stranger.issue(&CertSpec::default()));
     let server = Launch::new(&program).https().flags(world.closed()).start();
     for folder in ["etcd-3.4", "etcd-3.5.1"] {
         let etcdctl = need!("etcdctl by TLS", programs::peer(folder, "etcdctl"));
@@ -535,7 +541,7 @@ fn a_start_that_cannot_serve_ends_with_etcds_words() {
     let programs = programs("TLS mistakes");
     let world = World::default();
     let folder = &world.folder;
-    let (_, other_key) = folder.put_pair("other", &world.authority.issue(&Ask::default()));
+    let (_, other_key) = folder.put_pair("other", &world.authority.issue(&CertSpec::default()));
     let cert = folder.text("server.pem");
     let key = folder.text("server-key.pem");
     let empty = folder.put("empty.pem", "");

@@ -1,7 +1,7 @@
 //! TLS between members: which connections the peer port accepts, compared between our server and
 //! real etcd, and clusters of both programs with TLS.
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, Plan, TIMEOUT};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports};
@@ -46,17 +46,17 @@ fn the_same_members_come_in_as_with_etcd() {
         need!(suite, programs::etcd_reference()),
     ];
     let world = World::default();
-    let issue = |ask: Ask| world.with(&world.authority.issue(&ask));
+    let issue = |spec: CertSpec| world.with(&world.authority.issue(&spec));
     let hosts = |hosts| {
-        issue(Ask {
+        issue(CertSpec {
             hosts,
-            ..Ask::default()
+            ..CertSpec::default()
         })
     };
     let named = |common_name| {
-        issue(Ask {
+        issue(CertSpec {
             common_name,
-            ..Ask::default()
+            ..CertSpec::default()
         })
     };
     let ca = world.folder.text("ca.pem");
@@ -95,25 +95,25 @@ fn the_same_members_come_in_as_with_etcd() {
         (
             "a stranger's",
             with(&[]),
-            world.with(&world.stranger.issue(&Ask::default())),
+            world.with(&world.stranger.issue(&CertSpec::default())),
             false,
         ),
         (
             "one that has expired",
             with(&[]),
-            issue(Ask {
+            issue(CertSpec {
                 from: -9,
                 until: -1,
-                ..Ask::default()
+                ..CertSpec::default()
             }),
             false,
         ),
         (
             "one for servers",
             with(&[]),
-            issue(Ask {
+            issue(CertSpec {
                 for_clients: false,
-                ..Ask::default()
+                ..CertSpec::default()
             }),
             false,
         ),
@@ -121,9 +121,9 @@ fn the_same_members_come_in_as_with_etcd() {
         (
             "revoked",
             with_list,
-            issue(Ask {
+            issue(CertSpec {
                 serial: 66,
-                ..Ask::default()
+                ..CertSpec::default()
             }),
             false,
         ),
@@ -239,7 +239,9 @@ fn a_cluster_speaks_tls_and_its_certificates_and_authority_are_replaced() {
     // new authority; all members trust only the new one.
     let (old, new) = (&world.authority, &world.stranger);
     world.folder.put("ca.pem", old.pem() + &new.pem());
-    world.folder.put_pair("server", &new.issue(&Ask::default()));
+    world
+        .folder
+        .put_pair("server", &new.issue(&CertSpec::default()));
     world.folder.put("ca.pem", new.pem());
     for n in 0..3 {
         cluster.members[n].kill();

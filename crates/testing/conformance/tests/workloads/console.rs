@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::need;
 use conformance::programs::{self, repository};
 use conformance::server::free_ports;
@@ -54,9 +54,9 @@ fn users_get_what_they_may_and_other_sites_nothing() {
 fn certificates_work_in_the_browser_and_in_front_of_etcd() {
     let etcd = need!(SUITE, programs::etcd_reference());
     let world = World::default();
-    let ask = Ask {
+    let ask = CertSpec {
         common_name: "root",
-        ..Ask::default()
+        ..CertSpec::default()
     };
     world.folder.put_pair("root", &world.authority.issue(&ask));
     let variables = [

@@ -10,7 +10,7 @@
 //! response changed, or a short deadline of the tester passed. With `QUORATE_STRICT=1` these fail as
 //! well.
 
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 use conformance::need;
 use conformance::programs::{self, Program, repository};
 use conformance::suite::{note, number, seed};
@@ -172,7 +172,7 @@ fn a_race_fails_the_run_unless_it_is_the_references() {
         for spawn in ["--spawn-a", "--spawn-b"] {
             command.arg(spawn).arg(&tools.ours.path);
         }
-        let done = Answer::from(command.args(option).output().expect("Python starts"));
+        let done = CommandOutput::from(command.args(option).output().expect("Python starts"));
         assert!(done.out.contains("UNCONFIRMED"), "{side}: {done:?}");
         assert_eq!(done.code, code, "{side} {option:?}: {done:?}");
     }

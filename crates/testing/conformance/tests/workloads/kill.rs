@@ -15,7 +15,7 @@ use conformance::grpc::{self, Failure, Grpc, block_on, code};
 use conformance::need;
 use conformance::programs;
 use conformance::server::Server;
-use conformance::suite::{Dice, note, number, seed};
+use conformance::suite::{Rng, note, number, seed};
 use proto::etcdserverpb as pb;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -53,17 +53,17 @@ fn nothing_acknowledged_is_lost_by_kill_9_under_load() {
     note(&format!(
         "kill: QUORATE_SEED={seed} QUORATE_ROUNDS={rounds}"
     ));
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let mut server = Server::start(&program);
     let mut promises = Promises::default();
     let mut total = 0;
     for round in 0..rounds {
-        let after = Duration::from_millis(50 + dice.below(500));
+        let after = Duration::from_millis(50 + rng.below(500));
         let before = promises.acknowledged();
         promises = block_on(load_until_killed(&mut server, promises, after));
         total += promises.acknowledged() - before;
-        if dice.below(2) == 0 {
-            kill_while_it_recovers(&mut server, Duration::from_millis(dice.below(60)));
+        if rng.below(2) == 0 {
+            kill_while_it_recovers(&mut server, Duration::from_millis(rng.below(60)));
         }
         server
             .start_again()

@@ -2,12 +2,12 @@
 //! leftover files, and in bounded memory and time. If etcd can read a corrupt file, Quorate must
 //! read the same data.
 
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server};
 use conformance::snapshots::{Tool, fill, json, save, text};
-use conformance::suite::{Dice, note, number};
+use conformance::suite::{Rng, note, number};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -51,7 +51,7 @@ impl Scratch {
 
     /// Runs every command that reads a file, with at most 1 GiB of address space and ten seconds of
     /// processor time.
-    fn try_all(&self, file: &Path, restore_flags: &[&str]) -> [Answer; 3] {
+    fn try_all(&self, file: &Path, restore_flags: &[&str]) -> [CommandOutput; 3] {
         let target = self.folder.path().join("target");
         let mut restore = vec![
             "snapshot",
@@ -74,7 +74,7 @@ impl Scratch {
                 .args(args)
                 .output()
                 .expect("sh is there");
-            let answer = Answer::from(done);
+            let answer = CommandOutput::from(done);
             assert!(matches!(answer.code, 0 | 1), "{args:?}: {answer:?}");
             assert_eq!(
                 answer.code == 1,
@@ -298,7 +298,7 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
     let etcdutl = need!(suite, programs::peer("etcd-3.5.1", "etcdutl"));
     let (seed, rounds) = (number("QUORATE_SEED", 20), number("QUORATE_ROUNDS", 60));
     note(&format!("{suite}: seed {seed}, {rounds} rounds"));
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let sound = &s.sound[..s.sound.len() - 32];
     let used = used_pages(sound);
     let timeout = Program {
@@ -308,8 +308,8 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
     let mut refused = 0;
     for round in 0..rounds {
         let mut bytes = sound.to_vec();
-        for _ in 0..=dice.below(3) {
-            mutate(&mut dice, &mut bytes, &used);
+        for _ in 0..=rng.below(3) {
+            mutate(&mut rng, &mut bytes, &used);
         }
         let file = s.write("changed.db", &bytes);
         let [status, ..] = s.try_all(&file, &["--skip-hash-check"]);
@@ -335,28 +335,28 @@ fn files_changed_at_random_are_read_or_refused_and_never_more() {
 
 /// Corrupts a used page (one bit, a number in its header or table, or the whole page), or truncates
 /// the file.
-fn mutate(dice: &mut Dice, bytes: &mut Vec<u8>, used: &[usize]) {
-    let page = |dice: &mut Dice| used[dice.below(used.len() as u64) as usize] * PAGE;
-    let at = page(dice);
+fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, used: &[usize]) {
+    let page = |rng: &mut Rng| used[rng.below(used.len() as u64) as usize] * PAGE;
+    let at = page(rng);
     if at + PAGE > bytes.len() {
         return;
     }
-    match dice.below(8) {
-        0..3 => bytes[at + dice.below(PAGE as u64) as usize] ^= 1 << dice.below(8),
+    match rng.below(8) {
+        0..3 => bytes[at + rng.below(PAGE as u64) as usize] ^= 1 << rng.below(8),
         3..5 => {
-            let offset = at + dice.below(40) as usize * 4;
+            let offset = at + rng.below(40) as usize * 4;
             let numbers = [0, 1, 2, 16, 0xffff, 0x1_0000, 0x7fff_ffff, u32::MAX];
-            let number = numbers[dice.below(8) as usize];
+            let number = numbers[rng.below(8) as usize];
             bytes[offset..offset + 4].copy_from_slice(&number.to_le_bytes());
         }
         5 => {
-            let from = page(dice);
+            let from = page(rng);
             if from + PAGE <= bytes.len() {
                 bytes.copy_within(from..from + PAGE, at);
             }
         }
         6 => bytes[at..at + PAGE].fill(0),
-        _ if dice.below(4) == 0 => bytes.truncate(at + dice.below(PAGE as u64) as usize),
+        _ if rng.below(4) == 0 => bytes.truncate(at + rng.below(PAGE as u64) as usize),
         _ => bytes[at..at + PAGE / 2].fill(0xff),
     }
 }

@@ -7,53 +7,53 @@ use std::time::Duration;
 use conformance::cluster::admin;
 use conformance::grpc::{self, Failure, Grpc};
 use conformance::server::{HttpReply, http, http_get, http_with};
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 
 /// Makes a request, which may be refused. Returns its connection if it leaves that open.
-type Load = fn(SocketAddr, &mut Dice) -> Option<TcpStream>;
+type Load = fn(SocketAddr, &mut Rng) -> Option<TcpStream>;
 
 #[rustfmt::skip]
 const LOADS: &[(&str, Load)] = &[
-    ("puts", |member, dice| done(put(member, &key(dice), size(dice)))),
-    ("JSON puts", |member, dice| done(http(member, "POST", "/v3/kv/put", &format!(r#"{{"key":"a2V5","value":"{}"}}"#, "AAAA".repeat(size(dice) / 3))))),
-    ("text puts", |member, dice| done(http(member, "PUT", &format!("/v3/text/{}", key(dice)), &"v".repeat(size(dice))))),
+    ("puts", |member, rng| done(put(member, &key(rng), size(rng)))),
+    ("JSON puts", |member, rng| done(http(member, "POST", "/v3/kv/put", &format!(r#"{{"key":"a2V5","value":"{}"}}"#, "AAAA".repeat(size(rng) / 3))))),
+    ("text puts", |member, rng| done(http(member, "PUT", &format!("/v3/text/{}", key(rng)), &"v".repeat(size(rng))))),
     ("leases", |member, _| done(http(member, "POST", "/v3/lease/grant", r#"{"TTL":5}"#))),
-    ("ranges", |member, dice| done(admin::call::<_, ()>(member, grpc::RANGE, &range(dice)))),
-    ("unread ranges", |member, dice| Some(unread_call(member, grpc::RANGE, &range(dice).encode_to_vec(), 0))),
+    ("ranges", |member, rng| done(admin::call::<_, ()>(member, grpc::RANGE, &range(rng)))),
+    ("unread ranges", |member, rng| Some(unread_call(member, grpc::RANGE, &range(rng).encode_to_vec(), 0))),
     ("unread text lists", |member, _| Some(unread_get(member, "/v3/text/?prefix"))),
-    ("unread watches", |member, dice| Some(Watcher::ALL[dice.below(3) as usize].open(member))),
+    ("unread watches", |member, rng| Some(Watcher::ALL[rng.below(3) as usize].open(member))),
     ("unread events", |member, _| Some(unread_get(member, "/v3/text/?prefix&watch&rev=1"))),
     ("unfinished calls", |member, _| Some(unread_call(member, grpc::PUT, &vec![0; 1_000_000], 1))),
     ("unfinished bodies", |member, _| Some(send(member, &[&b"PUT /v2/keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1000001\r\n\r\n"[..], &vec![b'v'; 1_000_000]].concat()))),
-    ("v2 sets", |member, dice| done(v2_set(member, &key(dice), &"v".repeat(size(dice))))),
-    ("v2 deletions", |member, dice| done(http(member, "DELETE", &format!("/v2/keys/{}", key(dice)), ""))),
+    ("v2 sets", |member, rng| done(v2_set(member, &key(rng), &"v".repeat(size(rng))))),
+    ("v2 deletions", |member, rng| done(http(member, "DELETE", &format!("/v2/keys/{}", key(rng)), ""))),
     ("v2 lists", |member, _| done(http_get(member, "/v2/keys/?recursive=true"))),
     ("unread v2 lists", |member, _| Some(unread_get(member, "/v2/keys/?recursive=true"))),
     ("unread v2 watches", |member, _| Some(unread_get(member, "/v2/keys/?wait=true&recursive=true&stream=true"))),
 ];
 
-pub fn pick(dice: &mut Dice) -> (&'static str, Load) {
-    LOADS[dice.below(LOADS.len() as u64) as usize]
+pub fn pick(rng: &mut Rng) -> (&'static str, Load) {
+    LOADS[rng.below(LOADS.len() as u64) as usize]
 }
 
 fn done<T>(_: T) -> Option<TcpStream> {
     None
 }
 
-fn key(dice: &mut Dice) -> String {
-    format!("key{}", dice.below(200))
+fn key(rng: &mut Rng) -> String {
+    format!("key{}", rng.below(200))
 }
 
-fn size(dice: &mut Dice) -> usize {
-    [100, 5_000, 50_000, 1_000_000][dice.below(4) as usize]
+fn size(rng: &mut Rng) -> usize {
+    [100, 5_000, 50_000, 1_000_000][rng.below(4) as usize]
 }
 
-fn range(dice: &mut Dice) -> pb::RangeRequest {
+fn range(rng: &mut Rng) -> pb::RangeRequest {
     pb::RangeRequest {
-        key: key(dice).into(),
+        key: key(rng).into(),
         range_end: "\0".into(),
         ..Default::default()
     }

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::{tls, wait};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -42,7 +42,7 @@ impl ApiServer {
                 hosts.cluster.files.text(""),
             ),
         ];
-        let certified = tls::certified(&authority.issue(&Ask::default()));
+        let certified = tls::certified(&authority.issue(&CertSpec::default()));
         let config = ServerConfig::builder()
             .with_no_client_auth()
             .with_cert_resolver(certified);

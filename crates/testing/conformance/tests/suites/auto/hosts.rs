@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use conformance::cluster::{Cluster, Plan, admin};
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 use conformance::programs::Program;
 use conformance::server::{free_ports, http_get};
 use conformance::wait;
@@ -64,7 +64,7 @@ impl Hosts {
     }
 
     /// Runs the server with further flags, which it must reject.
-    pub fn run_to_end(&mut self, host: usize, flags: &[&str]) -> Answer {
+    pub fn run_to_end(&mut self, host: usize, flags: &[&str]) -> CommandOutput {
         self.configure(host);
         self.cluster.run_with_options(host, "", flags)
     }

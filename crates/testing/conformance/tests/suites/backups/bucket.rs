@@ -6,9 +6,9 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread;
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::need;
-use conformance::seaweedfs::Weed;
+use conformance::seaweedfs::SeaweedFs;
 use conformance::server::{free_ports, http};
 use rustix::process::Signal;
 
@@ -16,13 +16,13 @@ use super::*;
 
 const SECRET: &str = "s3cr3t/of+the+test";
 
-pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Place {
-    with_bucket(Place::folder(), scheme, address)
+pub(super) fn bucket_at(scheme: &str, address: SocketAddr) -> Repository {
+    with_bucket(Repository::folder(), scheme, address)
 }
 
-fn with_bucket(mut place: Place, scheme: &str, address: SocketAddr) -> Place {
-    place.url = "s3://backups/a folder/prod".to_owned();
-    place.variables.extend([
+fn with_bucket(mut repo: Repository, scheme: &str, address: SocketAddr) -> Repository {
+    repo.url = "s3://backups/a folder/prod".to_owned();
+    repo.variables.extend([
         ("AWS_ENDPOINT_URL", format!("{scheme}://{address}")),
         (
             "AWS_EC2_METADATA_SERVICE_ENDPOINT",
@@ -31,15 +31,15 @@ fn with_bucket(mut place: Place, scheme: &str, address: SocketAddr) -> Place {
         ("AWS_ACCESS_KEY_ID", "test".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
     ]);
-    place
+    repo
 }
 
-fn start(weed: &Program) -> (Weed, Place) {
-    let files = Place::folder();
+fn start(weed: &Program) -> (SeaweedFs, Repository) {
+    let files = Repository::folder();
     let authority = Authority::new("bucket");
-    let issued = authority.issue(&Ask {
+    let issued = authority.issue(&CertSpec {
         hosts: &["127.0.0.1", "far.invalid", "backups.virtual.invalid"],
-        ..Ask::default()
+        ..CertSpec::default()
     });
     let users = serde_json::json!({ "identities": [{
         "name": "test",
@@ -63,17 +63,15 @@ fn start(weed: &Program) -> (Weed, Place) {
         "-s3.cert.file=s3.pem",
         "-s3.key.file=s3.key",
     ];
-    let weed = Weed::spawn(weed, files.dir.path(), Ipv4Addr::LOCALHOST, &flags);
-    let mut place = with_bucket(files, "https", weed.s3());
-    place
-        .variables
-        .push(("AWS_CA_BUNDLE", place.path("ca.pem")));
+    let weed = SeaweedFs::spawn(weed, files.dir.path(), Ipv4Addr::LOCALHOST, &flags);
+    let mut repo = with_bucket(files, "https", weed.s3());
+    repo.variables.push(("AWS_CA_BUNDLE", repo.path("ca.pem")));
     wait::until(LIMIT, "SeaweedFS", || {
         let _ = http(weed.filer(), "PUT", "/buckets/backups/other.txt", "");
         TcpStream::connect(weed.s3()).is_ok()
-            && place.run(&["list"]).err.contains("no complete backup")
+            && repo.run(&["list"]).err.contains("no complete backup")
     });
-    (weed, place)
+    (weed, repo)
 }
 
 /// An HTTP proxy that leads each tunnel to `port`.
@@ -100,13 +98,13 @@ fn proxy_to(port: u16) -> SocketAddr {
 
 #[test]
 fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
-    let (weed, mut place) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
-    restore::round_trip(&place);
+    let (weed, mut repo) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
+    restore::round_trip(&repo);
 
     // Retention removes objects here too.
-    let bases = |place: &Place| {
+    let bases = |repo: &Repository| {
         let listed =
-            conformance::snapshots::json(&place.run(&["list", "-w", "json", "--timeline", "4"]));
+            conformance::snapshots::json(&repo.run(&["list", "-w", "json", "--timeline", "4"]));
         listed["lines"][0]["bases"].as_array().map_or(0, Vec::len)
     };
     let flags = [
@@ -115,43 +113,42 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
         "--backup-keep-daily=0",
         "--backup-keep-weekly=0",
     ];
-    let mut server = place.boot(place.launch().flags(flags), &[]);
+    let mut server = repo.boot(repo.launch().flags(flags), &[]);
     wait::until(LIMIT, "three bases", || {
-        put(&place, &server, "a", "1");
+        put(&repo, &server, "a", "1");
         metric(server.socket(), "quorate_backup_bases_total") >= 3
     });
     server.stop(Signal::TERM).expect("it stops");
     server.start_again().expect("it starts");
-    wait::until(LIMIT, "two bases", || bases(&place) == 2);
+    wait::until(LIMIT, "two bases", || bases(&repo) == 2);
     drop(server);
-    place.ok(&["verify", "--timeline", "4"]);
+    repo.ok(&["verify", "--timeline", "4"]);
 
-    let file = place.path("credentials");
+    let file = repo.path("credentials");
     std::fs::write(
         &file,
         format!("[default]\r\naws_secret_access_key = {SECRET}\r\n"),
     )
     .expect("a file");
-    place
-        .variables
+    repo.variables
         .push(("AWS_SECRET_ACCESS_KEY", "a-wrong-secret".to_owned()));
     assert!(
-        !place
+        !repo
             .refuses(&["list"], "SignatureDoesNotMatch")
             .contains("a-wrong-secret")
     );
-    place.ok(&["list", "--credentials-file", &file]);
+    repo.ok(&["list", "--credentials-file", &file]);
 
     // A running member takes renewed credentials. From here on, only a proxy knows the server's name.
-    place.variables.extend([
+    repo.variables.extend([
         ("AWS_ENDPOINT_URL", "https://far.invalid".to_owned()),
         ("HTTPS_PROXY", proxy_to(weed.s3().port()).to_string()),
         ("NO_PROXY", "near.invalid".to_owned()),
     ]);
-    let renewed = place.path("renewed");
+    let renewed = repo.path("renewed");
     std::fs::write(&renewed, "AWS_SECRET_ACCESS_KEY=a-wrong-secret\n").expect("a file");
-    place.url = "s3://backups/renewed".to_owned();
-    let server = place
+    repo.url = "s3://backups/renewed".to_owned();
+    let server = repo
         .launch()
         .flags(["--backup-credentials-file", &renewed])
         .start();
@@ -170,19 +167,19 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
          s3 =\n  addressing_style = virtual\n"
     );
     std::fs::write(&file, profile).expect("a file");
-    place.ok(&["verify", "--credentials-file", &file]);
+    repo.ok(&["verify", "--credentials-file", &file]);
 
-    std::fs::write(place.path("ca.pem"), Authority::new("other").pem()).expect("a file");
-    place.refuses(&["list"], "certificate signed by unknown authority");
+    std::fs::write(repo.path("ca.pem"), Authority::new("other").pem()).expect("a file");
+    repo.refuses(&["list"], "certificate signed by unknown authority");
 }
 
 #[test]
 fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let place = bucket_at("http", silent.local_addr().expect("an address"));
-    let mut server = place.launch().start();
+    let repo = bucket_at("http", silent.local_addr().expect("an address"));
+    let mut server = repo.launch().start();
     wait::until(LIMIT, "a growing age", || {
-        ok(place.ctl(&server).run(&["put", "a", "1"]));
+        ok(repo.ctl(&server).run(&["put", "a", "1"]));
         age(server.socket()) > 1.0
     });
     assert_eq!(
@@ -196,30 +193,29 @@ fn a_store_that_hangs_holds_up_neither_writes_nor_the_stop() {
 #[test]
 fn check_config_finds_the_credentials_in_its_file_and_asks_no_server() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let place = bucket_at("http", listener.local_addr().expect("an address"));
-    let ([client, peer], file) = (free_ports(), place.path("etcd.conf"));
+    let repo = bucket_at("http", listener.local_addr().expect("an address"));
+    let ([client, peer], file) = (free_ports(), repo.path("etcd.conf"));
     let mut lines = format!(
         "ETCD_BACKUP_URL=s3://bucket\nETCD_DATA_DIR={}\nETCD_LISTEN_PEER_URLS=http://127.0.0.1:{peer}\n\
          ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:{client}\nETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:{client}\n",
-        place.path("data")
+        repo.path("data")
     );
     let check = |lines: &str| {
         std::fs::write(&file, lines).expect("a file");
-        let done = Command::new(&place.quorate.path)
+        let done = Command::new(&repo.quorate.path)
             .env_clear()
             .args(["check-config", &file])
             .output();
-        Answer::from(done.expect("the tool starts"))
+        CommandOutput::from(done.expect("the tool starts"))
     };
     assert!(format!("{:?}", check(&lines)).contains("no credentials found"));
     lines.extend(
-        place
-            .variables
+        repo.variables
             .iter()
             .map(|(name, value)| format!("{name}={value}\n")),
     );
     assert!(!ok(check(&lines)).contains(SECRET));
-    let credentials = place.path("credentials");
+    let credentials = repo.path("credentials");
     std::fs::write(&credentials, "AWS_SECRET_ACCESS_KEY=\"abc\n").expect("a file");
     for more in [
         &format!("ETCD_BACKUP_CREDENTIALS_FILE={credentials}\n"),

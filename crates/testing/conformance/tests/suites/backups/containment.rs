@@ -50,7 +50,7 @@ fn credentials_that_make_the_library_panic_only_fail_the_backups() {
             ),
         )
     });
-    let (mut amazon, mut google) = (Place::folder(), Place::folder());
+    let (mut amazon, mut google) = (Repository::folder(), Repository::folder());
     fs::write(amazon.path("token"), "token").expect("a file");
     amazon.url = "s3://backups/prod".to_owned();
     amazon.variables.extend([
@@ -67,15 +67,15 @@ fn credentials_that_make_the_library_panic_only_fail_the_backups() {
     google.url = "gs://backups/prod".to_owned();
     (google.variables).push(("GOOGLE_SERVICE_ACCOUNT", google.path("key.json")));
 
-    for place in [amazon, google] {
-        let mut server = place.launch().start();
+    for repo in [amazon, google] {
+        let mut server = repo.launch().start();
         wait::until(LIMIT, "a second attempt", || {
             metric(server.socket(), PANICS) >= 2
         });
         until_logged(&server, "backups are failing");
-        ok(place.ctl(&server).run(&["put", "a", "1"]));
+        ok(repo.ctl(&server).run(&["put", "a", "1"]));
         assert!(server.is_running());
-        let answer = place.run(&["list"]);
+        let answer = repo.run(&["list"]);
         let advice = "check the endpoint and the credentials";
         assert!(
             answer.code == 1 && answer.err.contains(advice),
@@ -86,19 +86,19 @@ fn credentials_that_make_the_library_panic_only_fail_the_backups() {
 
 #[test]
 fn backups_restart_after_a_panic_on_the_apply_thread() {
-    let place = Place::folder();
-    let launch = place
+    let repo = Repository::folder();
+    let launch = repo
         .launch()
-        .environment("QUORATE_TEST_FAILPOINTS", &place.path(""));
+        .environment("QUORATE_TEST_FAILPOINTS", &repo.path(""));
     let server = launch.start();
-    put(&place, &server, "a", "1");
-    fs::write(place.path("backups-failpoint"), "").expect("a file");
-    ok(place.ctl(&server).run(&["put", "b", "2"]));
+    put(&repo, &server, "a", "1");
+    fs::write(repo.path("backups-failpoint"), "").expect("a file");
+    ok(repo.ctl(&server).run(&["put", "b", "2"]));
     assert!(metric(server.socket(), PANICS) > 0);
-    fs::remove_file(place.path("backups-failpoint")).expect("it is there");
-    put(&place, &server, "c", "3");
+    fs::remove_file(repo.path("backups-failpoint")).expect("it is there");
+    put(&repo, &server, "c", "3");
     assert!(server.log().contains("an optional feature has panicked"));
-    assert_eq!(place.restored_keys(&[]), "a 1 b 2 c 3");
+    assert_eq!(repo.restored_keys(&[]), "a 1 b 2 c 3");
 }
 
 /// A day's pieces of a busy cluster, a thousand on a page. Every hundredth covers those before it.
@@ -153,10 +153,10 @@ fn a_bucket_that_refuses_deletions_is_listed_in_little_memory() {
             _ => (403, String::new()),
         }
     });
-    let mut place = bucket::bucket_at("http", address);
-    place.url = "s3://backups".to_owned();
+    let mut repo = bucket::bucket_at("http", address);
+    repo.url = "s3://backups".to_owned();
     let flags = ["--memory-limit=134217728", "--backup-verify=false"];
-    let mut server = place.launch().flags(flags).start();
+    let mut server = repo.launch().flags(flags).start();
     wait::until(LIMIT, "an upload", || line.get().is_some());
     let before = server.peak_kib();
     server.kill();
@@ -168,5 +168,5 @@ fn a_bucket_that_refuses_deletions_is_listed_in_little_memory() {
     let grown_mib = server.peak_kib().saturating_sub(before) >> 10;
     assert!(grown_mib < 32, "{grown_mib} MiB");
     assert_eq!(metric(server.socket(), "quorate_backup_objects"), 100_001);
-    put(&place, &server, "a", "1");
+    put(&repo, &server, "a", "1");
 }

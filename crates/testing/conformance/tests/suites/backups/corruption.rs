@@ -34,15 +34,15 @@ pub(crate) fn diverged(quorate: &Program, key: &str, values: [&str; 2]) -> Clust
 
 #[test]
 fn no_restore_has_the_data_of_a_leader_that_differs() {
-    let place = Place::folder();
-    let mut cluster = diverged(&place.quorate, "k", ["right", "wrong"]);
+    let repo = Repository::folder();
+    let mut cluster = diverged(&repo.quorate, "k", ["right", "wrong"]);
     let initial = format!("--initial-cluster={}", cluster.initial_cluster());
     // The wrong member most likely leads first.
     for (member, timeout) in [(2, "500"), (0, "5000"), (1, "5000")] {
         let flags = [
             &initial,
             "--backup-url",
-            &place.url,
+            &repo.url,
             "--election-timeout",
             timeout,
         ];
@@ -57,13 +57,13 @@ fn no_restore_has_the_data_of_a_leader_that_differs() {
     };
     wait::until(LIMIT, "complete backups", || (0..2).any(is_complete));
     drop(cluster);
-    assert_eq!(place.restored_keys(&[]), "k right later 1");
+    assert_eq!(repo.restored_keys(&[]), "k right later 1");
 
-    let listed = json(&place.run(&["list", "-w", "json"]));
+    let listed = json(&repo.run(&["list", "-w", "json"]));
     let line = &listed["lines"][0];
     let oldest = line["bases"][0]["index"].to_string();
-    let file = place.path("oldest");
-    let restored = place.run(&["restore", "--index", &oldest, "--snapshot", &file]);
+    let file = repo.path("oldest");
+    let restored = repo.run(&["restore", "--index", &oldest, "--snapshot", &file]);
     match fs::read(&file) {
         Ok(bytes) => assert!(!bytes.windows(5).any(|found| found == b"wrong")),
         Err(_) => assert!(restored.err.contains("--allow-unverified"), "{restored:?}"),
@@ -72,9 +72,9 @@ fn no_restore_has_the_data_of_a_leader_that_differs() {
 
 #[test]
 fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
-    let place = Place::folder();
+    let repo = Repository::folder();
     let flags = ["--backup-interval=1s", "--backup-verify=false"];
-    let mut server = place
+    let mut server = repo
         .launch()
         .flags(flags)
         .flags(["--memory-limit=134217728"])
@@ -88,7 +88,7 @@ fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
         .expect("a put");
     }
     wait::until(LIMIT, "a base with all values", || {
-        let listed = place.run(&["list"]).out;
+        let listed = repo.run(&["list"]).out;
         listed.contains("(revision 5, ") && listed.contains(", 4 keys")
     });
     // So that the values are only in the file.
@@ -105,7 +105,7 @@ fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
     damaged.expect("the value is in a file");
 
     wait::until(LIMIT, "a base that fails", || {
-        put(&place, &server, "a", "1");
+        put(&repo, &server, "a", "1");
         server.log().contains("cannot take a full backup")
     });
     assert!(server.log().contains("`quorate backup restore`"));
@@ -115,16 +115,16 @@ fn a_corrupt_record_fails_the_base_but_neither_the_member_nor_the_log() {
     wait::until(LIMIT, "no parts of the failed base", || {
         let index_of =
             |file: &PathBuf| Some(file.file_name()?.to_str()?.split('-').nth(1)?.to_owned());
-        let bases: Vec<_> = place.files("base").iter().map(index_of).collect();
-        (place.files("part").iter()).all(|part| bases.contains(&index_of(part)))
+        let bases: Vec<_> = repo.files("base").iter().map(index_of).collect();
+        (repo.files("part").iter()).all(|part| bases.contains(&index_of(part)))
     });
-    let revision = put(&place, &server, "b", "2");
-    let restored = place.boot(Launch::new(&place.quorate), &["--bump-revision=0"]);
+    let revision = put(&repo, &server, "b", "2");
+    let restored = repo.boot(Launch::new(&repo.quorate), &["--bump-revision=0"]);
     let found = admin::keys_at(restored.socket(), revision as i64).expect("the keys");
     assert!(found.len() == 6 && found[5].value == noise(3, 900_000));
 
-    ok(place.ctl(&server).run(&["del", "large/3"]));
-    put(&place, &server, "c", "3");
+    ok(repo.ctl(&server).run(&["del", "large/3"]));
+    put(&repo, &server, "c", "3");
     admin::compact_all(server.socket()).expect("a compaction");
     wait::until(LIMIT, "a new base", || overdue(&server) == 0.0);
     assert!(server.is_running());

@@ -20,13 +20,13 @@ fn twin(launch: Launch, data_dir: &str, peer_port: u16) -> Server {
 
 #[test]
 fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
-    let (place, [port]) = (Place::folder(), free_ports());
-    let start = |launch, name| twin(launch, &place.path(name), port);
-    let mut first = start(place.launch(), "first");
-    put(&place, &first, "a", "1");
+    let (repo, [port]) = (Repository::folder(), free_ports());
+    let start = |launch, name| twin(launch, &repo.path(name), port);
+    let mut first = start(repo.launch(), "first");
+    put(&repo, &first, "a", "1");
     first.stop(Signal::TERM).expect("it stops");
 
-    let mut empty = start(place.launch(), "empty");
+    let mut empty = start(repo.launch(), "empty");
     until_logged(&empty, "quorate backup restore --timeline 1");
     until_stored(empty.socket());
     assert_eq!(
@@ -34,47 +34,47 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
         1
     );
     empty.stop(Signal::TERM).expect("it stops");
-    place.refuses(&["restore", "--dry-run"], "choose one");
-    place.refuses(&["restore", "--dry-run", "--at", "now"], "choose one");
+    repo.refuses(&["restore", "--dry-run"], "choose one");
+    repo.refuses(&["restore", "--dry-run", "--at", "now"], "choose one");
 
     // A run without backups leaves a gap, so the logs can't be compared.
-    let mut first = start(Launch::new(&place.quorate), "first");
-    ok(place.ctl(&first).run(&["put", "b", "2"]));
+    let mut first = start(Launch::new(&repo.quorate), "first");
+    ok(repo.ctl(&first).run(&["put", "b", "2"]));
     first.stop_with_checkpoint();
-    let first = start(place.launch(), "first");
+    let first = start(repo.launch(), "first");
     until_logged(&first, "the backups have a gap");
     until_stored(first.socket());
-    assert_eq!(place.restored_keys(&["--timeline", "1"]), "a 1 b 2");
-    let report = place.ok(&["verify"]);
+    assert_eq!(repo.restored_keys(&["--timeline", "1"]), "a 1 b 2");
+    let report = repo.ok(&["verify"]);
     assert_eq!(report.matches("GAP").count(), 1, "{report}");
 }
 
 #[test]
 fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
-    let (place, [port]) = (Place::folder(), free_ports());
-    let start = |launch, name| twin(launch, &place.path(name), port);
+    let (repo, [port]) = (Repository::folder(), free_ports());
+    let start = |launch, name| twin(launch, &repo.path(name), port);
     for key in ["a", "b", "c"] {
-        let mut first = start(place.launch(), "first");
-        put(&place, &first, key, "1");
+        let mut first = start(repo.launch(), "first");
+        put(&repo, &first, key, "1");
         until_logged(&first, "v1-line0001");
         first.stop(Signal::TERM).expect("it stops");
         if key == "a" {
             let mut copy = std::process::Command::new("cp");
-            copy.args(["-a", &place.path("first"), &place.path("copy")]);
+            copy.args(["-a", &repo.path("first"), &repo.path("copy")]);
             assert!(copy.status().expect("it starts").success());
         }
     }
     // Without the repository it passes the revision and the index of the backups.
-    let mut copy = start(Launch::new(&place.quorate), "copy");
-    (0..20).for_each(|_| _ = ok(place.ctl(&copy).run(&["put", "x", "2"])));
+    let mut copy = start(Launch::new(&repo.quorate), "copy");
+    (0..20).for_each(|_| _ = ok(repo.ctl(&copy).run(&["put", "x", "2"])));
     copy.stop_with_checkpoint();
-    let mut copy = start(place.launch(), "copy");
+    let mut copy = start(repo.launch(), "copy");
     until_logged(&copy, "quorate backup restore --timeline 1");
     until_stored(copy.socket());
     copy.stop(Signal::TERM).expect("it stops");
-    place.refuses(&["restore", "--dry-run"], "choose one");
+    repo.refuses(&["restore", "--dry-run"], "choose one");
     // Now it has passed their term too, and its hint names the original's timeline again.
-    let hint = |name| format!("{}/member/backup-timeline", place.path(name));
+    let hint = |name| format!("{}/member/backup-timeline", repo.path(name));
     let original = fs::read_to_string(hint("first")).expect("a hint");
     let url = original.lines().next().expect("a URL");
     fs::write(hint("copy"), format!("{url}\n2\n")).expect("written");
@@ -82,22 +82,22 @@ fn an_old_copy_that_overtakes_the_backups_does_not_continue_their_timeline() {
         .trim_start_matches("file://")
         .replace("line0001", "line0002");
     fs::remove_dir_all(own).expect("removed");
-    start(Launch::new(&place.quorate), "copy").stop_with_checkpoint();
-    let copy = start(place.launch(), "copy");
-    put(&place, &copy, "x", "3");
-    assert_eq!(place.restored_keys(&["--timeline", "1"]), "a 1 b 1 c 1");
+    start(Launch::new(&repo.quorate), "copy").stop_with_checkpoint();
+    let copy = start(repo.launch(), "copy");
+    put(&repo, &copy, "x", "3");
+    assert_eq!(repo.restored_keys(&["--timeline", "1"]), "a 1 b 1 c 1");
 }
 
 #[test]
 fn a_directory_on_each_machine_is_reported_and_restores_no_stale_data() {
-    let places = [(); 3].map(|()| Place::folder());
+    let places = [(); 3].map(|()| Repository::folder());
     // The last member can't use its directory at all.
     fs::write(places[2].path("backups"), "").expect("a file");
     let mut cluster = Plan::with(Parameters::plain(3))
         .prepare()
         .expect("three members");
-    for (member, place) in cluster.members.iter_mut().zip(&places) {
-        member.environment = place.environment();
+    for (member, repo) in cluster.members.iter_mut().zip(&places) {
+        member.environment = repo.environment();
     }
     cluster.form().expect("a cluster");
     let address = |member| cluster.address(member);

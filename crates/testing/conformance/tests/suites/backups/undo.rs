@@ -12,9 +12,9 @@ use super::*;
 
 #[test]
 fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
-    let place = Place::folder();
-    let server = place.launch().flags(["--max-txn-ops", "3"]).start();
-    let ctl = place.ctl(&server);
+    let repo = Repository::folder();
+    let server = repo.launch().flags(["--max-txn-ops", "3"]).start();
+    let ctl = repo.ctl(&server);
     let run = |line: &str| ok(ctl.run(&line.split(' ').collect::<Vec<_>>()));
     let [kept, ended] = [(); 2].map(|()| {
         run("lease grant 600")
@@ -50,7 +50,7 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         "--revision",
         &revision,
     ];
-    let shown = place.ok(&[&undo[..], &["--dry-run"]].concat());
+    let shown = repo.ok(&[&undo[..], &["--dry-run"]].concat());
     assert!(
         shown.contains("restore: 3. To revert: 1. To delete: 1. To skip: 1."),
         "{shown}"
@@ -59,10 +59,10 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         shown.contains("(lease expired): s/ended") && !shown.contains('\x1b'),
         "{shown}"
     );
-    place.refuses(&undo, "--yes");
+    repo.refuses(&undo, "--yes");
     assert_eq!(keys(&ctl), before);
 
-    let child = place
+    let child = repo
         .command(&undo)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -96,9 +96,9 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
 
     // The line of a trial is newer, and not this cluster's past.
     until_stored(server.socket());
-    let trial = place.boot(place.launch(), &[]);
-    put(&place, &trial, "u", "trial");
-    let shown = place.ok(&[
+    let trial = repo.boot(repo.launch(), &[]);
+    put(&repo, &trial, "u", "trial");
+    let shown = repo.ok(&[
         "undo",
         "--endpoints",
         &endpoint,
@@ -111,7 +111,7 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         "{shown}"
     );
 
-    let other = Launch::new(&place.quorate).start();
+    let other = Launch::new(&repo.quorate).start();
     let elsewhere = [
         "undo",
         "--endpoints",
@@ -122,20 +122,20 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         "now",
         "-y",
     ];
-    place.refuses(&elsewhere, "--other-cluster");
-    place.ok(&[&elsewhere[..], &["--other-cluster"]].concat());
-    assert_eq!(keys(&place.ctl(&other)), "t new");
-    assert_eq!(place.dir.path().read_dir().expect("a folder").count(), 1);
+    repo.refuses(&elsewhere, "--other-cluster");
+    repo.ok(&[&elsewhere[..], &["--other-cluster"]].concat());
+    assert_eq!(keys(&repo.ctl(&other)), "t new");
+    assert_eq!(repo.dir.path().read_dir().expect("a folder").count(), 1);
 }
 
 #[test]
 fn the_history_of_the_cluster_needs_no_repository_even_on_etcd() {
-    let (etcd, place) = (
+    let (etcd, repo) = (
         need!("undo on etcd", programs::etcd_reference()),
-        Place::folder(),
+        Repository::folder(),
     );
     let server = Server::start(&etcd);
-    let ctl = place.ctl(&server);
+    let ctl = repo.ctl(&server);
     for batch in 0..3 {
         let puts: String = (0..100)
             .map(|key| format!("put s/{batch}{key:02} v\n"))
@@ -155,12 +155,12 @@ fn the_history_of_the_cluster_needs_no_repository_even_on_etcd() {
             "--revision",
             revision,
         ];
-        let done = Command::new(&place.quorate.path)
+        let done = Command::new(&repo.quorate.path)
             .env_clear()
             .args(args)
             .args(["--endpoints", &server.address()])
             .output();
-        Answer::from(done.expect("the tool starts"))
+        CommandOutput::from(done.expect("the tool starts"))
     };
     assert!(ok(undo("4")).contains("Keys changed: 300."));
     assert_eq!(keys(&ctl), format!("{before} s/new v"));
@@ -171,36 +171,33 @@ fn the_history_of_the_cluster_needs_no_repository_even_on_etcd() {
 
 #[test]
 fn a_large_value_comes_back_or_is_named_and_fails_the_undo() {
-    let place = Place::folder();
-    let server = place
-        .launch()
-        .flags(["--max-request-bytes=4000000"])
-        .start();
-    let ctl = place.ctl(&server);
+    let repo = Repository::folder();
+    let server = repo.launch().flags(["--max-request-bytes=4000000"]).start();
+    let ctl = repo.ctl(&server);
     ok(ctl.run_with(
         &["put", "large", "--max-request-bytes=4000000"],
         &"v".repeat(3_000_000),
     ));
-    let revision = format!("--revision={}", put(&place, &server, "small", "1"));
+    let revision = format!("--revision={}", put(&repo, &server, "small", "1"));
     let before = keys(&ctl);
     ok(ctl.run(&["del", "", "--prefix"]));
     let undo = ["undo", "--all-keys", "-y", &revision, "--endpoints"];
-    place.ok(&[&undo[..], &[&server.address()]].concat());
+    repo.ok(&[&undo[..], &[&server.address()]].concat());
     assert!(keys(&ctl) == before);
 
-    let usual = Server::start(&place.quorate);
-    let said = place.refuses(
+    let usual = Server::start(&repo.quorate);
+    let said = repo.refuses(
         &[&undo[..], &[&usual.address(), "--other-cluster"]].concat(),
         "--max-request-bytes",
     );
     assert!(said.contains("too large for the cluster: large"), "{said}");
-    assert_eq!(keys(&place.ctl(&usual)), "small 1");
+    assert_eq!(keys(&repo.ctl(&usual)), "small 1");
 }
 
 /// Runs an undo without a prompt. `flags` are separated by spaces.
-fn undo(place: &Place, server: &Server, flags: &str) -> Answer {
+fn undo(repo: &Repository, server: &Server, flags: &str) -> CommandOutput {
     let line = format!("undo -y --endpoints {} {flags}", server.address());
-    place.run(&line.split(' ').collect::<Vec<_>>())
+    repo.run(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Puts all keys in one revision.
@@ -214,12 +211,12 @@ fn put_all(ctl: &Ctl, keys: &[&str], value: &str) {
 
 #[test]
 fn a_denied_key_is_named_and_the_others_are_restored() {
-    let place = Place::folder();
-    let server = place.launch().flags(["--bcrypt-cost=4"]).start();
-    let run = |line: &str| ok(place.ctl(&server).run(&line.split(' ').collect::<Vec<_>>()));
+    let repo = Repository::folder();
+    let server = repo.launch().flags(["--bcrypt-cost=4"]).start();
+    let run = |line: &str| ok(repo.ctl(&server).run(&line.split(' ').collect::<Vec<_>>()));
     let granted = run("lease grant 600");
     let lease = granted.split(' ').nth(1).expect("an id");
-    put_all(&place.ctl(&server), &["s/a", "s/c"], "1");
+    put_all(&repo.ctl(&server), &["s/a", "s/c"], "1");
     for line in [
         &format!("put s/b 1 --lease={lease}"),
         &format!("put foreign 1 --lease={lease}"),
@@ -233,7 +230,7 @@ fn a_denied_key_is_named_and_the_others_are_restored() {
     ] {
         run(line);
     }
-    let answer = undo(&place, &server, "--revision 4 --prefix s/ --user al:pw");
+    let answer = undo(&repo, &server, "--revision 4 --prefix s/ --user al:pw");
     assert!(
         answer.out.contains("denied: s/b\nKeys changed: 2."),
         "{answer:?}"
@@ -244,7 +241,7 @@ fn a_denied_key_is_named_and_the_others_are_restored() {
     );
     assert_eq!(run("get s/ --prefix --user al:pw"), "s/a\n1\ns/c\n1\n");
     let rest = ok(undo(
-        &place,
+        &repo,
         &server,
         "--revision 4 --prefix s/ --user root:pw",
     ));

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 use conformance::programs::{self, Program};
 use conformance::server::{Ended, Launch, Server};
 
@@ -112,7 +112,7 @@ impl Project {
 
 impl Container {
     /// Runs a command like `docker exec` or a health check.
-    pub fn exec(&self, words: &[&str]) -> Answer {
+    pub fn exec(&self, words: &[&str]) -> CommandOutput {
         let variables = self.environment.split_whitespace();
         let output = Command::new("/usr/bin/nsenter")
             .args(["--net", "--root", "--wd", "--target", &self.pid()])

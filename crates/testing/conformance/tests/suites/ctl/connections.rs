@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::proxies::until;
 use conformance::server::free_ports;
 use conformance::tls::World;
@@ -14,10 +14,10 @@ const SUITE: &str = "connection errors";
 #[test]
 fn every_command_says_why_it_cannot_connect() {
     let (ours, world) = (need!(SUITE, programs::quorate()), World::default());
-    let expired = Ask {
+    let expired = CertSpec {
         from: -9,
         until: -2,
-        ..Ask::default()
+        ..CertSpec::default()
     };
     world
         .folder

@@ -2,7 +2,7 @@
 //! all their forms. etcd's tools of 3.5.1 run the same lines wherever they accept them.
 
 use conformance::cluster::Plan;
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports};
@@ -28,7 +28,7 @@ fn shells() -> Result<[Shell; 2], String> {
 
 impl Shell {
     /// Runs `VARIABLE=value tool words` in a folder.
-    fn run_in(&self, folder: &Path, line: &str) -> Answer {
+    fn run_in(&self, folder: &Path, line: &str) -> CommandOutput {
         let words: Vec<&str> = line.split_whitespace().collect();
         let at = words.iter().position(|word| word.starts_with("etcd"));
         let (variables, words) = words.split_at(at.expect("a tool"));
@@ -44,10 +44,10 @@ impl Shell {
             .stdin(Stdio::null())
             .output()
             .expect("the tool starts");
-        Answer::from(done)
+        CommandOutput::from(done)
     }
 
-    fn run(&self, line: &str) -> Answer {
+    fn run(&self, line: &str) -> CommandOutput {
         self.run_in(&std::env::temp_dir(), line)
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use conformance::cluster::{TIMEOUT, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http, http_get, metric};
 use conformance::{need, wait};
@@ -144,7 +144,7 @@ impl Fixture {
         let mut command = Command::new(&self.program.path);
         command.arg("backup").args(args);
         command.args(["--from", &self.url()]);
-        let answer = Answer::from(command.output().expect("it starts"));
+        let answer = CommandOutput::from(command.output().expect("it starts"));
         assert_eq!(answer.code, 0, "{}: {args:?}: {answer:?}", self.commit);
     }
 

@@ -246,7 +246,7 @@ fn the_way_back_and_a_backup_need_the_log_of_this_member() {
         command.env("ETCDCTL_API", "2").args(["etcdctl", "backup"]);
         command.arg("--data-dir").arg(dir).arg(flag(log));
         let output = command.arg("--backup-dir").arg(&to).output();
-        conformance::ctl::Answer::from(output.expect("it starts"))
+        conformance::ctl::CommandOutput::from(output.expect("it starts"))
     };
     for (log, text) in [("b", other), ("mistyped", &flag("a"))] {
         let answer = backup(log);
@@ -275,7 +275,7 @@ fn a_backup_without_v3_keys_also_needs_the_log_of_this_member() {
         command
             .arg("--backup-dir")
             .arg(scratch.path().join("backup"));
-        Answer::from(command.output().expect("it starts"))
+        CommandOutput::from(command.output().expect("it starts"))
     };
     for (server, advice) in servers.iter().zip(["omit --wal-dir", &flag("a")]) {
         let answer = backup(server);

@@ -4,7 +4,7 @@
 use super::*;
 use rustix::process::Signal;
 
-fn tool(program: &Program, api: &str, words: &[&str]) -> Answer {
+fn tool(program: &Program, api: &str, words: &[&str]) -> CommandOutput {
     let mut command = Command::new(&program.path);
     command.env("ETCDCTL_API", api).args(words);
     command.output().expect("it starts").into()

@@ -1,6 +1,6 @@
 //! Other projects' clients with the files of `quorate cert issue`.
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::server::free_ports;
 
 use super::*;
@@ -84,9 +84,9 @@ fn issued_files_work_with_kube_apiserver() {
     let ([one], [port]) = (cluster(""), free_ports());
     one.ok("cert issue kube-apiserver --role root --out k --dir m");
     let authority = Authority::new("kubernetes");
-    let issued = authority.issue(&Ask {
+    let issued = authority.issue(&CertSpec {
         hosts: &["127.0.0.1"],
-        ..Ask::default()
+        ..CertSpec::default()
     });
     one.write("tls.pem", issued.certificate);
     one.write("tls.key", issued.key);

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use conformance::suite::{self, Dice};
+use conformance::suite::{self, Rng};
 
 use super::*;
 
@@ -66,15 +66,15 @@ fn the_same_command_completes_after_a_kill_at_each_step() {
 #[test]
 #[ignore = "secure: takes minutes, with a fresh seed"]
 fn the_same_command_completes_after_a_kill_at_any_time() {
-    let mut dice = Dice(suite::seed());
-    println!("QUORATE_SEED={}", dice.0);
+    let mut rng = Rng(suite::seed());
+    println!("QUORATE_SEED={}", rng.0);
     for step in STEPS
         .iter()
         .cycle()
         .take(suite::number("QUORATE_ROUNDS", 90) as usize)
     {
-        let scale = 1000 << dice.below(10);
-        interrupt_both(step, Duration::from_micros(dice.below(scale)));
+        let scale = 1000 << rng.below(10);
+        interrupt_both(step, Duration::from_micros(rng.below(scale)));
     }
 }
 

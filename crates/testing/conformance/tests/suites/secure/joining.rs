@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 
-use conformance::certs::{Ask, Authority, Issued};
+use conformance::certs::{Authority, CertSpec, Issued};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
@@ -177,9 +177,9 @@ fn an_unverified_server_or_one_with_a_wrong_clock_never_receives_the_secret() {
     one.kill();
     let listener = TcpListener::bind(one.peer_socket()).expect("the member's port");
     let stranger = Authority::new("a stranger");
-    let forged = stranger.issue(&Ask {
+    let forged = stranger.issue(&CertSpec {
         hosts: &["127.0.0.1"],
-        ..Ask::default()
+        ..CertSpec::default()
     });
     let (genuine, pinned, other) = (real.shown.expect("a key"), real.trusted, stranger.pem());
     for (shown, trusted, time, cause) in [

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 use serde_json::json;
 
 use super::*;
@@ -230,28 +230,28 @@ fn random_skydns_records_get_the_answers_of_coredns() {
     );
     let coredns = need!("services", programs::peer("consumers", "coredns"));
     let (server, ours, _) = member(&quorate, "--dns-skydns-zone example.test");
-    let (folder, [theirs], mut dice) = (
+    let (folder, [theirs], mut rng) = (
         tempfile::tempdir().expect("a folder"),
         free_ports(),
-        Dice(28),
+        Rng(28),
     );
     let (mut names, path) = (BTreeSet::new(), folder.path().display());
     for _ in 0..120 {
-        let mut labels: Vec<_> = (0..2 + dice.below(2))
-            .map(|_| format!("n{}", dice.below(6)))
+        let mut labels: Vec<_> = (0..2 + rng.below(2))
+            .map(|_| format!("n{}", rng.below(6)))
             .collect();
-        let mut value = match dice.below(8) {
-            0 => json!({ "host": format!("n{}.n{}.example.test", dice.below(6), dice.below(6)) }),
-            1 => json!({ "host": format!("fd00::{}", 1 + dice.below(9)) }),
-            2 => json!({ "text": format!("text{}", dice.below(9)) }),
+        let mut value = match rng.below(8) {
+            0 => json!({ "host": format!("n{}.n{}.example.test", rng.below(6), rng.below(6)) }),
+            1 => json!({ "host": format!("fd00::{}", 1 + rng.below(9)) }),
+            2 => json!({ "text": format!("text{}", rng.below(9)) }),
             _ => {
-                json!({ "host": format!("10.0.0.{}", dice.below(200)), "targetstrip": dice.below(2) })
+                json!({ "host": format!("10.0.0.{}", rng.below(200)), "targetstrip": rng.below(2) })
             }
         };
         for (field, bound) in [("port", 9_000), ("weight", 50), ("priority", 3), ("ttl", 3)] {
-            value[field] = dice.below(bound).into();
+            value[field] = rng.below(bound).into();
         }
-        value["mail"] = (dice.below(4) == 0).into();
+        value["mail"] = (rng.below(4) == 0).into();
         // CoreDNS would add the addresses of a mail server to those of its domain.
         if value["mail"] == true
             && value["host"]
@@ -260,7 +260,7 @@ fn random_skydns_records_get_the_answers_of_coredns() {
         {
             value["host"] = "mail.example.test".into();
         }
-        value["group"] = ["", "", "", "a", "b"][dice.below(5) as usize].into();
+        value["group"] = ["", "", "", "a", "b"][rng.below(5) as usize].into();
         put(
             &server,
             &format!("/skydns/test/example/{}", labels.join("/")),

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use conformance::certs::Ask;
+use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, TIMEOUT, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::grpc::{self, Failure};
 use conformance::server::{Launch, http};
 use conformance::tls::World;
@@ -15,12 +15,12 @@ use proto::etcdserverpb as pb;
 const SUITE: &str = "witness";
 
 #[track_caller]
-fn assert_fails(answer: Answer, part: &str) {
+fn assert_fails(answer: CommandOutput, part: &str) {
     assert!(answer.code != 0 && answer.err.contains(part), "{answer:?}");
 }
 
 #[track_caller]
-fn assert_prints(answer: Answer, part: &str) {
+fn assert_prints(answer: CommandOutput, part: &str) {
     assert!(answer.code == 0 && answer.out.contains(part), "{answer:?}");
 }
 
@@ -138,7 +138,7 @@ fn a_store_needs_each_members_credentials_and_the_command_needs_root() {
     let store = Launch::new(&quorate).https().flags(flags).spawn();
     let (cert, key) = world
         .folder
-        .put_pair("client", &world.authority.issue(&Ask::default()));
+        .put_pair("client", &world.authority.issue(&CertSpec::default()));
     let enable_auth = |ctl: Ctl, flags: &[String]| {
         let run = |line: &str| ctl.run_flagged(flags, &Vec::from_iter(line.split(' ')));
         wait::until(TIMEOUT, "the server serves", || run("get key").code == 0);

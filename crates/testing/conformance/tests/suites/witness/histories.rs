@@ -6,7 +6,7 @@ use conformance::cluster::network::Network;
 use conformance::cluster::{TIMEOUT, admin};
 use conformance::history::{Recorder, Workload};
 use conformance::programs::{self, Program};
-use conformance::suite::{Dice, note, number, seed};
+use conformance::suite::{Rng, note, number, seed};
 use conformance::witness::Pair;
 use conformance::{need, wait};
 use std::thread::sleep;
@@ -44,7 +44,7 @@ const FAULTS: [Fault; 7] = [Kill, Pause, Isolate, CutLink, Mute, CutStore, Pause
 struct Run {
     pair: Pair,
     recorder: Recorder,
-    dice: Dice,
+    rng: Rng,
     /// For each member, the number of faults during which it acknowledged writes alone.
     alone: [usize; 2],
 }
@@ -124,15 +124,15 @@ impl Run {
     /// Overlaps faults and partial repairs at random times. The cluster may stop meanwhile.
     fn overlap(&mut self) {
         for _ in 0..6 {
-            let member = self.dice.below(2) as usize;
-            match FAULTS.get(self.dice.below(10) as usize) {
+            let member = self.rng.below(2) as usize;
+            match FAULTS.get(self.rng.below(10) as usize) {
                 Some(fault) => self.inject(*fault, member),
                 None => self.heal(),
             }
-            if self.dice.below(2) == 0 {
+            if self.rng.below(2) == 0 {
                 self.revive(1 - member);
             }
-            sleep(Duration::from_millis(self.dice.below(2_500)));
+            sleep(Duration::from_millis(self.rng.below(2_500)));
         }
         self.heal();
     }
@@ -145,7 +145,7 @@ fn check(store: Result<Program, String>, workload: Workload, faults: impl FnOnce
     let mut run = Run {
         recorder: Recorder::start(workload, &pair.cluster.addresses(), seed),
         pair,
-        dice: Dice(seed),
+        rng: Rng(seed),
         alone: [0; 2],
     };
     wait::until(TIMEOUT, "writes", || run.recorder.acknowledged() > 10);
@@ -176,8 +176,8 @@ fn check_random_faults(store: Result<Program, String>) {
     check(store, workload, |run| {
         let (start, seconds) = (Instant::now(), number("QUORATE_BLACKBOX_SECONDS", 120));
         while start.elapsed().as_secs() < seconds {
-            let fault = [Kill, Pause, Isolate, CutLink, Mute][run.dice.below(5) as usize];
-            let hits_leader = run.dice.below(3) > 0;
+            let fault = [Kill, Pause, Isolate, CutLink, Mute][run.rng.below(5) as usize];
+            let hits_leader = run.rng.below(3) > 0;
             run.survive(fault, hits_leader);
             run.overlap();
         }

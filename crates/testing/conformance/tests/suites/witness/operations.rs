@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use conformance::cluster::{TIMEOUT, admin};
-use conformance::ctl::{Answer, Ctl};
+use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http_get, http_with, metric};
 use conformance::snapshots::{self, Tool, text};
@@ -20,20 +20,20 @@ fn ours() -> Program {
 }
 
 /// Spaces separate the words of `line`.
-fn quorate(line: &str) -> Answer {
+fn quorate(line: &str) -> CommandOutput {
     let mut command = Command::new(ours().path);
     let output = command.env_clear().args(line.split_whitespace()).output();
     output.expect("the command starts").into()
 }
 
 /// Runs a command that takes a member's options.
-fn offline(pair: &Pair, member: usize, line: &str) -> Answer {
+fn offline(pair: &Pair, member: usize, line: &str) -> CommandOutput {
     let members = format!("--initial-cluster={}", pair.cluster.initial_cluster());
     pair.cluster.run_with_options(member, line, &[&members])
 }
 
 #[track_caller]
-fn says(answer: &Answer, code: i32, part: &str) {
+fn says(answer: &CommandOutput, code: i32, part: &str) {
     let has_part = answer.out.contains(part) || answer.err.contains(part);
     assert!(answer.code == code && has_part, "{part}: {answer:?}");
 }
@@ -146,7 +146,7 @@ fn a_restarted_survivor_serves_dns_and_its_backups_restore_without_the_witness()
     });
     until_stored(&pair, survivor);
 
-    let restore = |flags: &[&str], part, fill: &dyn Fn(&Server, &str) -> Answer| {
+    let restore = |flags: &[&str], part, fill: &dyn Fn(&Server, &str) -> CommandOutput| {
         let mut server = Launch::new(&ours()).flags(flags.iter().copied()).prepare();
         says(&fill(&server, text(server.data_dir())), 0, part);
         server.start_again().unwrap();

@@ -14,7 +14,7 @@ mod replicas;
 mod witness;
 mod wrong_data;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::plan::{Model, Run};
 use super::settings::Settings;
@@ -32,7 +32,7 @@ pub struct Action {
     /// The step has no procedure for a cluster that began with one of these.
     pub not_with: &'static [Feature],
     pub applies: fn(&Model) -> bool,
-    pub plan: fn(&mut Model, &mut Dice) -> Planned,
+    pub plan: fn(&mut Model, &mut Rng) -> Planned,
 }
 
 /// The description of a step, and its code.

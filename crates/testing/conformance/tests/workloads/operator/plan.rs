@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::actions::{ACTIONS, Action};
 use super::settings::Settings;
@@ -57,8 +57,8 @@ impl Model {
 
     /// A member of Quorate for an action that stops it and leaves it running: the one that is down,
     /// if there is one.
-    pub fn victim(&mut self, dice: &mut Dice) -> usize {
-        self.down.take().unwrap_or_else(|| pick(dice, &self.ours()))
+    pub fn victim(&mut self, rng: &mut Rng) -> usize {
+        self.down.take().unwrap_or_else(|| pick(rng, &self.ours()))
     }
 }
 
@@ -106,8 +106,8 @@ impl Plan {
             }
             // Each action draws its own lots, so a new one changes only the steps that it wins.
             let lowest_lot = |action: &&Action| {
-                let mut dice = dice_for(seed, number, action.name);
-                (0..action.weight).map(|_| dice.roll()).min()
+                let mut rng = dice_for(seed, number, action.name);
+                (0..action.weight).map(|_| rng.next_u64()).min()
             };
             let possible = ACTIONS.iter().filter(|action| {
                 (action.applies)(&model)
@@ -117,9 +117,9 @@ impl Plan {
                         .any(|feature| feature.is_in(&settings))
             });
             let action = possible.min_by_key(lowest_lot).expect("an action applies");
-            let dice = &mut dice_for(seed, number, "arguments");
-            let compacts = one_in(dice, 5);
-            let (text, run) = (action.plan)(&mut model, dice);
+            let rng = &mut dice_for(seed, number, "arguments");
+            let compacts = one_in(rng, 5);
+            let (text, run) = (action.plan)(&mut model, rng);
             steps.push(Step {
                 action: action.name,
                 text,
@@ -133,15 +133,15 @@ impl Plan {
 }
 
 /// An independent generator for one purpose in one step.
-pub fn dice_for(seed: u64, step: u64, purpose: &str) -> Dice {
+pub fn dice_for(seed: u64, step: u64, purpose: &str) -> Rng {
     let parts = [step].into_iter().chain(purpose.bytes().map(u64::from));
-    Dice(parts.fold(seed, |state, part| Dice(state).roll() ^ part))
+    Rng(parts.fold(seed, |state, part| Rng(state).next_u64() ^ part))
 }
 
-pub fn pick<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
-    choices[dice.below(choices.len() as u64) as usize]
+pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
 }
 
-pub fn one_in(dice: &mut Dice, count: u64) -> bool {
-    dice.below(count) == 0
+pub fn one_in(rng: &mut Rng, count: u64) -> bool {
+    rng.below(count) == 0
 }

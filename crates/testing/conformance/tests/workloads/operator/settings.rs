@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use conformance::cluster::{Bootstrap, Parameters, Plan};
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::plan::{dice_for, one_in, pick};
 use super::world::DNS_USER;
@@ -40,9 +40,9 @@ impl Settings {
     pub fn new(seed: u64) -> Settings {
         let is_basic = BASIC.iter().any(|seeds| seeds.contains(&seed));
         let is_frozen = FROZEN.iter().any(|seeds| seeds.contains(&seed));
-        let dice = &mut dice_for(seed, 0, "settings");
+        let rng = &mut dice_for(seed, 0, "settings");
         // 0 and 2: all voters start together. 1 and 3: they are added. 4: a basic seed runs etcd.
-        let origin = dice.below(5);
+        let origin = rng.below(5);
         let mut cluster = Parameters {
             tls: true,
             users: true,
@@ -64,11 +64,11 @@ impl Settings {
             is_grown: may_grow && origin % 2 == 1,
             is_basic,
             is_frozen,
-            stays_at_3_5: (one_in(dice, 2) && has_only_voters) || has_etcd,
-            compares_often: one_in(dice, 2),
-            is_strict: one_in(dice, 5),
-            has_short_log: one_in(dice, 2),
-            uses_password: one_in(dice, 2) && cluster.users && cluster.bootstrap != Bootstrap::Init,
+            stays_at_3_5: (one_in(rng, 2) && has_only_voters) || has_etcd,
+            compares_often: one_in(rng, 2),
+            is_strict: one_in(rng, 5),
+            has_short_log: one_in(rng, 2),
+            uses_password: one_in(rng, 2) && cluster.users && cluster.bootstrap != Bootstrap::Init,
         }
     }
 
@@ -126,10 +126,10 @@ impl Settings {
 }
 
 /// Draws parameters until both the product and this test support them.
-fn any_parameters(dice: &mut Dice) -> Parameters {
+fn any_parameters(rng: &mut Rng) -> Parameters {
     // These are drawn once, because the rejections would make `init` and the witness rare.
     let bootstrap = pick(
-        dice,
+        rng,
         &[
             Bootstrap::Static,
             Bootstrap::Static,
@@ -137,17 +137,17 @@ fn any_parameters(dice: &mut Dice) -> Parameters {
             Bootstrap::Auto,
         ],
     );
-    let witness = one_in(dice, 4);
+    let witness = one_in(rng, 4);
     loop {
         let parameters = Parameters {
             bootstrap,
             witness,
-            voters: pick(dice, &[1, 2, 3, 3, 3, 4]),
-            tls: !one_in(dice, 3),
-            users: !one_in(dice, 4),
-            read_replicas: pick(dice, &[0, 0, 0, 0, 0, 0, 1, 2]),
-            backups: !one_in(dice, 5),
-            etcd_members: pick(dice, &[0, 0, 0, 0, 1, 3]),
+            voters: pick(rng, &[1, 2, 3, 3, 3, 4]),
+            tls: !one_in(rng, 3),
+            users: !one_in(rng, 4),
+            read_replicas: pick(rng, &[0, 0, 0, 0, 0, 0, 1, 2]),
+            backups: !one_in(rng, 5),
+            etcd_members: pick(rng, &[0, 0, 0, 0, 1, 3]),
         };
         // The checks read from members without a quorum, where only a certificate can log in.
         let can_log_in = parameters.tls || !parameters.users;

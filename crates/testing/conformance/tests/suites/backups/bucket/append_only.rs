@@ -3,7 +3,7 @@
 use super::*;
 
 /// Sends a request for the bucket `locked` as its administrator, and returns the response body.
-fn admin(place: &Place, weed: &Weed, method: &str, path: &str, body: &str) -> String {
+fn admin(repo: &Repository, weed: &SeaweedFs, method: &str, path: &str, body: &str) -> String {
     let output = Command::new("curl")
         .args([
             "-sS",
@@ -12,7 +12,7 @@ fn admin(place: &Place, weed: &Weed, method: &str, path: &str, body: &str) -> St
             "--noproxy",
             "*",
             "--cacert",
-            &place.path("ca.pem"),
+            &repo.path("ca.pem"),
         ])
         .args([
             "--aws-sigv4",
@@ -33,9 +33,9 @@ fn admin(place: &Place, weed: &Weed, method: &str, path: &str, body: &str) -> St
 #[test]
 fn a_locked_bucket_is_restorable_whether_or_not_members_may_delete() {
     need!("curl", Command::new("curl").arg("--version").output());
-    let (weed, mut place) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
-    place.url = "s3://locked/prod".to_owned();
-    let admin = |method, path: &str, body: &str| admin(&place, &weed, method, path, body);
+    let (weed, mut repo) = start(&need!("SeaweedFS", programs::peer("seaweedfs", "weed")));
+    repo.url = "s3://locked/prod".to_owned();
+    let admin = |method, path: &str, body: &str| admin(&repo, &weed, method, path, body);
     admin("PUT", "", "");
     let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
         <Mode>COMPLIANCE</Mode><Days>35</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
@@ -52,18 +52,18 @@ fn a_locked_bucket_is_restorable_whether_or_not_members_may_delete() {
         "--backup-keep-daily=0",
         "--backup-keep-weekly=0",
     ];
-    let mut server = place.launch().flags(flags).start();
+    let mut server = repo.launch().flags(flags).start();
     wait::until(LIMIT, "three full backups", || {
-        put(&place, &server, "a", "1");
+        put(&repo, &server, "a", "1");
         metric(server.socket(), "quorate_backup_bases_total") >= 3
     });
     // A new leader applies the retention at once.
     server.stop(Signal::TERM).expect("it stops");
     server.start_again().expect("it starts");
     until_logged(&server, "AccessDenied");
-    put(&place, &server, "b", "2");
+    put(&repo, &server, "b", "2");
     server.stop(Signal::TERM).expect("it stops");
-    assert_eq!(place.restored_keys(&[]), "a 1 b 2");
+    assert_eq!(repo.restored_keys(&[]), "a 1 b 2");
 
     let versions = admin("GET", "?versions=", "");
     assert!(!versions.contains("<DeleteMarker>"), "{versions}");
@@ -81,7 +81,7 @@ fn a_locked_bucket_is_restorable_whether_or_not_members_may_delete() {
     wait::until(LIMIT, "delete markers", || {
         admin("GET", "?versions=", "").contains("<DeleteMarker>")
     });
-    put(&place, &server, "c", "3");
+    put(&repo, &server, "c", "3");
     server.stop(Signal::TERM).expect("it stops");
-    assert_eq!(place.restored_keys(&[]), "a 1 b 2 c 3");
+    assert_eq!(repo.restored_keys(&[]), "a 1 b 2 c 3");
 }

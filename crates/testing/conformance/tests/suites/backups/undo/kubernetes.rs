@@ -2,7 +2,7 @@
 
 use std::process::Child;
 
-use conformance::certs::{Ask, Authority};
+use conformance::certs::{Authority, CertSpec};
 use conformance::server::free_ports;
 use serde_json::{Value, json};
 
@@ -28,9 +28,9 @@ fn a_namespace_selects_its_objects_and_no_namesake() {
         ("/k/services/specs/specs/a", "specs"),
         ("/k2/pods/shop/a", ""),
     ];
-    let place = Place::folder();
-    let server = place.launch().start();
-    let ctl = place.ctl(&server);
+    let repo = Repository::folder();
+    let server = repo.launch().start();
+    let ctl = repo.ctl(&server);
     put_all(&ctl, &table.map(|(key, _)| key), "1");
     until_stored(server.socket());
     for (names, prefix) in [
@@ -43,7 +43,7 @@ fn a_namespace_selects_its_objects_and_no_namesake() {
         put_all(&ctl, &[&format!("/k/jobs/{first}/created-later")], "1");
         let flags =
             format!("--revision 2 --kubernetes-namespace {names} --kubernetes-prefix {prefix}");
-        ok(undo(&place, &server, &flags));
+        ok(undo(&repo, &server, &flags));
         let selected = table
             .iter()
             .filter(|(_, owner)| names.split(',').any(|name| name == *owner));
@@ -66,11 +66,11 @@ impl Drop for ApiServer {
 }
 
 impl ApiServer {
-    fn start(program: &Program, place: &Place, etcd: &Server) -> ApiServer {
+    fn start(program: &Program, repo: &Repository, etcd: &Server) -> ApiServer {
         let (authority, [port]) = (Authority::new("kubernetes"), free_ports());
-        let issued = authority.issue(&Ask {
+        let issued = authority.issue(&CertSpec {
             hosts: &["127.0.0.1"],
-            ..Ask::default()
+            ..CertSpec::default()
         });
         let key = json!({ "name": "a", "secret": "MDEyMzQ1Njc4OWFiY2RlZg==" });
         let encryption = json!({
@@ -85,7 +85,7 @@ impl ApiServer {
             ("tokens", "token,admin,1,system:masters".to_owned()),
             ("encryption", encryption.to_string()),
         ] {
-            std::fs::write(place.path(name), content).expect("a file");
+            std::fs::write(repo.path(name), content).expect("a file");
         }
         let child = Command::new(&program.path)
             .arg(format!("--etcd-servers=http://{}", etcd.socket()))
@@ -104,12 +104,12 @@ impl ApiServer {
                 "--service-cluster-ip-range=10.0.0.0/24",
             ])
             .env_clear()
-            .current_dir(place.dir.path())
+            .current_dir(repo.dir.path())
             .spawn();
         let mut api = ApiServer {
             child: child.expect("it starts"),
             port,
-            ca_file: place.path("ca.pem"),
+            ca_file: repo.path("ca.pem"),
         };
         wait::until(3 * LIMIT, "kube-apiserver", || {
             assert_eq!(api.child.try_wait().expect("a status"), None);
@@ -219,9 +219,9 @@ fn a_real_api_server_serves_a_restored_namespace() {
         "kube-apiserver",
         programs::peer("kube-apiserver", "kube-apiserver")
     );
-    let place = Place::folder();
-    let server = place.launch().start();
-    let api = ApiServer::start(&program, &place, &server);
+    let repo = Repository::folder();
+    let server = repo.launch().start();
+    let api = ApiServer::start(&program, &repo, &server);
     let widget = api.define("widgets", "Widget", "Namespaced");
     let [inside, mut outside] = ["shop", "shop-2"].map(|name| api.populate(name, &widget));
     outside.extend([
@@ -253,12 +253,12 @@ fn a_real_api_server_serves_a_restored_namespace() {
         }
         api.assert_absent(path);
     }
-    ok(place
+    ok(repo
         .ctl(&server)
         .run(&["compact", &(revision + 1).to_string()]));
 
     let said = ok(undo(
-        &place,
+        &repo,
         &server,
         &format!("--revision {revision} --kubernetes-namespace shop"),
     ));

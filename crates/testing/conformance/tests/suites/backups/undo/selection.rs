@@ -6,9 +6,9 @@ use super::*;
 
 #[test]
 fn selectors_add_up_and_modes_limit_the_changes() {
-    let place = Place::folder();
-    let server = place.launch().start();
-    let ctl = place.ctl(&server);
+    let repo = Repository::folder();
+    let server = repo.launch().start();
+    let ctl = repo.ctl(&server);
     put_all(&ctl, &["a/1", "a/2", "b,c", "k", "k2"], "old");
     for (flags, expected) in [
         ("--prefix a/ --prefix b,", "a/1 old a/2 old b,c old"),
@@ -25,7 +25,7 @@ fn selectors_add_up_and_modes_limit_the_changes() {
     ] {
         ok(ctl.run(&["del", "", "--prefix"]));
         put_all(&ctl, &["a/2", "a/3"], "new");
-        let said = ok(undo(&place, &server, &format!("--revision 2 {flags}")));
+        let said = ok(undo(&repo, &server, &format!("--revision 2 {flags}")));
         assert_eq!(keys(&ctl), expected, "{flags}");
         assert!(said.contains("Skipped: 0."), "{said}");
         assert_eq!(
@@ -43,7 +43,7 @@ fn selectors_add_up_and_modes_limit_the_changes() {
         ("--kubernetes-namespace ns/shop", "invalid name"),
         ("--kubernetes-namespace shop", "did not exist"),
     ] {
-        let answer = undo(&place, &server, &format!("--revision 2 {flags}"));
+        let answer = undo(&repo, &server, &format!("--revision 2 {flags}"));
         assert!(answer.code != 0 && answer.err.contains(cause), "{answer:?}");
     }
     assert_eq!(keys(&ctl), before);
@@ -51,15 +51,15 @@ fn selectors_add_up_and_modes_limit_the_changes() {
 
 #[test]
 fn no_value_of_a_repeated_flag_is_dropped_silently() {
-    let place = Place::folder();
+    let repo = Repository::folder();
     for (command, flag, outcome) in [
         ("verify", "--timeline", "give it once"),
         ("list", "--credentials-file", "only the last is used"),
     ] {
         let message = format!("{flag} is repeated with different values; {outcome}");
-        place.refuses(&[command, flag, "1", flag, "2"], &message);
+        repo.refuses(&[command, flag, "1", flag, "2"], &message);
         assert!(
-            !place
+            !repo
                 .run(&[command, flag, "1", flag, "1"])
                 .err
                 .contains("repeated")
@@ -69,8 +69,8 @@ fn no_value_of_a_repeated_flag_is_dropped_silently() {
 
 #[test]
 fn a_prefix_of_v2_keys_points_to_restore() {
-    let place = Place::folder();
-    let server = place.launch().flags(["--enable-v2"]).start();
+    let repo = Repository::folder();
+    let server = repo.launch().flags(["--enable-v2"]).start();
     let v2 = |method| {
         http(server.socket(), method, "/v2/keys/c/a?value=1", "")
             .expect("a response")
@@ -78,13 +78,13 @@ fn a_prefix_of_v2_keys_points_to_restore() {
     };
     until_stored(server.socket());
     assert_eq!(v2("PUT"), 201);
-    let revision = put(&place, &server, "a", "1");
-    put(&place, &server, "a", "2");
+    let revision = put(&repo, &server, "a", "1");
+    put(&repo, &server, "a", "2");
     assert_eq!(v2("DELETE"), 200);
     // Only the backups, which `--timeline` selects, show that the keys existed.
     for (more, code) in [("", 0), (" --timeline 1", 1)] {
         let answer = undo(
-            &place,
+            &repo,
             &server,
             &format!("--prefix /c/ --revision {revision}{more}"),
         );
@@ -99,8 +99,8 @@ fn the_output_of_date_is_accepted_in_the_local_zone() {
         "tzdata",
         std::fs::metadata("/usr/share/zoneinfo/Europe/Berlin")
     );
-    let mut place = Place::folder();
-    until_stored(place.launch().start().socket());
+    let mut repo = Repository::folder();
+    until_stored(repo.launch().start().socket());
     for zone in [
         "Europe/Berlin",
         ":Asia/Shanghai",
@@ -108,7 +108,7 @@ fn the_output_of_date_is_accepted_in_the_local_zone() {
         "Australia/Sydney",
         "IST-5:30",
     ] {
-        place.variables.push(("TZ", zone.to_owned()));
+        repo.variables.push(("TZ", zone.to_owned()));
         let date = |format| {
             let mut date = Command::new("date");
             date.env_clear()
@@ -117,7 +117,7 @@ fn the_output_of_date_is_accepted_in_the_local_zone() {
             ok(date.output().expect("date starts").into())
         };
         let expected = date("+%F %T %:z is in the future");
-        place.refuses(
+        repo.refuses(
             &["restore", "--dry-run", "--at", &date("+%a %b %e %r %Z %Y")],
             expected.trim(),
         );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::recovery::lose;
 use super::{Planned, step};
@@ -20,8 +20,8 @@ fn start_with_crashes(world: &mut World, member: usize, crashes: [u64; 2]) -> Ou
     world.bring_up(&[member])
 }
 
-pub fn replace(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (member, crashes) = (model.victim(dice), [400; 2].map(|ms| dice.below(ms)));
+pub fn replace(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, crashes) = (model.victim(rng), [400; 2].map(|ms| rng.below(ms)));
     step(format!("give m{member} an empty volume"), move |world| {
         let old = world.id(member)?;
         lose(world, &[member])?;
@@ -30,8 +30,8 @@ pub fn replace(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn grow(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (member, crashes) = (model.created, [400; 2].map(|ms| dice.below(ms)));
+pub fn grow(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, crashes) = (model.created, [400; 2].map(|ms| rng.below(ms)));
     model.created += 1;
     model.members.push(member);
     step(format!("start the unknown m{member}"), move |world| {
@@ -42,8 +42,8 @@ pub fn grow(model: &mut Model, dice: &mut Dice) -> Planned {
 }
 
 /// No write is lost, because the last checks have awaited the backup.
-pub fn lose_majority(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (mut lost, survivor) = (model.members.clone(), model.victim(dice));
+pub fn lose_majority(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (mut lost, survivor) = (model.members.clone(), model.victim(rng));
     lost.retain(|member| *member != survivor);
     step(
         format!("lose all volumes but that of m{survivor}"),
@@ -72,7 +72,7 @@ pub fn lose_majority(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn lose_all(model: &mut Model, _: &mut Dice) -> Planned {
+pub fn lose_all(model: &mut Model, _: &mut Rng) -> Planned {
     let members = model.members.clone();
     model.down = None;
     step(

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, step};
 use crate::operator::advice::{self, Start};
@@ -18,8 +18,8 @@ const RESTARTS: usize = 8;
 /// Ends a dispute in favour of the member that starts with it.
 const TRUST: &str = "--feature-gates=InitialCorruptCheck=false";
 
-pub fn wipe(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn wipe(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     let is_founder = model.settings.is_grown && member == 0;
     let role = if is_founder { "the founder " } else { "" };
     step(
@@ -43,8 +43,8 @@ pub fn wipe(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn old_copy(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn old_copy(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("put back an old copy of the directory of m{member}"),
         move |world| {
@@ -73,9 +73,9 @@ enum Damage {
     MissingStore,
 }
 
-pub fn corrupt(model: &mut Model, dice: &mut Dice) -> Planned {
+pub fn corrupt(model: &mut Model, rng: &mut Rng) -> Planned {
     use Damage::*;
-    let member = model.victim(dice);
+    let member = model.victim(rng);
     let kinds = [
         MissingSegment,
         MissingCatalog,
@@ -91,7 +91,7 @@ pub fn corrupt(model: &mut Model, dice: &mut Dice) -> Planned {
     } else {
         kinds.len()
     };
-    let damage = pick(dice, &kinds[..count]);
+    let damage = pick(rng, &kinds[..count]);
     step(format!("corrupt m{member}: {damage:?}"), move |world| {
         world.take_down(member)?;
         inflict(world, member, damage)?;

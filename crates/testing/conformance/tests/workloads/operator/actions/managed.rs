@@ -1,6 +1,6 @@
 //! Actions for clusters from `quorate init`: tokens, certificates and the rotation of the CAs.
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, disk, step};
 use crate::operator::advice;
@@ -20,8 +20,8 @@ pub fn write_certificate(world: &World, member: usize, verb: &str, user: &str) -
 }
 
 /// A machine that has left returns with what remains in its directory. Otherwise a new one joins.
-pub fn join(model: &mut Model, dice: &mut Dice) -> Planned {
-    let through = model.victim(dice);
+pub fn join(model: &mut Model, rng: &mut Rng) -> Planned {
+    let through = model.victim(rng);
     let member = model.departed.pop().unwrap_or(model.created);
     let is_new = member == model.created;
     if is_new {
@@ -41,8 +41,8 @@ pub fn join(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn leave(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     model.members.retain(|other| *other != member);
     model.departed.push(member);
     step(format!("let the running m{member} leave"), move |world| {
@@ -57,8 +57,8 @@ pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
 }
 
 /// The certificates and the configuration survive.
-pub fn lose_data(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn lose_data(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("delete the data of m{member}, and rejoin it"),
         move |world| {
@@ -70,8 +70,8 @@ pub fn lose_data(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn replace_certificate(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn replace_certificate(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("revoke and replace a certificate on m{member}"),
         move |world| {
@@ -84,8 +84,8 @@ pub fn replace_certificate(model: &mut Model, dice: &mut Dice) -> Planned {
 }
 
 /// Begins or finishes a rotation, so that other actions happen during one.
-pub fn rotate_ca(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn rotate_ca(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     model.is_rotating = !model.is_rotating;
     if model.is_rotating {
         return step(format!("begin a CA rotation on m{member}"), move |world| {

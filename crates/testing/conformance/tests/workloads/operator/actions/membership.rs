@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, managed, step};
 use crate::operator::advice;
@@ -85,11 +85,11 @@ fn add_users(world: &World) -> Outcome {
     Ok(())
 }
 
-pub fn add(model: &mut Model, dice: &mut Dice) -> Planned {
+pub fn add(model: &mut Model, rng: &mut Rng) -> Planned {
     let member = model.created;
     // At cluster version 3.5, a read replica takes the only place for a learner.
     let has_room = !model.settings.stays_at_3_5 || model.settings.cluster.read_replicas == 0;
-    let is_learner = one_in(dice, 2) && has_room;
+    let is_learner = one_in(rng, 2) && has_room;
     model.created += 1;
     model.members.push(member);
     let role = if is_learner { "learner" } else { "voter" };
@@ -139,8 +139,8 @@ fn add_member(world: &mut World, is_learner: bool) -> Outcome {
     world.await_keys(member).map(drop)
 }
 
-pub fn remove(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn remove(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     model.members.retain(|other| *other != member);
     step(format!("remove m{member}"), move |world| {
         let id = format!("{:x}", world.id(member)?);
@@ -159,8 +159,8 @@ pub fn remove(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn leave(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     model.members.retain(|other| *other != member);
     step(format!("let m{member} leave"), move |world| {
         let line = [
@@ -181,16 +181,16 @@ pub fn leave(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn rejoin(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn rejoin(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(format!("rejoin m{member}"), move |world| {
         world.take_down(member)?;
         advice::rejoin(world, member, advice::REPLACE)
     })
 }
 
-pub fn change_addresses(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (member, forgets) = (model.victim(dice), one_in(dice, 2));
+pub fn change_addresses(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, forgets) = (model.victim(rng), one_in(rng, 2));
     let how = if forgets { "without" } else { "after" };
     step(
         format!("change the addresses of m{member}, {how} `member update`"),

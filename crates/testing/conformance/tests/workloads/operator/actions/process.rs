@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, disk, step};
 use crate::operator::plan::{Model, one_in, pick};
@@ -10,8 +10,8 @@ use crate::operator::world::{Outcome, World, require};
 
 pub const FORCE: &str = "--force-new-cluster";
 
-pub fn kill(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn kill(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     model.down = Some(member);
     step(format!("kill m{member}, and leave it down"), move |world| {
         world.kill(member);
@@ -19,16 +19,16 @@ pub fn kill(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn start(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn start(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(format!("start m{member}"), move |world| {
         world.bring_up(&[member])
     })
 }
 
-pub fn restart_in_a_loop(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
-    let lives = [20, 50, 100, 200, 400].map(|most| dice.below(most));
+pub fn restart_in_a_loop(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
+    let lives = [20, 50, 100, 200, 400].map(|most| rng.below(most));
     step(
         format!("restart m{member} in a loop, killed after {lives:?} ms"),
         move |world| {
@@ -45,7 +45,7 @@ pub fn restart_in_a_loop(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn kill_all(model: &mut Model, _: &mut Dice) -> Planned {
+pub fn kill_all(model: &mut Model, _: &mut Rng) -> Planned {
     model.down = None;
     let members = model.members.clone();
     step("kill all members, and start them".into(), move |world| {
@@ -54,18 +54,18 @@ pub fn kill_all(model: &mut Model, _: &mut Dice) -> Planned {
     })
 }
 
-pub fn kill_some(model: &mut Model, dice: &mut Dice) -> Planned {
-    let certain = model.victim(dice);
+pub fn kill_some(model: &mut Model, rng: &mut Rng) -> Planned {
+    let certain = model.victim(rng);
     let mut members = model.members.clone();
-    members.retain(|member| *member == certain || one_in(dice, 2));
+    members.retain(|member| *member == certain || one_in(rng, 2));
     step(format!("kill {members:?}, and start them"), move |world| {
         members.iter().for_each(|member| world.kill(*member));
         world.bring_up(&members)
     })
 }
 
-pub fn stale_flag(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn stale_flag(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("reboot m{member} with a stale {FORCE}"),
         move |world| {
@@ -83,10 +83,10 @@ pub fn stale_flag(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn migrate_from_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
+pub fn migrate_from_etcd(model: &mut Model, rng: &mut Rng) -> Planned {
     let mut members: Vec<_> = model.etcd.iter().copied().collect();
-    if one_in(dice, 2) {
-        members = vec![pick(dice, &members)];
+    if one_in(rng, 2) {
+        members = vec![pick(rng, &members)];
     }
     model.etcd.retain(|member| !members.contains(member));
     step(format!("migrate {members:?} from etcd"), move |world| {
@@ -98,9 +98,9 @@ pub fn migrate_from_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn migrate_to_etcd(model: &mut Model, dice: &mut Dice) -> Planned {
-    let mut members = vec![model.victim(dice)];
-    if one_in(dice, 4) {
+pub fn migrate_to_etcd(model: &mut Model, rng: &mut Rng) -> Planned {
+    let mut members = vec![model.victim(rng)];
+    if one_in(rng, 4) {
         let first = members[0];
         members.extend(model.ours().into_iter().filter(|member| *member != first));
     }

@@ -1,7 +1,7 @@
 //! Disaster recovery: actions that make a new cluster from one directory, a backup or a snapshot.
 
 use conformance::grpc;
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 use proto::etcdserverpb as pb;
 
 use super::process::FORCE;
@@ -13,13 +13,13 @@ use crate::operator::world::{Outcome, World, owned, require, retry};
 
 /// The manual allows the loss of writes that only the lost members had. There are none: the last checks
 /// have read all writes from the survivor.
-pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
+pub fn force(model: &mut Model, rng: &mut Rng) -> Planned {
     let mut running = model.ours();
     running.retain(|member| model.down != Some(*member));
-    let survivor = pick(dice, &running);
+    let survivor = pick(rng, &running);
     let mut others = model.members.clone();
     others.retain(|member| *member != survivor);
-    let [crashes, wipes, moves, keeps_flag] = [2, 2, 3, 2].map(|count| one_in(dice, count));
+    let [crashes, wipes, moves, keeps_flag] = [2, 2, 3, 2].map(|count| one_in(rng, count));
     model.down = None;
     let text = format!(
         "force a new cluster on m{survivor} (killed: {crashes}, others wiped: {wipes}, all at new \
@@ -51,11 +51,11 @@ pub fn force(model: &mut Model, dice: &mut Dice) -> Planned {
 }
 
 /// No write is lost, even on a member that was down or is wiped: the last checks have awaited the backup.
-pub fn recover(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (members, survivor) = (model.members.clone(), model.victim(dice));
-    let wipes = one_in(dice, 3) && model.settings.cluster.backups;
+pub fn recover(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (members, survivor) = (model.members.clone(), model.victim(rng));
+    let wipes = one_in(rng, 3) && model.settings.cluster.backups;
     // `init` and `join` have written the addresses to files.
-    let moves = one_in(dice, 3) && !model.settings.is_managed();
+    let moves = one_in(rng, 3) && !model.settings.is_managed();
     model.has_witness = false;
     let text =
         format!("recover on m{survivor} (all wiped: {wipes}, all at new addresses: {moves})");
@@ -96,8 +96,8 @@ pub fn recover(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn clone(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn clone(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("clone the cluster from a copy of m{member}"),
         move |world| {
@@ -131,8 +131,8 @@ fn delete_all(world: &World, through: usize) -> Outcome<i64> {
     Ok(response.header.map_or(0, |header| header.revision))
 }
 
-pub fn restore_backup(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (members, rewinds) = (model.members.clone(), one_in(dice, 2));
+pub fn restore_backup(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (members, rewinds) = (model.members.clone(), one_in(rng, 2));
     model.down = None;
     let point = if rewinds {
         "before a deletion"
@@ -162,8 +162,8 @@ pub fn restore_backup(model: &mut Model, dice: &mut Dice) -> Planned {
     })
 }
 
-pub fn restore_snapshot(model: &mut Model, dice: &mut Dice) -> Planned {
-    let (members, missed) = (model.members.clone(), model.victim(dice));
+pub fn restore_snapshot(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (members, missed) = (model.members.clone(), model.victim(rng));
     step(
         format!("restore a snapshot on all members but m{missed}"),
         move |world| {

@@ -1,13 +1,13 @@
 //! Actions on read replicas. The voters commit a round while the replica is away.
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, step};
 use crate::operator::advice;
 use crate::operator::plan::{Model, pick};
 
-pub fn restart(model: &mut Model, dice: &mut Dice) -> Planned {
-    let replica = pick(dice, &model.settings.replicas());
+pub fn restart(model: &mut Model, rng: &mut Rng) -> Planned {
+    let replica = pick(rng, &model.settings.replicas());
     step(
         format!("kill and start the replica m{replica}"),
         move |world| {
@@ -18,8 +18,8 @@ pub fn restart(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn rejoin(model: &mut Model, dice: &mut Dice) -> Planned {
-    let replica = pick(dice, &model.settings.replicas());
+pub fn rejoin(model: &mut Model, rng: &mut Rng) -> Planned {
+    let replica = pick(rng, &model.settings.replicas());
     step(format!("rejoin the replica m{replica}"), move |world| {
         world.take_down(replica)?;
         advice::rejoin(world, replica, advice::REPLACE)

@@ -1,6 +1,6 @@
 //! Actions on the witness and its store.
 
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 use conformance::witness::Store;
 
 use super::{Planned, step};
@@ -25,9 +25,9 @@ fn witness(world: &World, member: usize, arguments: &[&str]) -> Outcome {
 }
 
 /// Also adds a witness again after a recovery has dropped it. The manual asks for an unused key.
-pub fn replace(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
-    let suffix = dice.roll();
+pub fn replace(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
+    let suffix = rng.next_u64();
     model.has_witness = true;
     step(
         format!("replace the witness through m{member}"),
@@ -42,8 +42,8 @@ pub fn replace(model: &mut Model, dice: &mut Dice) -> Planned {
 }
 
 /// Two members need no store, even to elect a leader.
-pub fn restart_without_store(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.victim(dice);
+pub fn restart_without_store(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
     step(
         format!("pause the witness's store, and restart m{member}"),
         move |world| {

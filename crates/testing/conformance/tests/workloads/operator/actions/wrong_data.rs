@@ -1,7 +1,7 @@
 //! Actions around a member whose data is wrong although its checksums are valid.
 
 use conformance::dns::{Resolved, resolve};
-use conformance::suite::Dice;
+use conformance::suite::Rng;
 
 use super::{Planned, disk, process, step};
 use crate::operator::advice;
@@ -11,8 +11,8 @@ use crate::operator::plan::{Model, one_in, pick};
 use crate::operator::world::{Outcome, World, require, retry};
 
 /// etcd's backend file has no checksums, so a flipped bit in it survives the migration.
-pub fn diverge(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = pick(dice, &model.members);
+pub fn diverge(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = pick(rng, &model.members);
     model.etcd.remove(&member);
     model.diverged = Some(member);
     step(
@@ -46,8 +46,8 @@ fn await_running(world: &World, member: usize) -> Outcome {
 }
 
 /// The diverged member takes it, if there is one.
-pub fn full_backup(model: &mut Model, dice: &mut Dice) -> Planned {
-    let member = model.diverged.unwrap_or_else(|| model.victim(dice));
+pub fn full_backup(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.diverged.unwrap_or_else(|| model.victim(rng));
     let may_wait = model.diverged.is_some() && !model.etcd.is_empty();
     step(
         format!("take a full backup with m{member} as the leader"),
@@ -75,9 +75,9 @@ pub fn full_backup(model: &mut Model, dice: &mut Dice) -> Planned {
     )
 }
 
-pub fn await_verdict(model: &mut Model, dice: &mut Dice) -> Planned {
+pub fn await_verdict(model: &mut Model, rng: &mut Rng) -> Planned {
     let member = model.diverged.take().expect("the precondition");
-    let restarts = one_in(dice, 2);
+    let restarts = one_in(rng, 2);
     let then = if restarts {
         "restart and replace"
     } else {
