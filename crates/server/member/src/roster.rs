@@ -128,3 +128,41 @@ fn check_list(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use config::{Env, Outcome};
+
+    use super::Roster;
+
+    #[test]
+    fn contradictory_options_are_rejected_with_their_remedy() {
+        for (flags, cause) in [
+            (
+                "--kubernetes-statefulset=db --initial-cluster-state=new",
+                "requires --initial-cluster-state=auto",
+            ),
+            ("--kubernetes-statefulset=web", "web-0 to web-63"),
+            ("--kubernetes-statefulset=db", "use the host db-0.SERVICE"),
+            ("--name=db0", "make the entry match --name"),
+        ] {
+            let line = format!(
+                "--name=db-0 --initial-cluster-state=auto \
+                 --initial-cluster=db-0=http://127.0.0.1:2380 \
+                 --initial-advertise-peer-urls=http://127.0.0.1:2380 {flags}"
+            );
+            let args: Vec<_> = line.split(' ').map(String::from).collect();
+            let env = Env {
+                default_host: &|| None,
+                ..Env::without_variables()
+            };
+            let Outcome::Run(config, _) = config::read(&args, &env) else {
+                panic!("{line} does not parse");
+            };
+            let Err((_, why)) = Roster::new(&config, false) else {
+                panic!("{line} is accepted");
+            };
+            assert!(why.contains(cause), "{line}: {why}");
+        }
+    }
+}

@@ -251,12 +251,6 @@ fn contradictory_options_stop_the_start_with_their_remedy() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..1);
     for (flags, remedy) in [
         ("--auto-restore", "requires --backup-url"),
-        (
-            "--kubernetes-statefulset=db --initial-cluster-state=new",
-            "requires --initial-cluster-state=auto",
-        ),
-        ("--kubernetes-statefulset=web", "web-0 to web-63"),
-        ("--kubernetes-statefulset=db", "use the host db-0.SERVICE"),
         ("--name=db0", "make the entry match --name"),
     ] {
         let ended = hosts.run_to_end(0, &Vec::from_iter(flags.split(' ')));
