@@ -33,9 +33,6 @@ pub struct CommandOutput {
     pub err: String,
 }
 
-/// The name that the smoke tests import.
-pub type Answer = CommandOutput;
-
 impl From<Output> for CommandOutput {
     fn from(done: Output) -> Self {
         CommandOutput {

@@ -10,7 +10,7 @@ mod proxies;
 mod recovery;
 
 use conformance::cluster::{Cluster, Parameters, Plan};
-use conformance::ctl::Answer;
+use conformance::ctl::CommandOutput;
 
 // A fixed number bounds the open files, whatever the number of cores.
 conformance::test_threads!(4);
@@ -34,7 +34,7 @@ fn assert_has(text: &str, part: &str) {
 
 /// The output of a command that must have succeeded.
 #[track_caller]
-fn ok(answer: Answer) -> String {
+fn ok(answer: CommandOutput) -> String {
     assert_eq!(answer.code, 0, "{answer:?}");
     answer.out
 }
