@@ -218,7 +218,7 @@ pub async fn core_async<T>(work: impl Future<Output = T>) -> T {
 
 /// Installs the panic hook of the program. Outside of a boundary it acts like `panic = "abort"`.
 pub fn abort_on_other_panics() {
-    if let Some(dir) = std::env::var_os(FAILPOINTS_VARIABLE) {
+    if let Some(dir) = std::env::var_os(FAILPOINTS_VARIABLE).filter(|dir| !dir.is_empty()) {
         let _ = FAILPOINTS.set(dir.into());
     }
     let print = panic::take_hook();
