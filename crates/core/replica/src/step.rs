@@ -313,6 +313,7 @@ impl Replica {
             Input::Peer(message) if self.is_doubtful(&message) => self.ask_past(now, effects),
             Input::Peer(message) if self.must_wait(&message) => self.keep_forwarded(now, message),
             Input::Peer(message) if self.must_drop(&message) => {}
+            Input::Peer(message) if self.core.is_from_rival_leader(&message) => {}
             Input::Peer(message) => self.receive(&message, effects),
             Input::PeerUnreachable(peer) => self.core.report_unreachable(peer.0),
             Input::PeerGone(peer) => self.core.report_gone(peer.0),
@@ -332,6 +333,9 @@ impl Replica {
             Input::SnapshotSent { to, is_sent } => self.snapshot_sent(to.0, is_sent),
             Input::SnapshotReceived(message) if self.is_doubtful(&message) => {
                 self.ask_past(now, effects);
+                effects.push(Effect::DropSnapshot);
+            }
+            Input::SnapshotReceived(message) if self.core.is_from_rival_leader(&message) => {
                 effects.push(Effect::DropSnapshot);
             }
             Input::SnapshotReceived(message) => {

@@ -55,7 +55,11 @@ mod hunt {
     fn expected(defect: Defect) -> &'static [&'static str] {
         match defect {
             Defect::AnswerBeforeSync => &["something committed was lost"],
-            Defect::PromiseBeforeSync => &["something committed was lost", "both lead term"],
+            Defect::PromiseBeforeSync => &[
+                "something committed was lost",
+                "both lead term",
+                "does not have its committed entry",
+            ],
             // The log notices that it has lost something that it took for durable.
             Defect::FailedSyncForgotten | Defect::UnsyncedTailTrusted | Defect::LostTailTrusted => {
                 &["something committed was lost", "checksum mismatch"]

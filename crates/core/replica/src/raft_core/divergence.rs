@@ -28,6 +28,19 @@ pub(super) struct Divergence {
 }
 
 impl RaftCore {
+    /// Whether the sender is a second leader of this term. A member stays with the leader that it
+    /// knows, so the one without a majority steps down, and then finds its conflict as a follower.
+    pub fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
+        use raftpb::MessageType as T;
+        let raft = &self.node.raft;
+        matches!(
+            message.r#type(),
+            T::MsgApp | T::MsgHeartbeat | T::MsgSnap | T::MsgTimeoutNow
+        ) && message.term() == raft.term
+            && self.has_leader()
+            && message.from() != raft.leader_id
+    }
+
     /// The index of an entry of this member that the sender, a current leader, provably lacks.
     pub fn conflict_with(&self, message: &raftpb::Message) -> Option<u64> {
         let raft = &self.node.raft;

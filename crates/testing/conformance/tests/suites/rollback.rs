@@ -54,8 +54,8 @@ fn roll_back(cluster: &mut Cluster, survivor: usize) {
         cluster.start(member).expect("it starts");
     }
     put(cluster, "new");
-    // An unplanned election may have given the survivor a term with which it would lead.
-    while survivor > 1 && term(cluster, 0) <= survivor_term {
+    // With a higher term, the survivor would lead.
+    while survivor > 1 && term(cluster, 0) < survivor_term {
         let leader = admin::status(cluster.address(0)).expect("a status").leader;
         let leader = usize::from(leader != cluster.id_by(0, 0).expect("an ID"));
         cluster.kill(leader);
@@ -82,9 +82,9 @@ fn voter_and_replica() -> Cluster {
     Plan::with(parameters).start().expect("a cluster")
 }
 
-#[test]
-fn a_voter_stops_when_the_other_two_were_rolled_back() {
-    let mut cluster = Plan::with(Parameters::plain(3)).start().expect("a cluster");
+fn three_with_copies_of_two() -> Cluster {
+    let cluster = Plan::with(Parameters::plain(3)).start().expect("a cluster");
+    cluster.lead(0).expect("a transfer");
     for member in 0..2 {
         put(&cluster, "kept");
         assert_reads(&cluster, member, "kept");
@@ -92,7 +92,12 @@ fn a_voter_stops_when_the_other_two_were_rolled_back() {
     for member in 0..2 {
         copy_while_paused(&cluster, member);
     }
-    roll_back(&mut cluster, 2);
+    cluster
+}
+
+#[test]
+fn a_voter_stops_when_the_other_two_were_rolled_back() {
+    roll_back(&mut three_with_copies_of_two(), 2);
 }
 
 #[test]
@@ -109,4 +114,12 @@ fn a_read_replica_stops_when_its_voter_uses_a_term_twice() {
     copy(&cluster, 0);
     cluster.start_again(0).expect("it serves");
     roll_back(&mut cluster, 1);
+}
+
+/// The other two elect a leader of their own in the survivor's term.
+#[test]
+fn a_leader_stops_when_the_other_two_were_rolled_back_to_before_its_election() {
+    let mut cluster = three_with_copies_of_two();
+    cluster.lead(2).expect("a transfer");
+    roll_back(&mut cluster, 2);
 }

@@ -49,7 +49,7 @@ impl World {
         }
         future.commit(LOST_ENTRIES);
         let old_term = self.term();
-        let Some(mut survivor) = future.take_survivor(may_reuse_term) else {
+        let Some(mut survivor) = future.take_survivor() else {
             return self.fail(format!("before the rollback: {:?}", future.failure));
         };
         let survivor_term = survivor.life.status.term;
@@ -109,10 +109,8 @@ impl World {
     }
 
     /// Takes a process that is up to date and between two jobs.
-    fn take_survivor(&mut self, must_follow: bool) -> Option<Survivor> {
+    fn take_survivor(&mut self) -> Option<Survivor> {
         let member = self.rng.faults.below(self.machines.len() as u64) as usize;
-        let is_excluded = must_follow && self.leader() == Some(member);
-        let member = (member + usize::from(is_excluded)) % self.machines.len();
         let wanted = self.ledger.index_last();
         let is_ready = |life: &Life| life.replica.is_idle() && life.status.applied >= wanted;
         let is_busy = |world: &World| !world.machines[member].life.as_ref().is_some_and(is_ready);
