@@ -42,7 +42,9 @@ impl Scene {
 
     fn founded(ours: &Program, program: &Program, count: usize) -> Scene {
         let mut scene = Scene::new(ours, Cluster::unstarted(program, count));
-        scene.cluster.bootstrap(&["--bcrypt-cost=4"]);
+        // On a busy machine, the default cost takes longer than a login may. etcd 3.3 lacks the flag.
+        let cost = std::ptr::eq(ours, program).then_some("--bcrypt-cost=4");
+        scene.cluster.bootstrap(cost.as_slice());
         scene.cluster.etcdctl(0, "put before loss");
         scene.wait_published();
         scene
