@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster::Voters;
 use state::KvHash;
 
 use crate::MemberId;
@@ -127,8 +128,10 @@ fn compare_values<V: Ord>(
             Compared::Incomplete
         };
     }
-    let quorum = all / 2 + 1;
-    let majority = by_hash.values().find(|members| members.len() >= quorum);
+
+    let majority = by_hash
+        .values()
+        .find(|members| Voters::new(all, members.len()).has_data_majority());
     let Some(majority) = majority.cloned() else {
         return Compared::Different(vec![ANY_MEMBER]);
     };

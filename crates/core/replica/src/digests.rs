@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster::Voters;
 use proto::etcdserverpb::V2RenumberRequest;
 use state::digest::Digest;
 use state::v2;
@@ -149,7 +150,10 @@ fn vote<V: Ord>(
         *votes.entry(value).or_default() += 1;
     }
     let own = value(&all[0]);
-    if let Some((right, _)) = votes.iter().find(|(_, n)| 2 * **n > voters().count()) {
+    if let Some((right, _)) = votes
+        .iter()
+        .find(|(_, n)| Voters::new(voters().count(), **n).has_data_majority())
+    {
         let is_wrong = |one: &&Participant| value(one).is_some_and(|value| value != *right);
         let agreement = match own {
             Some(own) if own == *right => Agreement::Agrees,

@@ -18,23 +18,14 @@
 //! a leader. Its name does not show this, because founders know each other's names from the start.
 //! Decision 0010 lists the cases that this can't detect.
 
+use cluster::Voters;
 use proto::raftpb::{Message, MessageType};
 use state::membership::Member;
 use storage::fault::{Fault, FaultKind};
 
 use crate::MemberId;
 
-/// Knowledge of the other members about a member with an empty log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PriorMembership {
-    /// It is new.
-    Nothing,
-    /// It has started before, so its log is lost.
-    Started,
-    /// Too few members answered.
-    #[default]
-    Unknown,
-}
+pub use cluster::startup::PriorMembership;
 
 /// Judges by the member lists of other members (etcd's `GET /members` on the peer port), each with
 /// the id of the member that sent it.
@@ -59,9 +50,7 @@ pub fn judge(me: MemberId, answers: &[(MemberId, Vec<Member>)]) -> PriorMembersh
         voters_max = voters_max.max(1 + others.clone().count());
         voters_that_answer += others.filter(|voter| voter.id == from.0).count();
     }
-    // Others outside of a quorum, and one more.
-    let needed = voters_max - voters_max / 2;
-    if needed > 0 && voters_that_answer >= needed {
+    if Voters::new(voters_max, voters_that_answer).intersects_every_majority() {
         PriorMembership::Nothing
     } else {
         PriorMembership::Unknown

@@ -10,6 +10,7 @@
 //! `mayPromote`), `server/etcdserver/api/membership/cluster.go` (`IsReadyTo…`), and for a cluster
 //! with a member down PR 21667.
 
+use cluster::Voters;
 use proto::error::{self, RpcError};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use state::membership::{ChangeContext, Member, Membership};
@@ -56,8 +57,9 @@ pub fn may_change(
             if id != me.0 && link(id) == Link::Down {
                 return Ok(());
             }
-            let needed = 1 + voters.len().saturating_sub(1) / 2;
-            healthy_if(healthy.saturating_sub(1) >= needed)
+            healthy_if(
+                Voters::new(voters.len().saturating_sub(1), healthy.saturating_sub(1)).has_quorum(),
+            )
         }
         ConfChangeType::ConfChangeAddNode if is_promotion(change) => {
             // The learner counts as started: otherwise it could not have caught up.
@@ -72,7 +74,7 @@ pub fn may_change(
                 enough_started(started, count + 1)?;
             }
             // The new member counts as down. A single member may always grow.
-            healthy_if(count == 1 || healthy >= quorum(count + 1))
+            healthy_if(count == 1 || Voters::new(count + 1, healthy).has_quorum())
         }
     }
 }
@@ -96,12 +98,8 @@ fn counts<'a>(members: impl Iterator<Item = &'a Member>) -> (usize, usize) {
     })
 }
 
-fn quorum(members: usize) -> usize {
-    members / 2 + 1
-}
-
 fn enough_started(started: usize, members: usize) -> Result<(), &'static RpcError> {
-    if started >= quorum(members) {
+    if Voters::new(members, started).has_quorum() {
         Ok(())
     } else {
         Err(&error::NOT_ENOUGH_STARTED_MEMBERS)

@@ -2,12 +2,11 @@
 
 use std::fmt;
 
+use cluster::identity;
 use proto::raftpb::Entry;
 
 /// The format version, which prefixes each timeline's directory name.
 pub(crate) const VERSION: u64 = 1;
-/// Bits 8 to 31 of a recovered cluster's ID.
-const SUCCESSOR: u64 = 0x72_6563;
 
 /// One history of one cluster, stored in its own directory of the repository. Two leaders that
 /// start a timeline concurrently choose the same one.
@@ -31,13 +30,13 @@ impl Timeline {
     /// a [`Timeline::restored_cluster_id`] that can be distinguished from a trial restore.
     #[must_use]
     pub fn successor(&self, nonce: u8) -> u64 {
-        u64::from(self.sum()) << 32 | SUCCESSOR << 8 | u64::from(nonce)
+        u64::from(self.sum()) << 32 | identity::RECOVERED << 8 | u64::from(nonce)
     }
 
     /// Whether the ID is a [`Timeline::successor`] of any timeline.
     #[must_use]
     pub fn is_successor(cluster_id: u64) -> bool {
-        cluster_id >> 8 & 0xff_ffff == SUCCESSOR
+        identity::is_recovered(cluster_id)
     }
 
     /// Whether the cluster of `later` was recovered from this timeline's cluster.
@@ -53,7 +52,7 @@ impl Timeline {
     }
 
     fn sum(&self) -> u32 {
-        crc32c::crc32c(self.to_string().as_bytes())
+        identity::id_prefix(self.number, self.cluster_id)
     }
 
     /// Reads the name of a timeline's directory.

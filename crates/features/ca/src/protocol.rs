@@ -32,11 +32,17 @@ pub struct JoinRequest {
     pub peer_url: String,
     /// False: run the checks, and change nothing.
     pub commit: bool,
+    /// The name or ID of a lost member to remove.
+    #[serde(default)]
+    pub replace: Option<String>,
+    /// False for a read replica, and from earlier releases, which check the limit of voters themselves.
+    #[serde(default)]
+    pub will_vote: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct JoinResponse {
-    /// Without the one that joins.
+    /// Without the one that joins, and the one that it replaces.
     pub members: Vec<Listed>,
     pub member_id: u64,
     /// Of members' certificates.
@@ -60,6 +66,13 @@ pub struct Listed {
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
+}
+
+impl Listed {
+    /// Whether `text` is its name or its hexadecimal ID.
+    pub fn is_called(&self, text: &str) -> bool {
+        !text.is_empty() && self.name == text || format!("{:x}", self.id) == text
+    }
 }
 
 /// A member's response to another member's [`Version`].

@@ -116,6 +116,8 @@ pub struct Admission {
     /// To be stored before the member is added. `None`: it is stored.
     pub claim: Option<Record>,
     pub is_added: bool,
+    /// The member to remove first.
+    pub replaces: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,10 +133,11 @@ pub enum Refusal {
     #[error("member {0:x} already has this name; choose another with --name")]
     NameTaken(u64),
     #[error(
-        "member {0:x} already has this address. If this machine replaces it, first run \
-         `etcdctl member remove {0:x}` on a member"
+        "member {0:x} already has this address. If this machine replaces it, add --replace {0:x}"
     )]
     AddressTaken(u64),
+    #[error("no member is named {0:?}; see `quorate status`. If it was removed, omit --replace")]
+    NoSuchMember(String),
 }
 
 const NEW: &str = "Run `quorate token create` on a member for a new one";
@@ -251,6 +254,7 @@ impl Registry {
                 member_id,
                 claim: None,
                 is_added: true,
+                replaces: None,
             };
             return is_repeated.then_some(repeated).ok_or(Refusal::Used);
         }
@@ -262,7 +266,13 @@ impl Registry {
             return Err(Refusal::Expired);
         }
         check_name(&request.name).map_err(Refusal::Invalid)?;
-        self.check_unique(request, members)?;
+        let replaces = match &request.replace {
+            Some(name) => replaced(members, name, is_stored)?,
+            None => None,
+        };
+        let mut others = members.to_vec();
+        others.retain(|member| Some(member.id) != replaces);
+        self.check_unique(request, &others)?;
         let (name, peer_url) = (request.name.clone(), request.peer_url.clone());
         let fact = Fact::Claim {
             hash,
@@ -278,6 +288,7 @@ impl Registry {
             member_id,
             claim,
             is_added: false,
+            replaces,
         })
     }
 
@@ -297,12 +308,30 @@ impl Registry {
     }
 }
 
+/// `is_repeated`: an earlier request may have removed the member.
+fn replaced(members: &[Listed], name: &str, is_repeated: bool) -> Result<Option<u64>, Refusal> {
+    let named: Vec<_> = members
+        .iter()
+        .filter(|member| member.is_called(name))
+        .collect();
+    match named[..] {
+        [member] => Ok(Some(member.id)),
+        [] if is_repeated => Ok(None),
+        [] => Err(Refusal::NoSuchMember(name.to_owned())),
+        _ => Err(Refusal::Invalid(format!(
+            "several members are named {name:?}; pass an ID to --replace"
+        ))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn request(secret: &str, machine: &str) -> JoinRequest {
         JoinRequest {
+            replace: None,
+            will_vote: true,
             secret: secret.into(),
             claim: machine.into(),
             name: machine.into(),

@@ -35,18 +35,31 @@ the member as a learner, and promotes it when it has caught up. `-` reads the to
 input, which keeps it out of the process list.
 
 The same command restarts the member or completes an interrupted run. Once `etcd.conf` is written,
-the token may be omitted.",
+the token may be omitted. A member that has lost its data, but not its keys, rejoins by itself.",
     flags: || {
         let own = vec![
             flags::rest(),
             flags::text("token-file", "read the token from this file"),
             flags::switch("read-replica", "serve clients, but never become a voter"),
+            flags::text("replace", "remove this lost member, and take its place")
+                .value_name("NAME"),
+            flags::switch("move", "give the existing member a new --address"),
+            flags::switch(
+                "set-aside",
+                "move the existing member's data to aside.N, and copy the cluster's",
+            ),
+            crate::rejoin::target::discard_flag(),
         ];
         [setup::flags(), own].concat()
     },
     usage_status: 2,
     examples: &[
         ("Set up etcd.service", "quorate join TOKEN"),
+        ("Replace a lost machine", "quorate join TOKEN --replace m2"),
+        (
+            "Change this member's address",
+            "quorate join --move --address 10.0.0.9",
+        ),
         (
             "Run a second member on the same machine",
             "quorate join --token-file token.txt --dir m2 --address 127.0.0.2",
@@ -60,12 +73,20 @@ the token may be omitted.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let token = given_token(call)?;
+    let is_change = call.given.is_on("move") || call.given.is_on("set-aside");
+    if call.given.is_on("move") && call.given.is_on("set-aside") || is_change && token.is_some() {
+        return Err(CommandError::from(
+            "pass only one of a token, --move and --set-aside".to_owned(),
+        )
+        .with_code(ROW.usage_status));
+    }
     let installation = Installation::open(call.given.get_one("dir"))?;
     let (config, state) = match (installation.existing(token.is_some())?, token) {
         (Some((_, state)), Some(token)) if state.token != Some(fingerprint(&token.secret)) => {
             return Err(format!(
                 "{} already describes a member, which was not created with this token. To start it, \
-                 run `quorate join{flag}` without a token. To join again, first run \
+                 run `quorate join{flag}` without a token. To replace its data by the cluster's, add \
+                 --set-aside. To join another cluster, first run \
                  `quorate leave{flag}`, or, if it was removed, move the contents of {} away",
                 installation.conf.display(),
                 installation.dir.0.display(),
@@ -73,6 +94,24 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
             )
             .into());
         }
+        (None, _) if is_change => {
+            return Err(format!(
+                "{} describes no member; check --dir",
+                installation.conf.display()
+            )
+            .into());
+        }
+        (Some(_), None) if !call.given.text("replace").is_empty() => {
+            return Err(
+                "--replace needs a token, and a machine that is not a member"
+                    .to_owned()
+                    .into(),
+            );
+        }
+        (Some((config, state)), _) if call.given.is_on("move") => (
+            setup::change::change_address(call.given, &installation, &config)?,
+            state,
+        ),
         (Some((config, state)), _) => {
             setup::check_unchanged(call.given, &installation, &config)?;
             if call.given.is_on("read-replica") && !config.raft.read_replica {
@@ -82,6 +121,9 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
                     installation.flag()
                 )
                 .into());
+            }
+            if call.given.is_on("set-aside") {
+                setup::change::set_aside(call.given, &installation, &config)?;
             }
             (config, state)
         }
@@ -137,6 +179,15 @@ async fn enroll(
     if call.given.is_on("read-replica") {
         draft.set_read_replica();
     }
+    let replace = Some(call.given.text("replace").trim()).filter(|name| !name.is_empty());
+    // A default name is the old address, and an ID is no name.
+    let is_chosen = |name: &&str| {
+        !name.contains(['.', ':']) && (name.len() < 12 || u64::from_str_radix(name, 16).is_err())
+    };
+    if let (Some(name), "") = (replace.filter(is_chosen), call.given.text("name")) {
+        ca::protocol::check_name(name).map_err(|why| format!("--replace: {why}"))?;
+        draft.name = name.to_owned();
+    }
     installation.check_empty(&draft.config(installation)?, false)?;
     let hash = Some(fingerprint(&token.secret));
     let earlier = installation
@@ -153,13 +204,15 @@ async fn enroll(
         name: draft.name.clone(),
         peer_url: draft.address.peer_url(),
         commit: false,
+        replace: replace.map(str::to_owned),
+        will_vote: !draft.config(installation)?.raft.read_replica,
     };
     let listener = TcpListener::bind(draft.address.peer).await;
     let listener =
         listener.map_err(|why| format!("cannot listen on {}: {why}", draft.address.peer))?;
-    let votes = !draft.config(installation)?.raft.read_replica;
+
     let admitted = tokio::select! {
-        admitted = negotiate(&contact, request, votes) => admitted?,
+        admitted = negotiate(&contact, request) => admitted?,
         never = greet(listener, fingerprint(&state.claim)) => never,
     };
     eprintln!(
@@ -201,11 +254,7 @@ async fn greet(listener: TcpListener, greeting: String) -> ! {
     }
 }
 
-async fn negotiate(
-    contact: &Contact,
-    check: JoinRequest,
-    votes: bool,
-) -> Result<JoinResponse, String> {
+async fn negotiate(contact: &Contact, check: JoinRequest) -> Result<JoinResponse, String> {
     let check_all = async |listed: &JoinResponse| {
         for voter in listed.members.iter().filter(|member| !member.is_learner) {
             let url = voter.peer_urls.first().ok_or("a member has no peer URL")?;
@@ -214,8 +263,17 @@ async fn negotiate(
         Ok::<_, String>(())
     };
     let listed = ask(contact, &contact.url, &check).await?;
+    if let Some(name) = &check.replace
+        && let Some(old) = listed.members.iter().find(|member| member.is_called(name))
+    {
+        return Err(format!(
+            "the cluster runs an earlier release; run `etcdctl member remove {:x}`, and omit --replace",
+            old.id
+        ));
+    }
     let voters = listed.members.iter().filter(|member| !member.is_learner);
-    if votes && listed.has_witness && voters.count() > 1 {
+    // An earlier release leaves this check to the joining machine.
+    if check.will_vote && listed.has_witness && voters.count() > 1 {
         return Err(format!(
             "{}. To replace a lost member, run `etcdctl member remove ID` instead",
             state::membership::WITNESS_FORBIDS_THIRD.text

@@ -8,11 +8,13 @@
 
 use std::time::{Duration, Instant};
 
+use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
 use ctl::quorum::Listing;
 use lifecycle::aside::{self, Reserved};
-use lifecycle::recover::{Local, PeerPositions};
-use proto::etcdserverpb::Member;
+use lifecycle::recover::Local;
+use member::intent::Intent;
+use member::peer::client::survey::urls_of;
 
 use crate::rejoin::cluster::{self, Arguments};
 use crate::rejoin::local::LocalMember;
@@ -41,7 +43,9 @@ If the command is interrupted, run it again.
 It reads the member's options as `quorate rejoin` does.",
     flags: || {
         let flags = cluster::flags().into_iter();
-        flags.filter(|flag| flag.get_id() != "set-aside").collect()
+        flags
+            .filter(|flag| !["set-aside", "discard-recovery"].contains(&flag.get_id().as_str()))
+            .collect()
     },
     usage_status: 2,
     syntax: Syntax::WithServerOptions,
@@ -128,18 +132,18 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
     }
     let (mut cluster, listing) = connect_to(arguments, config, &endpoints)?;
     let own = identify(local_member, &found, &listing, &positions)?;
-    let remaining = Remaining::ask(&peers, &listing, own);
+    let remaining = Remaining::ask(&peers, &listing, own)?;
     match own {
         Some(own) => {
-            remaining.check()?;
             let is_voter = listing.member(own).is_some_and(|own| !own.is_learner);
-            if is_voter && remaining.has_witness {
+            if is_voter && remaining.witness.is_some() {
                 return Err(format!(
                     "the remaining member would depend on the witness; first run `quorate witness \
                      remove` while both members are running. If this one cannot run, first run \
                      `etcdctl member remove {own:x}` on the other"
                 ));
             }
+            remaining.check()?;
             if let Some(leader) = cluster.transfer_leadership(own, &remaining.running)? {
                 say!("Transferred the leadership to member {leader:x}.");
             }
@@ -162,7 +166,7 @@ fn identify(
     local_member: &LocalMember,
     found: &Found,
     listing: &Listing,
-    positions: &PeerPositions,
+    positions: &Survey,
 ) -> Result<Option<u64>, String> {
     let dir = local_member.config.data_dir.display();
     let own = match (found.identity, own_member(&local_member.config, listing)?) {
@@ -223,6 +227,12 @@ fn retire(local_member: &LocalMember) -> Result<(), String> {
             }
             std::thread::sleep(PAUSE);
         }
+        if config.bootstrap.auto.is_enabled {
+            let _lock = Reserved::new(config)?;
+            Intent::Leave
+                .store(&config.data_dir)
+                .map_err(|why| why.to_string())?;
+        }
         if steps::inspect(config)?.has_data {
             for dir in Reserved::new(config)?.set_aside()? {
                 say!("Moved its data to {}.", dir.display());
@@ -235,41 +245,36 @@ fn retire(local_member: &LocalMember) -> Result<(), String> {
 /// The voters other than this member.
 struct Remaining {
     voters: usize,
-    /// The IDs of those that respond.
+    /// The IDs of those that can acknowledge entries.
     running: Vec<u64>,
-    has_witness: bool,
+    witness: Option<bool>,
 }
 
 impl Remaining {
-    fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Remaining {
-        let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != own);
-        let mut has_witness = false;
-        let responds = |member: &&Member| {
-            let mut replies = peers.ask(&member.peer_ur_ls).into_iter().flatten();
-            let reply = replies.find(|reply| reply.id == listing.cluster_id);
-            has_witness |= reply.as_ref().and_then(|it| it.log?.witness).is_some();
-            reply.is_some()
-        };
-        Remaining {
-            voters: voters.clone().count(),
-            running: voters.filter(responds).map(|member| member.id).collect(),
-            has_witness,
-        }
+    fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Result<Remaining, String> {
+        let mut voters = cluster::members_of(listing);
+        voters.retain(|member| !member.is_learner && Some(member.id) != own);
+        let survey = peers.ask(&urls_of(&voters))?;
+        let running = voters
+            .iter()
+            .filter(|voter| survey.can_acknowledge(listing.cluster_id, voter));
+        Ok(Remaining {
+            voters: voters.len(),
+            running: running.map(|voter| voter.id).collect(),
+            witness: survey.witness(listing.cluster_id),
+        })
     }
 
-    fn quorum(&self) -> usize {
-        match self.has_witness {
-            true => 1,
-            false => self.voters / 2 + 1,
-        }
+    fn count(&self) -> Voters {
+        Voters::new(self.voters, self.running.len()).with_witness(self.witness)
     }
 
     fn check(&self) -> Result<(), String> {
         match (self.voters, self.running.len()) {
             (0, _) => Err(LAST_VOTER.into()),
-            (voters, running) if running < self.quorum() => Err(format!(
+            (voters, running) if !self.count().has_quorum() => Err(format!(
                 "the remaining members would have no quorum: {running} of {voters} voters \
-                 running. Start or remove the members that are down first"
+                 running with a working disk. Start, repair or remove the others first"
             )),
             _ => Ok(()),
         }
@@ -283,7 +288,7 @@ impl Remaining {
         };
         let (voters, spare) = (
             count(self.voters, "voter"),
-            self.running.len() - self.quorum(),
+            self.count().failures_tolerated(),
         );
         match self.voters - self.running.len() {
             0 => format!(

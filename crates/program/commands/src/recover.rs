@@ -20,13 +20,12 @@ use backup::Timeline;
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, repeated, switch, text, unsigned};
 use cli::{CommandError, harmless, say, show};
+use cluster::Survey;
 use config::Config;
 use ctl::restore::BOOTSTRAP_TERM;
 use lifecycle::aside::Reserved;
 use lifecycle::recover::plan::{self, Choice, Facts, Refusal};
-use lifecycle::recover::{
-    Local, PeerPositions, Swap, WitnessCheck, is_prepared, migrate_from_etcd,
-};
+use lifecycle::recover::{Local, Swap, WitnessCheck, is_prepared, migrate_from_etcd};
 use state::membership::{Member, Witness};
 
 use crate::backup::restore::BUMP_MAX;
@@ -237,7 +236,7 @@ impl Recovery<'_> {
             is_running: found.is_in_use && !is_locked,
             own_urls: texts(&config.urls.advertise_peer),
             members,
-            positions: PeerPositions::default(),
+            positions: Survey::default(),
             ignores_local: self.given.is_on("from-backup"),
         };
         let limit = Duration::from_millis(LEADER_TIMEOUTS * config.raft.election_ms.max(1_000));

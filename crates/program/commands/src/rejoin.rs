@@ -4,7 +4,7 @@
 //!   check --> remove --> set the data aside --> add as a learner --> run it --> promote --> stop
 //! ```
 //!
-//! The command keeps no notes. [`plan::choose`] finds the next step from the cluster's list and the
+//!  [`plan::choose`] finds the next step from the cluster's list and the
 //! directory, so a run may end anywhere.
 //!
 //! No step costs the quorum. The removal and the addition follow a linearizable read that the other
@@ -15,23 +15,29 @@ pub(crate) mod cluster;
 pub(crate) mod local;
 pub(crate) mod plan;
 pub(crate) mod steps;
+pub(crate) mod target;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ::cluster::Voters;
+use ::cluster::admission::Capacity;
+use ::cluster::identity::Process;
 use cli::{CommandError, say};
 use client::{TlsOptions, Url};
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::aside::Reserved;
+use member::intent::Intent;
 use proto::etcdserverpb::Member;
 
 use crate::table::{Action, Invocation, Row, Syntax};
-use cluster::{Arguments, Cluster, NoListing};
+use cluster::{Arguments, Cluster, NoListing, members_of};
 use local::LocalMember;
 use plan::Step;
 use steps::{Found, Peers};
+use target::Surroundings;
 
 /// The member has caught up, and is still a learner.
 const EXIT_LEARNER: u8 = 3;
@@ -98,13 +104,64 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
     }
     let found = local_member.as_user(|| steps::inspect(config))?;
     let peers = local_member.as_user(|| Peers::new(config))?;
-    let (cluster, listing) = connect(arguments, config, &peers)?;
+    let surroundings = local_member.as_user(|| Surroundings::survey(config, &found, &peers))?;
+    let (cluster, listing) = connect(arguments, config, &surroundings)?;
     let own_urls = texts(&config.urls.advertise_peer);
-    let answers = peers.ask(&own_urls).iter().any(Result::is_ok);
-    let mut relaxed = config.clone();
-    let exempt = exempt_learners(&peers, &listing, &own_urls);
-    relaxed.raft.learners_max = config.raft.learners_max.saturating_add_unsigned(exempt);
-    let step = plan::choose(&relaxed, &found, answers, &listing, arguments.sets_aside)?;
+    let answers = surroundings
+        .survey
+        .clusters()
+        .any(|(url, _)| own_urls.contains(url));
+    let survey = peers.ask(&peer_urls(
+        listing
+            .members
+            .iter()
+            .filter(|m| !m.is_learner && m.peer_ur_ls != own_urls),
+    ))?;
+    let mut voters = survey.members_of(listing.cluster_id);
+    // The read replicas that no voter counts. They report only their number.
+    let exempt = voters
+        .clone()
+        .map(|voter| voter.log.map_or(0, |log| log.exempt_learners))
+        .min()
+        .unwrap_or(0);
+    let target = voters.next().map_or(
+        Process {
+            cluster_id: listing.cluster_id,
+            ..Process::default()
+        },
+        |voter| voter.process(),
+    );
+    surroundings.check(&target, arguments.discards_recovery)?;
+    if let Some(own) = found.identity.and_then(|own| listing.member(own.member_id))
+        && found.is_in_use
+        && !own.is_learner
+        && Intent::Join.is_stored(&config.data_dir)
+    {
+        local_member.as_user(|| {
+            Intent::Join.clear(&config.data_dir);
+            Ok(())
+        })?;
+        say!(
+            "Promoted member {:x}: it requested that when it started.",
+            own.id
+        );
+        return Ok(0);
+    }
+    let capacity = Capacity {
+        members: &members_of(&listing),
+        has_witness: survey.witness(listing.cluster_id).is_some(),
+        learners_max: usize::try_from(config.raft.learners_max.saturating_add_unsigned(exempt))
+            .unwrap_or(0),
+        exempt: &[],
+    };
+    let step = plan::choose(
+        config,
+        &found,
+        answers,
+        &listing,
+        capacity,
+        arguments.sets_aside,
+    )?;
     let mut work = Work {
         local_member,
         peers,
@@ -134,33 +191,19 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
     work.catch_up(id, &listing)
 }
 
-/// The number of read replicas that no responding voter counts toward `--max-learners`.
-fn exempt_learners(peers: &Peers, listing: &Listing, own_urls: &[String]) -> u64 {
-    let others = listing.members.iter().filter(|m| m.peer_ur_ls != own_urls);
-    if !others.clone().any(|member| member.is_learner) {
-        return 0;
-    }
-    let lists = peers.ask(&peer_urls(others.filter(|member| !member.is_learner)));
-    let reports = lists.into_iter().flatten().map(|list| list.log);
-    let counts = reports.map(|log| log.map_or(0, |log| log.exempt_learners));
-    counts.min().unwrap_or(0)
-}
-
 /// Finds the other members, and checks that they have a quorum.
 pub(crate) fn connect(
     arguments: &Arguments,
     config: &Config,
-    peers: &Peers,
+    surroundings: &Surroundings,
 ) -> Result<(Cluster, Listing), String> {
     let own = &config.urls.advertise_peer;
-    let named = config.bootstrap.initial_cluster.values().flatten();
-    let named: Vec<_> = named.filter(|url| !own.contains(url)).cloned().collect();
-    let (known, silent): (Vec<_>, Vec<_>) =
-        (peers.ask(&texts(&named)).into_iter()).partition(Result::is_ok);
-    let known: Vec<_> = known.into_iter().flatten().collect();
+    let known = surroundings.targets(&texts(own));
     let mut endpoints = arguments.endpoints.clone();
     if endpoints.is_empty() && known.is_empty() {
-        let silent: Vec<_> = silent.into_iter().filter_map(Result::err).collect();
+        let mut others = surroundings.survey.clone();
+        others.0.retain(|url, _| !texts(own).contains(url));
+        let silent = others.failures();
         let why = match silent.is_empty() {
             true => "--initial-cluster names no other member".to_owned(),
             false => format!(
@@ -280,6 +323,11 @@ impl Work<'_> {
         if (now.has_data, now.identity) != (found.has_data, found.identity) {
             return Err("another process has changed the data directory; run this again".into());
         }
+        local_member.as_user(|| {
+            Intent::Join
+                .store(&config.data_dir)
+                .map_err(|why| why.to_string())
+        })?;
         if let Some(old) = old {
             let removed = self.cluster.remove(old);
             removed.map_err(|why| format!("member {old:x} was not removed: {why}"))?;
@@ -311,9 +359,9 @@ impl Work<'_> {
     /// Finds before the first change what would keep the new member from starting.
     fn check_start(&self, old: Option<u64>, listing: &Listing) -> Result<(), String> {
         let urls = peer_urls(listing.members.iter().filter(|m| Some(m.id) != old));
-        let answers = self.peers.ask(&urls);
-        if !answers.iter().any(Result::is_ok) {
-            let why: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
+        let survey = self.peers.ask(&urls)?;
+        if survey.clusters().next().is_none() {
+            let why = survey.failures();
             return Err(format!(
                 "no other member responds at its peer URL ({}). If a member's address has changed, run \
                  `etcdctl member update ID --peer-urls=URL` for it; otherwise check the network, and \
@@ -321,12 +369,7 @@ impl Work<'_> {
                 why.join("; ")
             ));
         }
-        let voters = (listing.members.iter()).filter(|m| !m.is_learner && Some(m.id) != old);
-        let mut reports = answers.iter().flatten().filter_map(|list| list.log);
-        let is_third = voters.count() > 1 && !self.local_member.config.raft.read_replica;
-        if is_third && reports.any(|log| log.witness.is_some()) {
-            return Err(state::membership::WITNESS_FORBIDS_THIRD.text.to_owned());
-        }
+
         if let Some((url, version)) = self.peers.old_etcd(&urls) {
             return Err(format!(
                 "the member at {url} is etcd {version}, and its cluster does not support learners; replace \
@@ -352,14 +395,13 @@ impl Work<'_> {
         let urls = peer_urls(listing.members.iter().filter(|member| member.id != id));
         let deadline = Instant::now() + SPREAD_TIMEOUT;
         loop {
-            let answers = self.peers.ask(&urls);
-            let mut lists = answers.iter().zip(&urls);
-            let behind = lists.find(|(answer, _)| {
-                (answer.as_ref()).is_ok_and(|list| list.members.iter().all(|m| m.id != id))
+            let survey = self.peers.ask(&urls)?;
+            let behind = survey.clusters().find(|(_, list)| {
+                list.id == listing.cluster_id && list.members.iter().all(|m| m.id != id)
             });
             match behind {
                 None => return Ok(()),
-                Some((_, url)) if Instant::now() > deadline => {
+                Some((url, _)) if Instant::now() > deadline => {
                     return Err(format!(
                         "the member at {url} has not applied the membership change; repair or stop it, and \
                          run this again"
@@ -397,7 +439,9 @@ impl Work<'_> {
         if listing.member(id).is_some_and(|member| member.is_learner) {
             let promote = match local_member.config.managed_dir {
                 Some(_) => "That also promotes it.",
-                None => "Then run this command again to promote it.",
+                None => {
+                    "It then requests its promotion. With authentication, run this command again to promote it."
+                }
             };
             say!(
                 "Member {id:x} has caught up, and is stopped. It is still a learner: as a voter it \
@@ -405,41 +449,32 @@ impl Work<'_> {
             );
             return Ok(EXIT_LEARNER);
         }
+        local_member.as_user(|| {
+            Intent::Join.clear(&local_member.config.data_dir);
+            Ok(())
+        })?;
         say!("Promoted member {id:x}, and stopped it.\n{start}");
         Ok(0)
     }
 }
 
-/// Whether the other voters that answer now are a majority once `id` votes, too.
+/// Whether the other voters are a quorum once `id` votes, too.
 fn can_do_without(peers: &Peers, id: u64, listing: &Listing) -> bool {
-    let voters = listing.members.iter();
-    let voters: Vec<_> = voters.filter(|m| !m.is_learner && m.id != id).collect();
-    let urls = peer_urls(voters.iter().copied());
+    let urls = peer_urls(
+        listing
+            .members
+            .iter()
+            .filter(|m| !m.is_learner && m.id != id),
+    );
     // The caller runs an event loop on this thread.
-    let answers = std::thread::scope(|scope| scope.spawn(|| peers.ask(&urls)).join());
-    let answers = answers.unwrap_or_default();
-    let reports = answers
-        .iter()
-        .flatten()
-        .filter(|list| list.id == listing.cluster_id);
-    // The other voter continues with the witness.
-    if reports
-        .filter_map(|list| list.log)
-        .any(|log| log.witness == Some(true))
-    {
-        return true;
-    }
-    let answers = answers.into_iter().zip(&urls);
-    let up: Vec<_> = answers
-        .filter(|(answer, _)| {
-            answer
-                .as_ref()
-                .is_ok_and(|list| list.id == listing.cluster_id)
-        })
-        .map(|(_, url)| url)
-        .collect();
-    let is_up = |voter: &&&Member| voter.peer_ur_ls.iter().any(|url| up.contains(&url));
-    2 * voters.iter().filter(is_up).count() > voters.len() + 1
+    let survey = local::as_user(None, || peers.ask(&urls)).unwrap_or_default();
+    let others = Voters::of(members_of(listing).iter().filter(|m| m.id != id), |voter| {
+        survey.can_acknowledge(listing.cluster_id, voter)
+    });
+    others
+        .with_member(false)
+        .with_witness(survey.witness(listing.cluster_id))
+        .has_quorum()
 }
 
 /// The configuration with which the member joins the listed members, in the place of `own`.
@@ -453,6 +488,7 @@ fn joining(config: &Config, own: Option<u64>, listing: &Listing) -> Result<Confi
     let mut config = config.clone();
     config.bootstrap.initial_cluster = members;
     config.bootstrap.existing = true;
+    config.bootstrap.is_temporary = true;
     config.bootstrap.auto = Config::default().bootstrap.auto;
     config.bootstrap.discovery = None;
     Ok(config)

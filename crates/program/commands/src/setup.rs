@@ -5,9 +5,10 @@
 //! ```
 //!
 //! `etcd.conf` is the commit point. Until it exists, a new run repeats every step. From then on, a
-//! run writes no configuration: it starts the member, and promotes it if it is still a learner.
+//! run writes no configuration: it starts the member, and waits until it votes.
 
 mod address;
+pub(crate) mod change;
 mod conf;
 mod installation;
 mod start;
@@ -99,7 +100,8 @@ pub(crate) fn check_unchanged(
         || !host.is_empty() && urls.iter().all(|url| url.hostname() != host)
     {
         return Err(format!(
-            "{conf} already describes member {} at {}. To start it, omit --name and --address. For \
+            "{conf} already describes member {} at {}. To start it, omit --name and --address. To \
+             change its address, run `quorate join --move`. For \
              another member on this machine, use another --dir",
             config.name,
             transport::url::show_list(urls)

@@ -166,6 +166,8 @@ pub struct Bootstrap {
     pub token: String,
     /// Whether to join an existing cluster.
     pub existing: bool,
+    /// A command runs this learner only until it has caught up, so it must not promote itself.
+    pub is_temporary: bool,
     pub auto: crate::Auto,
     /// Where the members are listed, if not in `initial_cluster`.
     pub discovery: Option<Discovery>,
@@ -400,6 +402,7 @@ impl Config {
                 initial_cluster: checked.initial_cluster,
                 token: token.map_or_else(|| given.text("initial-cluster-token"), str::to_owned),
                 existing: given.text("initial-cluster-state") == "existing",
+                is_temporary: false,
                 auto: crate::Auto::new(&given),
                 discovery,
             },

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::Backoff;
 use member::Member;
 use member::cluster::placement;
 use replica::{Input, MemberId, Request};
@@ -123,7 +124,8 @@ pub(super) async fn elect_early(member: Arc<Member>, ticks: u64) {
 /// Waits until the membership has this member's name and client URLs. etcd
 /// logs that it is ready then.
 pub(super) async fn until_published(member: &Member, name: &str, client_urls: &[String]) {
-    let mut pause = Duration::from_millis(1);
+    // A single member is ready within milliseconds, but other founders may start much later.
+    let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
     loop {
         let view = member.view.load();
         let known = view.members().get(member.member_id);
@@ -135,10 +137,7 @@ pub(super) async fn until_published(member: &Member, name: &str, client_urls: &[
             break;
         }
         drop(view);
-        tokio::time::sleep(pause).await;
-        // A single member is ready within milliseconds. In a new cluster the others may
-        // start much later, so back off.
-        pause = (pause * 5 / 4).min(Duration::from_millis(50));
+        tokio::time::sleep(backoff.pause()).await;
     }
     tracing::info!(
         "local-member-id" = id_to_hex(member.member_id),

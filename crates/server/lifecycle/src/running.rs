@@ -24,6 +24,7 @@ use super::listeners::{Listening, accept_all, accept_local};
 use super::log_messages::{log_closing, log_ready, log_removed, urls};
 use super::service_discovery::ServiceDiscovery;
 use super::startup::{Fence, Guard};
+use super::supervisor::Supervisor;
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -53,6 +54,7 @@ pub struct Running {
     pub(super) service_discovery: Option<ServiceDiscovery>,
     /// Taken by [`Running::serve`].
     pub(super) guard: RefCell<Option<Guard>>,
+    pub(super) supervisor: RefCell<Supervisor>,
     pub(super) admission: Admission,
     pub(super) config: Config,
     pub(super) control: Arc<Control>,
@@ -93,6 +95,7 @@ impl Admission {
 
     async fn until_passed(&self, member: &Arc<Member>, config: &Config) {
         until_published(member, &config.name, &urls(&config.urls.advertise_client)).await;
+        addresses::finish_move(member, config).await;
         addresses::update_if_alone(member, config).await;
         if self.is_forming {
             auto::until_established(member).await;
@@ -196,6 +199,7 @@ impl Running {
             Some(())
         };
         let guard = self.guard.take().expect("a member serves once");
+        let mut supervisor = self.supervisor.borrow_mut();
         let mut dir_monitor = DirMonitor::new(config);
         let stop_requested = async {
             self.control.stop_requested().await;
@@ -215,6 +219,8 @@ impl Running {
                     _ => End::Fault(fault.to_string()),
                 },
                 refusal = guard.run(member, config) => End::Fault(refusal),
+                conflict = crate::conflicts::watch(member, config) => End::Fault(conflict),
+                panic = supervisor.failure() => End::Fault(panic),
                 loss = dir_monitor.until_lost(member) => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {
                     End::Fault("the listeners stopped unexpectedly".to_owned())

@@ -155,6 +155,8 @@ pub(super) fn settings(
     Settings {
         memory,
         roster,
+        incarnation: draw().max(1),
+        repository: repository(config),
         witness_access: witness_access(config),
         quota_shown: config.quota_bytes.unwrap_or(0),
         election_timeout: Duration::from_millis(config.raft.election_ms),
@@ -264,6 +266,12 @@ pub(super) fn file_limit() -> Result<u64, String> {
         ));
     }
     Ok(limit)
+}
+
+/// Lets two processes compare their backup URLs without showing them.
+pub(super) fn repository(config: &Config) -> Option<u64> {
+    let url = config.backups.url.trim_end_matches('/');
+    (!url.is_empty()).then(|| state::membership::member_id(&[], url, None))
 }
 
 #[cfg(test)]

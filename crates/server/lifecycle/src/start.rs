@@ -15,7 +15,8 @@ use member::backups::Backups;
 use member::calls;
 use member::calls::watching::{self, Hubs};
 use member::cluster::bootstrap::{self, BootstrapError};
-use member::cluster::{corruption, monitor};
+use member::cluster::{auto, corruption, monitor};
+use member::intent::Intent;
 use member::memory::Memory;
 use member::peer::client::PeerClient;
 use member::peer::dial;
@@ -38,7 +39,8 @@ use super::running::{Admission, Data, End, Running};
 use super::service_discovery::ServiceDiscovery;
 use super::settings::{settings, transport_options, watch_limits};
 use super::startup::{Auto, Opened, Starter};
-use super::{Control, managed, migration};
+use super::supervisor::Supervisor;
+use super::{Control, managed, migration, registration};
 
 /// Reasons for giving up a start. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -123,6 +125,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         control: &control,
         auto: roster.as_deref().map(|roster| Auto {
             roster,
+            managed: checked.managed.as_deref(),
+            accepts_any_client: !tls.clients.demands_certificate(),
             repository: checked.backups.as_ref().map(|backups| &backups.archive),
             metrics_listeners: sockets.metrics_listeners(),
         }),
@@ -175,7 +179,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let transport = api.start(&options, queues.answers, queues.deliveries);
     let transport = transport.map_err(no_thread)?;
     let is_first_voter = is_forming && beginning.remotes.is_empty();
-    spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
+    let supervisor = spawn_tasks(&runtime, &config, member, is_new, beginning.remotes);
     let admission = Admission {
         gate,
         is_first_voter,
@@ -186,6 +190,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let mut running = Running {
         service_discovery: None,
         guard: Some(guard).into(),
+        supervisor: supervisor.into(),
         admission,
         config,
         control,
@@ -327,7 +332,7 @@ fn spawn_tasks(
     member: &Arc<Member>,
     is_new: bool,
     remotes: Vec<membership::Member>,
-) {
+) -> Supervisor {
     let mut checks = config.checks.clone();
     if is_new {
         // No data has been on its disk while it was stopped.
@@ -337,16 +342,48 @@ fn spawn_tasks(
         true => config.raft.election_ticks() as u64 - 2,
         false => 0,
     };
-    runtime.spawn(member::cluster::auto::run(member.clone()));
-    runtime.spawn(monitor::run(member.clone()));
-    runtime.spawn(member::cluster::placement::run(member.clone()));
-    runtime.spawn(member::cluster::managed::run(member.clone()));
-    runtime.spawn(corruption::run(member.clone(), checks));
-    runtime.spawn(bootstrap::answer_prior_membership(member.clone(), remotes));
-    runtime.spawn(member::overview::record_samples(member.clone()));
-    runtime.spawn(defragment::at_start(
-        member.clone(),
-        config.monitoring.bootstrap_defrag,
-    ));
-    runtime.spawn(elect_early(member.clone(), early_ticks));
+    let mut tasks = Supervisor::new(runtime.handle().clone());
+    if !config.bootstrap.is_temporary {
+        tasks.spawn("join", finish_join(member.clone(), config.data_dir.clone()));
+    }
+    if let Some(dir) = config.managed_dir.clone() {
+        tasks.spawn("registration", registration::maintain(member.clone(), dir));
+    }
+    tasks.spawn("scale-down", auto::scale_down::run(member.clone()));
+    tasks.spawn("version monitor", monitor::run(member.clone()));
+    tasks.spawn(
+        "leader placement",
+        member::cluster::placement::run(member.clone()),
+    );
+    tasks.spawn("certificate", member::cluster::managed::run(member.clone()));
+    tasks.spawn("corruption check", corruption::run(member.clone(), checks));
+    tasks.spawn(
+        "prior membership",
+        bootstrap::answer_prior_membership(member.clone(), remotes),
+    );
+    tasks.spawn("sampling", member::overview::record_samples(member.clone()));
+    tasks.spawn(
+        "defragmentation",
+        defragment::at_start(member.clone(), config.monitoring.bootstrap_defrag),
+    );
+    tasks.spawn("election", elect_early(member.clone(), early_ticks));
+    tasks
+}
+
+/// Has a learner promoted, unless an operator has added it and will do that.
+async fn finish_join(member: Arc<Member>, data_dir: std::path::PathBuf) {
+    let was_voter = member
+        .view
+        .load()
+        .members()
+        .conf_state()
+        .voters
+        .contains(&member.member_id);
+    if member.settings().roster.is_some() || Intent::Join.is_stored(&data_dir) {
+        auto::become_voter(&member).await;
+    }
+    // Otherwise the second run of `quorate rejoin` needs it to report success.
+    if was_voter || member.settings().managed.is_some() {
+        Intent::Join.clear(&data_dir);
+    }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use cluster::Voters;
 use config::{FeatureGates, VERSION_ETCD};
 use prost::Message;
 use proto::error::{self, RpcError};
@@ -32,6 +33,7 @@ use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
 use crate::memory::Memory;
 use crate::metrics::{Metrics, RequestType};
+use crate::neighbors::Neighbors;
 use crate::peer::client::PeerClient;
 use crate::peer::queues::PeerQueues;
 use crate::peer_versions::PeerVersions;
@@ -111,7 +113,11 @@ pub struct Settings {
     pub auth: auth::Options,
     /// `None`: the operator provides the certificates.
     pub managed: Option<Arc<crate::managed::Managed>>,
-    /// `None` unless `--initial-cluster-state` is `auto`.
+    /// Random at each start.
+    pub incarnation: u64,
+    /// A hash of the backup URL.
+    pub repository: Option<u64>,
+    /// `None` without automatic membership.
     pub roster: Option<Arc<crate::roster::Roster>>,
     /// The sources of credentials for the witness's store.
     pub witness_access: witness::Access,
@@ -151,6 +157,8 @@ impl Default for Settings {
             auth: auth::Options::default(),
             managed: None,
             roster: None,
+            incarnation: 0,
+            repository: None,
             witness_access: witness::Access::default(),
             client_cert_optional: false,
             member_dir: PathBuf::new(),
@@ -241,6 +249,7 @@ pub struct Member {
     pub marks: RecentDigests,
     pub(crate) verdicts: Verdicts,
     pub gate: RaftGate,
+    pub neighbors: Neighbors,
     /// Sends requests to other members.
     pub peer_client: PeerClient,
     /// Requests to the replica that do not come from a connection thread.
@@ -292,6 +301,7 @@ impl Member {
             marks: RecentDigests::default(),
             verdicts: Verdicts::load(parts.settings.member_dir.clone()),
             gate: RaftGate::default(),
+            neighbors: Neighbors::load(&parts.settings.member_dir),
             peer_client: parts.peer_client,
             internal_calls: InternalCalls::default(),
             removed: Notify::new(),
@@ -320,6 +330,11 @@ impl Member {
     pub fn runs_quorate(&self, id: u64) -> Option<bool> {
         let is_connected_quorate = self.links.is_quorate(id).then_some(true);
         is_connected_quorate.or_else(|| self.peer_versions.is_quorate(id))
+    }
+
+    /// Whether the disk keeps this member from acknowledging entries.
+    pub fn is_log_blocked(&self) -> bool {
+        self.metrics.is_disk_full.get() > 0
     }
 
     /// The voting members other than this one. A witness is not a member.
@@ -551,7 +566,7 @@ impl Member {
             let all = &view.members().members;
             let others = all.keys().filter(|id| **id != self.member_id);
             let connected = 1 + others.filter(|id| is_connected(**id)).count();
-            !self.raft.leads_alone() && connected < all.len() / 2 + 1
+            !self.raft.leads_alone() && !Voters::new(all.len(), connected).has_quorum()
         } else {
             !is_connected(leader)
         };

@@ -1,5 +1,6 @@
 //! The members that the operator has declared for `--initial-cluster-state=auto`: those in
-//! `--initial-cluster`, or the pods of a StatefulSet.
+//! `--initial-cluster`, or the pods of a StatefulSet. With managed certificates, the CA key authorizes
+//! a member instead.
 
 mod statefulset;
 
@@ -21,6 +22,8 @@ pub struct Roster {
     /// `--initial-cluster`, ordered by name.
     listed: Vec<Vec<String>>,
     pub statefulset: Option<StatefulSet>,
+    /// See [`cluster::identity::lineage`]. `None` if the CA or the StatefulSet identifies the cluster.
+    pub lineage: Option<u64>,
     pub(crate) has_plain_peer_port: bool,
     /// Authentication is about to be enabled, if it is not yet.
     pub(crate) has_root_password: bool,
@@ -31,14 +34,17 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Validates the options. Returns `None` unless the state is `auto`.
+    /// Validates the options. Returns `None` without automatic membership.
     pub fn new(config: &Config, has_root_password: bool) -> Result<Option<Roster>, Invalid> {
         let auto = &config.bootstrap.auto;
         if !auto.is_enabled {
             let option = match (auto.restores, auto.statefulset.is_empty()) {
                 (true, _) => "auto-restore",
                 (_, false) => "kubernetes-statefulset",
-                _ => return Ok(None),
+                _ => {
+                    let is_managed = config.managed_dir.is_some() && !config.bootstrap.is_temporary;
+                    return Ok(is_managed.then(|| Roster::of_options(config, has_root_password)));
+                }
             };
             return Err((option, "it requires --initial-cluster-state=auto".into()));
         }
@@ -71,16 +77,32 @@ impl Roster {
         }
         let statefulset = (!auto.statefulset.is_empty()).then(|| StatefulSet::new(config));
         Ok(Some(Roster {
-            own_urls,
-            listed: listed.into_values().collect(),
+            lineage: statefulset
+                .is_none()
+                .then(|| cluster::identity::lineage(&config.bootstrap.token)),
             statefulset: statefulset
                 .transpose()
                 .map_err(|why| ("kubernetes-statefulset", why))?,
+            ..Roster::of_options(config, has_root_password)
+        }))
+    }
+
+    fn of_options(config: &Config, has_root_password: bool) -> Roster {
+        Roster {
+            own_urls: sorted(&config.urls.advertise_peer),
+            listed: config
+                .bootstrap
+                .initial_cluster
+                .values()
+                .map(|urls| sorted(urls))
+                .collect(),
+            statefulset: None,
+            lineage: None,
             has_plain_peer_port: !config.urls.listen_peer.iter().all(Url::is_tls),
             has_root_password,
             changing: tokio::sync::Mutex::default(),
             stalled_learner: tokio::sync::Mutex::default(),
-        }))
+        }
     }
 
     /// The peer URLs of each declared member. `None`: the replica count is unknown.

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use cluster::Voters;
 use proto::etcdserverpb::AlarmType;
 use replica::corruption::ANY_MEMBER;
 use replica::digests::Agreement;
@@ -109,7 +110,8 @@ impl Member {
         let connected = others().filter(|id| self.connected_for(**id).is_some());
         let connected = connected.count();
         // A comparison needs a quorum.
-        let is_possible = connected > 0 && 2 * (1 + connected) > voters.len();
+        let is_possible =
+            connected > 0 && Voters::new(voters.len(), 1 + connected).has_data_majority();
         let verdict = match is_possible {
             true => self.verify().await,
             false => self.verdict(),

@@ -22,6 +22,10 @@ pub enum MarkerFile {
     Peers,
     /// The last release of the witness's record that this member attempted.
     Witness,
+    /// The clusters that this one was recovered or restored from.
+    Ancestry,
+    /// A change of this member that has begun. It is in the data directory.
+    Intent,
 }
 
 impl MarkerFile {
@@ -34,6 +38,8 @@ impl MarkerFile {
             MarkerFile::Disputed => "disputed",
             MarkerFile::Peers => "peers",
             MarkerFile::Witness => "witness",
+            MarkerFile::Ancestry => "ancestry",
+            MarkerFile::Intent => "intent",
         }
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use cli::{harmless, say};
+use cluster::PeerStatus;
 use config::Config;
 use lifecycle::recover::plan::{Choice, Facts, Refusal};
-use lifecycle::recover::{Local, Reply, WitnessCheck};
+use lifecycle::recover::{Local, WitnessCheck};
 use state::membership::Member;
 
 use super::Assessment;
@@ -42,14 +43,23 @@ pub(super) fn members(config: &Config, facts: &Facts) {
     );
     for (url, reply) in &facts.positions.0 {
         let state = match reply {
-            Reply::Silent(_) if facts.own_urls.contains(url) => continue,
-            Reply::Member(reply) if facts.is_own(url, reply) => continue,
-            Reply::Silent(why) => format!("no response: {why}"),
-            Reply::Rejected(why) => format!("running, but the request failed: {why}"),
-            Reply::Member(reply) if Some(reply.id) != facts.cluster_id() => {
+            PeerStatus::Stopped(_) | PeerStatus::Unreachable(_) | PeerStatus::Applicant(_)
+                if facts.own_urls.contains(url) =>
+            {
+                continue;
+            }
+            PeerStatus::Member(reply) if facts.is_own(url, reply) => continue,
+            PeerStatus::Stopped(why) | PeerStatus::Unreachable(why) => {
+                format!("no response: {why}")
+            }
+            PeerStatus::Applicant(_) | PeerStatus::Starting(_) => {
+                reply.member().err().unwrap_or_default().to_owned()
+            }
+            PeerStatus::Rejected(why) => format!("running, but the request failed: {why}"),
+            PeerStatus::Member(reply) if Some(reply.id) != facts.cluster_id() => {
                 format!("belongs to another cluster, {:x}", reply.id)
             }
-            Reply::Member(reply) => match reply.log {
+            PeerStatus::Member(reply) => match reply.log {
                 Some(log) if log.is_corrupt => "running, with corrupt data".to_owned(),
                 Some(log) => format!("running, log ends at {}", log.last),
                 None => "running etcd or an earlier release, log position unknown".to_owned(),

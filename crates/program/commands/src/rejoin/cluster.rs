@@ -16,6 +16,7 @@ use ctl::quorum::{Quorum, cause, may_pass, unreachable};
 use ctl::session::{self, Session};
 use proto::error;
 use proto::etcdserverpb as pb;
+use state::membership::Member;
 use tokio::runtime::Runtime;
 
 /// The flags of `etcdctl` that the command takes. None of them is an option of a member.
@@ -39,13 +40,14 @@ pub(crate) fn flags() -> Vec<Arg> {
         super::local::dir_flag(),
         flags::list(
             "cluster-endpoints",
-            "client URLs of other members (default: ask the members in --initial-cluster)",
+            "client URLs of other members (default: ask the known peers)",
         )
         .long("endpoints"),
         flags::switch(
             "set-aside",
             "move existing data to aside.N in the data directory, instead of refusing to run",
         ),
+        super::target::discard_flag(),
     ];
     let shared = session::flags().into_iter().map(|flag| flag.global(false));
     flags.extend(shared.filter(|flag| OF_ETCDCTL.contains(&flag.get_id().as_str())));
@@ -56,6 +58,7 @@ pub(crate) fn flags() -> Vec<Arg> {
 pub(crate) struct Arguments {
     pub(crate) endpoints: Vec<String>,
     pub(crate) sets_aside: bool,
+    pub(crate) discards_recovery: bool,
     session: Session,
 }
 
@@ -67,6 +70,8 @@ impl Arguments {
         Ok(Arguments {
             endpoints: endpoints.map(str::to_owned).collect(),
             sets_aside: given.ids().any(|id| id == "set-aside") && given.is_on("set-aside"),
+            discards_recovery: given.ids().any(|id| id == "discard-recovery")
+                && given.is_on("discard-recovery"),
             session: session_of(given)?,
         })
     }
@@ -278,4 +283,18 @@ impl Cluster {
             }
         }
     }
+}
+
+/// The members of a listing, in the form that the membership rules take.
+pub(crate) fn members_of(listing: &Listing) -> Vec<Member> {
+    let members = listing.members.iter().cloned();
+    members
+        .map(|member| Member {
+            id: member.id,
+            peer_urls: Some(member.peer_ur_ls),
+            is_learner: member.is_learner,
+            name: member.name,
+            client_urls: member.client_ur_ls,
+        })
+        .collect()
 }

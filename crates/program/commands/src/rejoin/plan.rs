@@ -1,6 +1,7 @@
 //! Finds the next step of `quorate rejoin` from the cluster's list and the directory, or refuses.
 
 use client::Url;
+use cluster::admission::{self, Candidate, Capacity, Refusal};
 use config::Config;
 use ctl::quorum::Listing;
 use proto::etcdserverpb::Member;
@@ -28,6 +29,7 @@ pub(super) fn choose(
     found: &Found,
     answers: bool,
     listing: &Listing,
+    capacity: Capacity<'_>,
     sets_aside: bool,
 ) -> Result<Step, String> {
     let dir = config.data_dir.display();
@@ -90,6 +92,18 @@ pub(super) fn choose(
         });
     }
     let old = own.map(|own| own.id);
+    let candidate = Candidate {
+        id: None,
+        replaces: old,
+        will_vote: !config.raft.read_replica,
+    };
+    admission::next_step(capacity, candidate).map_err(|why| match why {
+Refusal::OtherLearner(_) => {
+let learners = listing.members.iter().filter(|m| m.is_learner && Some(m.id) != old);
+let ids: Vec<_> = learners.map(|learner| format!("{:x}", learner.id)).collect();
+format!("the cluster has reached its maximum number of learners; promote or remove {} first. {}", ids.join(" or "), member::cluster::read_replicas::LIMIT_ADVICE) }
+why => why.to_string(),
+})?;
     may_be_added(config, old, listing)?;
     Ok(Step::Replace(old))
 }
@@ -121,20 +135,9 @@ pub(crate) fn own_member<'a>(
     }
 }
 
-/// Refuses an addition that the cluster would refuse, or that comes from a wrong configuration.
+/// Refuses an addition that comes from a wrong configuration.
 fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<(), String> {
     let others = || listing.members.iter().filter(|m| Some(m.id) != old);
-    let learners: Vec<_> = others().filter(|member| member.is_learner).collect();
-    if !learners.is_empty()
-        && i64::try_from(learners.len()).is_ok_and(|count| count >= config.raft.learners_max)
-    {
-        let ids: Vec<_> = learners.iter().map(|it| format!("{:x}", it.id)).collect();
-        return Err(format!(
-            "the cluster has reached its maximum number of learners; promote or remove {} first. {}",
-            ids.join(" or "),
-            member::cluster::read_replicas::LIMIT_ADVICE
-        ));
-    }
     if old.is_some() {
         return Ok(());
     }
@@ -205,7 +208,13 @@ mod tests {
             }),
         };
         let (answers, sets_aside) = (state.contains("answers"), state.contains("aside"));
-        let step = choose(&config, &found, answers, &listing, sets_aside);
+        let capacity = Capacity {
+            members: &crate::rejoin::cluster::members_of(&listing),
+            has_witness: false,
+            learners_max: 1,
+            exempt: &[],
+        };
+        let step = choose(&config, &found, answers, &listing, capacity, sets_aside);
         step.map_or_else(|why| why, |step| format!("{step:?}"))
     }
 

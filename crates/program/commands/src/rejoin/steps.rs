@@ -5,16 +5,15 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
+use cluster::Survey;
 use config::{Config, Report};
-use futures_util::future::join_all;
 use lifecycle::DryRunDisk;
 use lifecycle::aside::ASIDE;
-use lifecycle::recover::PeerPositions;
+use lifecycle::registration::known_urls;
 use member::cluster::bootstrap::old_etcd_among;
-use member::peer::client::RemoteCluster;
-use member::peer::client::{PeerClient, RequestError};
+use member::peer::client::PeerClient;
+use member::peer::client::survey::{Query, urls_of};
 use member::peer::dial;
 use state::membership::Member;
 use storage::datadir::{DataDir, Layout, Permissions, State};
@@ -24,9 +23,6 @@ use storage::fault::FaultKind;
 use storage::wal::Identity;
 use storage::wal::Wal;
 use transport::tls::Setup;
-
-/// Time limit for the answer of one member.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The content of a member's directories.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,18 +101,14 @@ impl Peers {
         Ok(Peers(dial::to_members(config, tls.members.clone())))
     }
 
-    /// The cluster as the member at each URL lists it, or why that member does not answer.
-    pub(crate) fn ask(&self, urls: &[String]) -> Vec<Result<RemoteCluster, String>> {
-        let answers = self.run(async |client| {
-            join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await
-        });
-        let explained = |(answer, url): (Result<_, RequestError>, &String)| {
-            answer.map_err(|why| format!("{url}: {why}"))
-        };
-        match answers {
-            Ok(answers) => answers.into_iter().zip(urls).map(explained).collect(),
-            Err(why) => urls.iter().map(|_| Err(why.to_string())).collect(),
-        }
+    /// What runs at each URL.
+    pub(crate) fn ask(&self, urls: &[String]) -> Result<Survey, String> {
+        self.survey(urls.to_vec(), Query::DIRECT)
+    }
+
+    fn survey(&self, urls: Vec<String>, query: Query) -> Result<Survey, String> {
+        let survey = self.run(async |client| client.survey(urls, query).await);
+        survey.map_err(|why| format!("cannot ask the other members: {why}"))
     }
 
     /// The peer URL and the version of a member of etcd in a cluster that knows no learners.
@@ -132,13 +124,12 @@ impl Peers {
     }
 
     /// The replies of `members`, of those in the options, and of those that they list.
-    pub(crate) fn positions(
-        &self,
-        config: &Config,
-        members: &[Member],
-    ) -> Result<PeerPositions, String> {
-        let positions = self.run(async |client| PeerPositions::take(client, config, members).await);
-        positions.map_err(|why| format!("cannot ask the other members: {why}"))
+    pub(crate) fn positions(&self, config: &Config, members: &[Member]) -> Result<Survey, String> {
+        let own = super::texts(&config.urls.advertise_peer);
+        self.survey(
+            [own, known_urls(config), urls_of(members)].concat(),
+            Query::TRANSITIVE,
+        )
     }
 
     fn run<T>(&self, ask: impl AsyncFnOnce(&PeerClient) -> T) -> io::Result<T> {

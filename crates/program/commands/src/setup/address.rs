@@ -16,7 +16,7 @@ const BRIDGES: [&str; 6] = ["docker", "br-", "virbr", "cni", "podman", "lxdbr"];
 #[derive(Debug)]
 pub(crate) struct Address {
     /// A name, or an IP address without brackets.
-    host: String,
+    pub(super) host: String,
     pub(crate) peer: SocketAddr,
     /// The last one is for local clients.
     pub(crate) clients: Vec<SocketAddr>,

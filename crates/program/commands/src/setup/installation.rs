@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ca::{Dir, write_file};
 use config::{Config, Env};
+use lifecycle::registration::Registration;
 use machine::user::User;
 use serde::{Deserialize, Serialize};
 
@@ -237,6 +238,7 @@ impl Installation {
                 .map_err(|why| cli::path_error("rename", &self.conf, &why))?;
             eprintln!("Kept the previous configuration as {}.", aside.display());
         }
+        self.as_user(|| Ok(Registration::remove(&self.dir.0)?))?;
         self.store(state)
     }
 
@@ -252,6 +254,23 @@ impl Installation {
             write_file(shared, text, 0o600)?;
         }
         Ok(())
+    }
+
+    /// Edits `etcd.conf` and the defaults that were generated for `etcdctl`.
+    pub(super) fn edit(&self, change: &(dyn Fn(&str) -> String + Sync)) -> Result<(), String> {
+        let edit = |path: &Path| match read(path)? {
+            Some(bytes) => Ok(write_file(
+                path,
+                change(&machine::text_file::decode(&bytes)),
+                0o600,
+            )?),
+            None => Ok::<_, String>(()),
+        };
+        if self.defaults_to_name().is_none() {
+            edit(SERVICE_DEFAULTS.as_ref())?;
+        }
+        self.as_user(|| edit(&self.dir.0.join(DEFAULTS)))?;
+        edit(&self.conf)
     }
 
     /// The defaults for `etcdctl`, unless it finds them by itself.
@@ -317,5 +336,6 @@ pub(crate) fn has_left(config: &Config) -> bool {
 /// Deletes the CA keys of a member that has left its cluster.
 pub(crate) fn retire(dir: &Dir) -> Result<(), String> {
     State::new(Stage::Left, None).store(dir)?;
+    Registration::remove(&dir.0)?;
     Ok(dir.erase()?)
 }

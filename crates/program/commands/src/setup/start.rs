@@ -6,13 +6,15 @@ use std::time::Duration;
 use ca::protocol;
 use cli::{CommandError, Progress, say};
 use client::Endpoint;
+use cluster::Voters;
 use config::Config;
 use ctl::promotion::Promotion;
 use ctl::quorum::{Listing, Quorum, cause};
 use health::shell_quote;
+use lifecycle::registration::Registration;
 
 use super::{Installation, Stage, State};
-use crate::rejoin::steps::Peers;
+
 use crate::rejoin::texts;
 use crate::runtime::block_on;
 use crate::unit::{Unit, systemctl};
@@ -28,14 +30,14 @@ pub(crate) fn start(
     allocator: Allocator,
 ) -> Result<(), CommandError> {
     if state.stage == Stage::Done && !installation.has_data(&config)? {
-        return Err(format!(
-            "the data in {} is missing. If the cluster has a quorum, run `quorate rejoin{flag} \
-             --endpoints URL` with the client URL of another member. Otherwise run \
-             `quorate recover{flag}`",
-            config.data_dir.display(),
-            flag = installation.flag()
-        )
-        .into());
+        eprintln!(
+            "The data in {} is missing; rejoining the cluster.",
+            config.data_dir.display()
+        );
+        installation.as_user(|| match Registration::read(&config) {
+            Some(_) => Ok(()),
+            None => Ok(Registration::new(None, Vec::new()).store(&installation.dir.0)?),
+        })?;
     }
     if installation.is_service() {
         systemctl(&["enable", "--quiet"])?;
@@ -88,23 +90,18 @@ async fn complete(
     mut state: State,
 ) -> Result<(), CommandError> {
     let local = admin::local_session(config)?;
-    let mut all = local.clone();
-    (all.options.endpoints).extend(state.endpoints.iter().map(|url| Endpoint::in_list(url)));
-    let mut quorum = Quorum::new(all);
-    let urls = texts(&config.urls.advertise_peer);
-    let members = until_listed(&mut quorum, || known_endpoints(installation, config))
-        .await
-        .members;
-    if let Some(own) = members
-        .iter()
-        .find(|member| member.peer_ur_ls == urls && member.is_learner)
-    {
-        eprintln!("Copying the data as a learner.");
-        Promotion::new(&mut quorum, own.id, None)
-            .run(&|_| !config.raft.read_replica)
-            .await?;
-    }
-    let listing = until_listed(&mut Quorum::new(local.clone()), Vec::new).await;
+    let mut own = Quorum::new(local.clone());
+    let progress = async {
+        if state.stage == Stage::Begun && !state.endpoints.is_empty() {
+            show_catch_up(config, &state).await?;
+        }
+        std::future::pending::<Result<Listing, CommandError>>().await
+    };
+    // A learner lists no members, and requests its promotion by itself.
+    let listing = tokio::select! {
+        listing = until_listed(&mut own) => listing,
+        failed = progress => failed?,
+    };
     let mut first_token = None;
     if state.stage == Stage::Begun {
         if state.token.is_none() {
@@ -118,32 +115,34 @@ async fn complete(
     Ok(())
 }
 
-/// The client URLs that this member lists on its peer port. After `quorate rejoin` it may be a
-/// learner, which rejects `MemberList`, in a cluster that has changed since its first join.
-fn known_endpoints(installation: &Installation, config: &Config) -> Vec<Endpoint> {
-    let lists =
-        installation.as_user(|| Ok(Peers::new(config)?.ask(&texts(&config.urls.advertise_peer))));
-    let members = lists
-        .into_iter()
-        .flatten()
-        .flatten()
-        .flat_map(|list| list.members);
-    members
-        .flat_map(|member| member.client_urls)
-        .map(|url| Endpoint::in_list(&url))
-        .collect()
+/// Shows the progress of a new learner until it has caught up.
+async fn show_catch_up(config: &Config, state: &State) -> Result<(), CommandError> {
+    eprintln!("Copying the data as a learner.");
+    let mut session = admin::local_session(config)?;
+    session.options.endpoints = state
+        .endpoints
+        .iter()
+        .map(|url| Endpoint::in_list(url))
+        .collect();
+    let mut quorum = Quorum::new(session);
+    let urls = texts(&config.urls.advertise_peer);
+    let members = until_listed(&mut quorum).await.members;
+    if let Some(own) = members.iter().find(|member| member.peer_ur_ls == urls) {
+        Promotion::new(&mut quorum, own.id, None)
+            .run(&|_| false)
+            .await?;
+    }
+    Ok(())
 }
 
-async fn until_listed(quorum: &mut Quorum, discover: impl Fn() -> Vec<Endpoint>) -> Listing {
+async fn until_listed(quorum: &mut Quorum) -> Listing {
     let mut progress = Progress::new();
     loop {
         match quorum.list().await {
             Ok(listing) => return listing,
             Err(why) => progress.show(|| format!("waiting for the cluster: {}", cause(&why))),
         }
-        if let Some(found) = Some(discover()).filter(|found| found.len() > 1) {
-            quorum.session.options.endpoints = found;
-        }
+
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -169,7 +168,7 @@ fn summary(
         3 | 4 => format!("{voters} voters and tolerates 1 failure"),
         _ => format!(
             "{voters} voters and tolerates {} failures",
-            (voters - 1) / 2
+            Voters::new(voters, voters).failures_tolerated()
         ),
     };
     let (name, urls) = (

@@ -1,11 +1,10 @@
 //! Selects the data to recover from: a pure function of the directory, the peers and the backups.
 
 use backup::Timeline;
-use member::peer::client::RemoteCluster;
+use cluster::{PeerStatus, RemoteCluster, Survey, Voters};
 use state::membership::Member;
 
-use super::{Local, PeerPositions, Position, Reply};
-use crate::startup::Presence;
+use super::{Local, Position};
 
 /// Everything that the choice depends on, apart from the backups.
 #[derive(Clone, Debug)]
@@ -16,7 +15,7 @@ pub struct Facts {
     pub own_urls: Vec<String>,
     /// The stored members, or else those of the options or of a backup.
     pub members: Vec<Member>,
-    pub positions: PeerPositions,
+    pub positions: Survey,
     /// `--from-backup`.
     pub ignores_local: bool,
 }
@@ -97,7 +96,7 @@ impl Facts {
     pub fn check_quorum_is_lost(&self) -> Result<(), Refusal> {
         let has_quorum = |is_up: &dyn Fn(&Member) -> bool| {
             self.lists()
-                .any(|list| self.is_quorum(presence(list, is_up), 0))
+                .any(|list| self.is_quorum(Voters::of(list, is_up), 0))
         };
         if has_quorum(&|member| self.responds(member)) {
             return Err(Refusal::QuorumAlive);
@@ -105,7 +104,7 @@ impl Facts {
         let rejects = |m: &Member| {
             self.positions
                 .of(m)
-                .any(|r| matches!(r, Reply::Rejected(_)))
+                .any(|r| matches!(r, PeerStatus::Rejected(_) | PeerStatus::Starting(_)))
         };
         if has_quorum(&|member| self.responds(member) || rejects(member)) {
             return Err(Refusal::QuorumPossible);
@@ -124,7 +123,7 @@ impl Facts {
                 old.any(|old| old.id == new.id || old.name == new.name)
             };
             let responds = |member: &Member| self.positions.responds(reply.id, member.peer_urls());
-            let works = has_leader || presence(&reply.members, &responds).is_quorum(0);
+            let works = has_leader || Voters::of(&reply.members, responds).has_quorum();
             let is_predecessor = self.cluster_id().is_some_and(Timeline::is_successor)
                 && !Timeline::is_successor(reply.id);
             if works && !is_predecessor && reply.members.iter().any(is_known) {
@@ -142,25 +141,17 @@ impl Facts {
             self.responds(member) || member.id == own && has_own_url
         };
         let has_moved = |m: &Member| !is_in_place(m) && (m.id == own || self.runs(m));
-        let moved = presence(list, &has_moved).present.min(1);
-        self.is_quorum(presence(list, &is_in_place), moved)
+        let moved = Voters::of(list, has_moved).available.min(1);
+        self.is_quorum(Voters::of(list, is_in_place), moved)
     }
 
     /// Counts a witness as an absent voter. A member that has its vote reports a leader.
-    fn is_quorum(&self, mut presence: Presence, more: usize) -> bool {
+    fn is_quorum(&self, mut voters: Voters, more: usize) -> bool {
         let has_witness = self.local.stored().is_some_and(|own| own.witness.is_some());
-        presence.voters += usize::from(has_witness && presence.voters <= 2);
-        presence.is_quorum(more)
-    }
-}
-
-fn presence(list: &[Member], is_up: &dyn Fn(&Member) -> bool) -> Presence {
-    let voters = list.iter().filter(|member| !member.is_learner);
-    Presence {
-        voters: voters.clone().count(),
-        present: voters.filter(|voter| is_up(voter)).count(),
-        unreachable: 0,
-        is_copy: false,
+        voters.available += more;
+        voters
+            .with_witness(has_witness.then_some(false))
+            .has_quorum()
     }
 }
 
@@ -185,7 +176,7 @@ pub fn choose(facts: &Facts, backup: Option<Position>) -> Result<Choice, Refusal
     if let Some(stored) = stored {
         // An old copy of the directory may be from the time when this member was alone.
         let is_outdated = local.is_none() || newer.is_some();
-        let has_others = |list: &&[Member]| presence(list, &|_| true).voters > 1;
+        let has_others = |list: &&[Member]| Voters::of(*list, |_| true).members > 1;
         let mut lists = facts
             .lists()
             .filter(|list| !is_outdated || has_others(list));
@@ -231,7 +222,7 @@ mod tests {
     }
 
     /// `peer` is an id, optionally `term/index`, and further words.
-    fn reply(peer: &str, list: &[Member]) -> (String, Reply) {
+    fn reply(peer: &str, list: &[Member]) -> (String, PeerStatus) {
         let (id, has) = (peer[..1].parse().unwrap(), |word| peer.contains(word));
         let (cluster, members) = match () {
             () if has("recovered") => (8, members([id])),
@@ -244,15 +235,15 @@ mod tests {
             last,
             has_leader: has("led"),
             is_corrupt: has("corrupt"),
-            exempt_learners: 0,
-            witness: None,
+            ..LogReport::default()
         });
         let reply = match has("rejects") {
-            true => Reply::Rejected(String::new()),
-            false => Reply::Member(RemoteCluster {
+            true => PeerStatus::Rejected(String::new()),
+            false => PeerStatus::Member(RemoteCluster {
                 id: cluster,
                 members,
                 log,
+                ..RemoteCluster::default()
             }),
         };
         (
@@ -289,7 +280,7 @@ mod tests {
             local,
             is_running: own.contains("runs"),
             own_urls: vec![if own.contains("moved") { "new1" } else { "u1" }.into()],
-            positions: PeerPositions(replies.collect()),
+            positions: Survey(replies.collect()),
             members,
             ignores_local: own.contains("ignored"),
         }

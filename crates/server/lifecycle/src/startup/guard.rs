@@ -4,20 +4,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::startup::{
+    Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
+};
 use config::{Config, InitialCheck};
-use futures_util::future::join_all;
 use member::Member;
 use member::cluster::corruption;
+use member::peer::client::survey::Query;
 use replica::{MemberId, lost_log};
 use state::membership::{self, id_to_hex};
 use storage::wal::Identity;
 use tokio::time::{sleep, timeout};
 
-use super::decision::{
-    Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
-};
 use super::marker_files::Fence;
-use super::peer_probe::{self, PeerProbe};
+use super::peer_probe;
 
 /// Time between two questions to the other members.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -179,12 +179,8 @@ impl Guard {
             return None;
         }
         let (client, me) = (&member.peer_client, member.identity());
-        let replies = join_all(
-            urls.iter()
-                .map(|url| client.members(url, peer_probe::TIMEOUT)),
-        )
-        .await;
-        let cluster = replies.into_iter().flatten().next()?;
+        let survey = client.survey(urls.clone(), Query::DIRECT).await;
+        let (_, cluster) = survey.clusters().next()?;
         let view = member.view.load_full();
         let known = view.members();
         let own_urls = known.get(me.member_id)?.peer_urls();
@@ -207,8 +203,9 @@ impl Guard {
         }
         self.former = others.cloned().collect();
         self.facts.replies.former_has_other_id = cluster.id != me.cluster_id;
-        let probe = PeerProbe::take(client, listed, urls).await;
-        Some(probe.presence(&cluster.members, listed)).filter(|_| member.raft.reads_are_local())
+        let survey = client.survey(urls, Query::TRANSITIVE).await;
+        Some(peer_probe::presence(&survey, &cluster.members, listed))
+            .filter(|_| member.raft.reads_are_local())
     }
 
     fn refuse(&self, why: Refusal, member: &Member, config: &Config) -> String {

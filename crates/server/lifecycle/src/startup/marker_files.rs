@@ -5,14 +5,13 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use cluster::startup::Force;
 use config::Config;
 use state::membership::{id_from_hex, id_to_hex};
 use storage::datadir::Layout;
 use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 use transport::url::show_list;
-
-use super::decision::Force;
 
 const VERSION: &str = "1";
 

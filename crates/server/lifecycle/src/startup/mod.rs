@@ -1,7 +1,7 @@
 //! Decides whether a member may start, and how. A member that may have the wrong history never serves.
 //!
 //! ```text
-//!   directory, options --> decision::decide <--> peer_probe: questions to the other members
+//!   directory, options --> cluster::startup <--> peer_probe: questions to the other members
 //!                               |
 //!        Starter::open: bootstrap, join, repair, force, or refuse      before any thread runs
 //!        Guard:         run, or refuse and store a fence marker        before raft, and ever after
@@ -10,20 +10,24 @@
 //! `--initial-cluster-state=auto`, the module `auto` chooses the identity first.
 
 mod auto;
-mod decision;
 mod guard;
+mod identity_check;
 mod marker_files;
 mod peer_probe;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::startup::{
+    Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored, Waits, decide,
+};
 use config::Config;
 use member::cluster::addresses;
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::memory::Memory;
 use member::peer::Ports;
 use member::peer::client::PeerClient;
+use member::peer::client::survey::{Query, urls_of};
 use replica::boot::{self, Booted};
 use replica::{MemberId, lost_log};
 use state::ReadView;
@@ -42,13 +46,9 @@ use super::settings::boot_params;
 use super::{Control, StartError};
 use auto::Outcome;
 pub(super) use auto::{Auto, secret_keys};
-pub(super) use decision::Presence;
-use decision::{
-    Decision, Directory, Facts, Force, Options, Question, Refusal, Replies, Stored, decide,
-};
+
 pub(super) use guard::Guard;
 pub(super) use marker_files::Fence;
-use peer_probe::PeerProbe;
 
 /// Time between two surveys for a leftover `--force-new-cluster`.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -116,14 +116,18 @@ impl Starter<'_> {
                     Force::Off
                 },
                 expects_peers: config.urls.advertise_peer.iter().any(is_public),
-                waits: config.waits,
+                waits: Waits {
+                    election: config.waits.election,
+                    new_force: config.waits.new_force,
+                    leftover_force: config.waits.leftover_force,
+                },
             },
             replies: Replies::default(),
         };
         let auto = self
             .auto
             .as_ref()
-            .filter(|_| facts.options.force == Force::Off);
+            .filter(|auto| facts.options.force == Force::Off && auto.applies(self));
         let outcome = auto.map(|auto| auto.resolve(self)).transpose()?;
         let is_forming = matches!(outcome, Some(Outcome::New(_) | Outcome::Restored));
         // `auto` has already listened for the members of a lost cluster.
@@ -141,6 +145,7 @@ impl Starter<'_> {
             None => self.begin_empty(&mut facts)?,
         };
         let (booted, repaired) = self.open_data(&beginning, &mut facts)?;
+        self.check_identity(&booted, beginning.identity)?;
         Fence::remove(config).map_err(StartError::Data)?;
         if is_first {
             marker_files::record_force(config);
@@ -323,9 +328,10 @@ impl Starter<'_> {
             tracing::warn!("{}", check.losses(last.unwrap_or(booted.committed.0)));
         }
         let own = booted.members.iter().find(|own| own.id == me.member_id);
-        let is_in_place = own.is_some_and(|own| {
-            !self.config.names_peer_urls() || addresses::is_advertised(self.config, own)
-        });
+        let is_in_place = match own {
+            Some(own) => self.is_in_place(me, own)?,
+            None => false,
+        };
         let outcome = match check.filter(|_| is_in_place) {
             Some(check) => (self.control)
                 .unless_stopped(self.runtime, check.retire(self.config))?
@@ -348,46 +354,43 @@ impl Starter<'_> {
             if is_repeated {
                 tokio::time::sleep(PAUSE).await;
             }
-            let probe =
-                PeerProbe::take(client, me, peer_probe::other_urls(members.iter(), me)).await;
-            let presence = probe.best_presence(members, me);
-            let lists = probe.lists.iter().flatten().chain(members);
+            let survey = client
+                .survey(
+                    peer_probe::other_urls(members.iter(), me),
+                    Query::TRANSITIVE,
+                )
+                .await;
+            let presence = peer_probe::best_presence(&survey, members, me);
+            let lists = survey
+                .members_of(me.cluster_id)
+                .flat_map(|cluster| &cluster.members)
+                .chain(members);
             let own: Vec<_> = lists.filter(|member| member.id == me.member_id).collect();
-            let is_copy = presence.present > 0 && self.is_copy(me, &own).await;
+            let is_copy = self.is_copy(me, &own, presence.present > 0).await;
             Presence {
                 is_copy,
                 ..presence
             }
         };
-        let ask = self.ports.serve_during(client, me.cluster_id, ask);
-        self.control.unless_stopped(self.ports.runtime(), ask)
+        self.while_starting(me, ask)
     }
 
-    /// Whether the other members would not find this process where they list its member.
-    async fn is_copy(&self, me: Identity, listed: &[&Member]) -> bool {
-        let mut urls: Vec<_> = listed
-            .iter()
-            .flat_map(|own| own.peer_urls().to_vec())
-            .collect();
+    /// Whether the original responds, or running members would not find this process where they list it.
+    async fn is_copy(&self, me: Identity, listed: &[&Member], has_peers: bool) -> bool {
+        let mut urls = urls_of(listed.iter().copied());
         urls.sort();
         urls.dedup();
-        if self
-            .peer_client
-            .reaches_itself(&urls, peer_probe::TIMEOUT)
-            .await
-        {
-            return false;
-        }
-        for url in &urls {
-            let original = self.peer_client.members(url, peer_probe::TIMEOUT).await;
-            if original.is_ok_and(|cluster| cluster.id == me.cluster_id) {
-                return true;
-            }
-        }
+        let survey = self.peer_client.survey(urls.clone(), Query::DIRECT).await;
         // A member can't always reach its own address, as behind NAT.
-        !listed
-            .iter()
-            .any(|own| addresses::is_advertised(self.config, own))
+        survey.responds(me.cluster_id, &urls)
+            || has_peers
+                && !listed
+                    .iter()
+                    .any(|own| addresses::is_advertised(self.config, own))
+                && !self
+                    .peer_client
+                    .reaches_itself(&urls, peer_probe::TIMEOUT)
+                    .await
     }
 }
 

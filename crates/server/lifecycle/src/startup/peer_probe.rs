@@ -1,95 +1,61 @@
 //! Probes the other members for the facts that the startup decision needs.
 
-use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use cluster::startup::{History, Presence};
+use cluster::{PeerStatus, Survey, Voters};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use member::peer::client::{Coverage, PeerClient, RequestError};
 use state::membership::Member;
 use storage::wal::Identity;
-use transport::http_client::Error::Dial;
-
-use super::decision::{History, Presence};
 
 /// Time limit per peer URL.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for the history, for which the other member calls back and may wait for a quorum.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The result of probing this cluster's peer URLs.
-#[derive(Default)]
-pub(super) struct PeerProbe {
-    /// Peer URLs at which a member has responded, also one that is starting.
-    present: BTreeSet<String>,
-    /// Peer URLs whose host has refused the connection.
-    closed: BTreeSet<String>,
-    /// The member lists of those that run.
-    pub lists: Vec<Vec<Member>>,
+/// The presence of the voters in `list`. One that is starting counts as present.
+pub(super) fn presence(survey: &Survey, list: &[Member], me: Identity) -> Presence {
+    let is_present = |voter: &Member| {
+        survey.responds(me.cluster_id, voter.peer_urls())
+            || survey
+                .of(voter)
+                .any(|status| *status == PeerStatus::Starting(me.cluster_id))
+    };
+    let is_stopped = |voter: &Member| {
+        voter
+            .peer_urls()
+            .iter()
+            .all(|url| matches!(survey.0.get(url), Some(PeerStatus::Stopped(_))))
+    };
+    let present = Voters::of(list, |voter| voter.id != me.member_id && is_present(voter));
+    let unreachable = Voters::of(list, |voter| {
+        voter.id != me.member_id && !is_present(voter) && !is_stopped(voter)
+    });
+    let mut reports = survey
+        .members_of(me.cluster_id)
+        .filter_map(|cluster| cluster.log);
+    Presence {
+        voters: present.members,
+        present: present.available,
+        unreachable: unreachable.available,
+        is_copy: false,
+        has_witness_vote: reports
+            .any(|log| log.has_leader && log.witness.is_some() && log.member_id != me.member_id),
+    }
 }
 
-impl PeerProbe {
-    /// Asks at `urls`, and then the further members that are listed there. They may have been added
-    /// while this one was down.
-    pub(super) async fn take(client: &PeerClient, me: Identity, urls: Vec<String>) -> PeerProbe {
-        let (mut probe, mut asked) = (PeerProbe::default(), BTreeSet::new());
-        let mut urls = urls;
-        for _ in 0..2 {
-            urls.retain(|url| asked.insert(url.clone()));
-            let replies = join_all(urls.iter().map(|url| client.members(url, TIMEOUT))).await;
-            for (url, reply) in urls.into_iter().zip(replies) {
-                match reply {
-                    Ok(cluster) if cluster.id == me.cluster_id => probe.lists.push(cluster.members),
-                    Err(why) if why.is_starting(me.cluster_id) => {}
-                    Err(RequestError::Http(Dial(why)))
-                        if why.kind() == ErrorKind::ConnectionRefused =>
-                    {
-                        probe.closed.insert(url);
-                        continue;
-                    }
-                    _ => continue,
-                }
-                probe.present.insert(url);
-            }
-            urls = other_urls(probe.lists.iter().flatten(), me);
-        }
-        probe
-    }
-
-    /// The presence of the voters in `list`.
-    pub(super) fn presence(&self, list: &[Member], me: Identity) -> Presence {
-        let voters = list.iter().filter(|member| !member.is_learner);
-        let is_present = |voter: &&Member| {
-            let mut urls = voter.peer_urls().iter();
-            voter.id != me.member_id && urls.any(|url| self.present.contains(url))
-        };
-        let is_unreachable = |voter: &&Member| {
-            let is_stopped = voter
-                .peer_urls()
-                .iter()
-                .all(|url| self.closed.contains(url));
-            voter.id != me.member_id && !is_present(voter) && !is_stopped
-        };
-        Presence {
-            voters: voters.clone().count(),
-            unreachable: voters.clone().filter(is_unreachable).count(),
-            present: voters.filter(is_present).count(),
-            is_copy: false,
-        }
-    }
-
-    /// The best presence by the lists of the other members and by `own`, which may be outdated.
-    pub(super) fn best_presence(&self, own: &[Member], me: Identity) -> Presence {
-        let lists = self
-            .lists
-            .iter()
-            .map(Vec::as_slice)
-            .filter(|list| !list.is_empty());
-        let margin = |found: &Presence| 2 * found.present as i64 - found.voters as i64;
-        let all = lists.chain([own]).map(|list| self.presence(list, me));
-        all.max_by_key(margin).expect("there is the own list")
-    }
+/// The best presence by the lists of the other members and by `own`, which may be outdated.
+pub(super) fn best_presence(survey: &Survey, own: &[Member], me: Identity) -> Presence {
+    let lists = survey
+        .members_of(me.cluster_id)
+        .map(|cluster| &cluster.members[..])
+        .filter(|list| !list.is_empty());
+    let margin = |found: &Presence| {
+        found.present as i64 - Voters::new(found.voters, found.present).required() as i64
+    };
+    let all = lists.chain([own]).map(|list| presence(survey, list, me));
+    all.max_by_key(margin).expect("there is the own list")
 }
 
 /// The peer URLs of all members but this one.
@@ -162,7 +128,7 @@ fn count(coverages: &[Coverage], wanted: Coverage) -> usize {
 /// Whether this member and others that have its entry form a majority.
 fn is_confirmed(coverages: &[Coverage], voters: usize) -> bool {
     let others = count(coverages, Coverage::Reached);
-    others > 0 && 2 * (others + 1) > voters
+    others > 0 && Voters::new(voters, others + 1).has_data_majority()
 }
 
 /// A majority outweighs a member that lacks the entry, because that member may have diverged itself.
@@ -171,7 +137,7 @@ fn judge(coverages: &[Coverage], voters: usize) -> History {
         History::Shared
     } else if coverages.contains(&Coverage::Missing) {
         History::Foreign
-    } else if 2 * count(coverages, Coverage::Unconfirmed) > voters {
+    } else if Voters::new(voters, count(coverages, Coverage::Unconfirmed)).has_data_majority() {
         History::Doubtful
     } else {
         History::Shared

@@ -4,13 +4,16 @@
 //! dial these, so a member that is added while they are wrong can't join, and costs the quorum.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use cluster::Backoff;
 use config::Config;
 use state::membership::{Member as ClusterMember, id_to_hex};
 use transport::url::{Url, show_list};
 
 use super::changes;
 use crate::Member;
+use crate::intent::Intent;
 
 /// Whether `listed` names the same places as the advertised peer URLs. Looks names up, and blocks.
 pub fn is_advertised(config: &Config, listed: &ClusterMember) -> bool {
@@ -28,7 +31,11 @@ pub fn warn_if_outdated(config: &Config, me: u64, members: &[ClusterMember]) {
     let Some(own) = members.iter().find(|member| member.id == me) else {
         return;
     };
-    if members.len() > 1 && config.names_peer_urls() && !is_advertised(config, own) {
+    if members.len() > 1
+        && !Intent::Move.is_stored(&config.data_dir)
+        && config.names_peer_urls()
+        && !is_advertised(config, own)
+    {
         let (id, advertised) = (id_to_hex(me), show_list(&config.urls.advertise_peer));
         tracing::warn!(
             "listed-peer-urls" = own.peer_urls().join(","),
@@ -63,4 +70,23 @@ pub async fn update_if_alone(member: &Arc<Member>, config: &Config) {
              `etcdctl member update {id} --peer-urls={advertised}`"
         ),
     }
+}
+
+/// Completes a stored [`Intent::Move`].
+pub async fn finish_move(member: &Arc<Member>, config: &Config) {
+    let urls: Vec<_> = config
+        .urls
+        .advertise_peer
+        .iter()
+        .map(Url::to_string)
+        .collect();
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+    if !Intent::Move.is_stored(&config.data_dir) {
+        return;
+    }
+    while let Err(why) = changes::update(member, member.member_id, urls.clone()).await {
+        tracing::warn!(error = why.text, "cannot update the peer URLs; retrying");
+        tokio::time::sleep(backoff.pause()).await;
+    }
+    Intent::Move.clear(&config.data_dir);
 }

@@ -17,6 +17,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::{PeerStatus, RemoteCluster};
 use config::Config;
 use replica::lost_log::{self, PriorMembership};
 use replica::{Input, MemberId};
@@ -29,7 +30,8 @@ use transport::url::Url;
 
 use super::{addresses, discover};
 use crate::Member as Running;
-use crate::peer::client::{PeerClient, RemoteCluster, Versions};
+use crate::peer::client::survey::Query;
+use crate::peer::client::{PeerClient, Versions};
 
 /// Time limit per peer URL when a founder asks the others whether it has started before. Source:
 /// upstream `BootstrapTimeoutEffective`.
@@ -293,7 +295,8 @@ async fn past_of(
         .filter(|member| member.id != identity.member_id);
     let asked = others.map(async |other| {
         for url in other.peer_urls() {
-            let Ok(cluster) = peer_client.members(url, timeout).await else {
+            let PeerStatus::Member(cluster) = peer_client.status(url, Query::within(timeout)).await
+            else {
                 continue;
             };
             let has_started = |m: &Member| m.id == identity.member_id && !m.client_urls.is_empty();
@@ -388,12 +391,16 @@ fn remote_urls(config: &Config) -> Vec<String> {
 /// The cluster, as the first member that answers describes it.
 async fn cluster_of(peer_client: &PeerClient, urls: &[String]) -> Result<RemoteCluster, String> {
     for url in urls {
-        match peer_client.members(url, TIMEOUT_EXISTING).await {
+        match peer_client
+            .status(url, Query::within(TIMEOUT_EXISTING))
+            .await
+            .member()
+        {
             Ok(cluster) if cluster.members.is_empty() => {
                 let why = "failed to get raft cluster member(s) from the given URLs";
                 return Err(why.to_owned());
             }
-            Ok(cluster) => return Ok(cluster),
+            Ok(cluster) => return Ok(cluster.clone()),
             Err(why) => {
                 let address = format!("{url}/members");
                 tracing::warn!(address, error = %why, "failed to get cluster response");

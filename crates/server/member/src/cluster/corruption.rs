@@ -17,6 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::Voters;
 use config::Checks;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
@@ -72,7 +73,8 @@ pub async fn check_start(member: &Arc<Member>) -> Result<(), String> {
         );
     }
     let (all, compared) = (1 + reported.len(), 1 + same + differing.len());
-    let is_refuted = 2 * differing.len() > all || compared == all && 2 * (1 + same) <= all;
+    let is_majority = |count| Voters::new(all, count).has_data_majority();
+    let is_refuted = is_majority(differing.len()) || compared == all && !is_majority(1 + same);
     if !is_refuted {
         match (same, differing.len()) {
             (1.., 0) => tracing::info!(

@@ -2,6 +2,7 @@
 //! agreeing on a version, comparing data.
 
 pub mod addresses;
+pub(crate) mod admission;
 pub mod auto;
 pub mod bootstrap;
 pub mod changes;
@@ -14,4 +15,5 @@ pub mod monitor;
 pub mod placement;
 pub mod read_replicas;
 pub mod root_password;
+pub mod survey;
 pub mod witnessing;

@@ -211,7 +211,7 @@ pub(crate) async fn candidacy(member: &Member, caller: u64, query: Query) -> Can
             && !status.is_learner
             && !member.verdict().is_suspect()
             && !settings.memory.is_short()
-            && member.metrics.is_disk_full.get() == 0,
+            && !member.is_log_blocked(),
         applied: status.applied,
         pins_leader: facts.manual_transfer.is_some_and(|(result, time)| {
             result == (status.term, status.leader) && time.elapsed() < PINNED

@@ -46,6 +46,11 @@ impl RaftGate {
         self.stranger_seen.notify_one();
     }
 
+    /// Tracks the peer URLs of the last unknown sender.
+    pub fn strangers(&self) -> watch::Receiver<Vec<String>> {
+        self.stranger.subscribe()
+    }
+
     /// Waits for a raft request of an unknown member, and returns its peer URLs.
     pub async fn next_stranger(&self) -> Vec<String> {
         self.stranger_seen.notified().await;

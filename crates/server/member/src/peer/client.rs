@@ -13,7 +13,7 @@ use replica::repair::RequiredState;
 use serde_json::{Value, json};
 use state::KvHash;
 use state::digest::Digest;
-use state::membership::{Member, id_from_hex, id_to_hex};
+use state::membership::{Member, id_to_hex};
 use storage::segments::Revision;
 use storage::wal::Identity;
 use transport::dial::Dialer;
@@ -22,13 +22,13 @@ use transport::url::Url;
 
 pub use super::repair::protocol::CLUSTER_ID;
 use super::repair::protocol::{CONFIRMED_ONLY, Records, RepairRequest, SERVER_FROM};
-use position::LogReport;
+
 use proof::{PROOF, Proof, Proofs};
 
 pub mod auto;
 pub(crate) mod placement;
-pub mod position;
 pub(crate) mod proof;
+pub mod survey;
 pub(crate) mod witness_check;
 
 /// Largest answer with records. It ends with the first record beyond a MiB.
@@ -53,16 +53,6 @@ pub enum RequestError {
     /// The member rejected the request, or its answer makes no sense.
     #[error("{status}: {text}")]
     Refused { status: StatusCode, text: String },
-}
-
-/// A cluster as one of its members describes it.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RemoteCluster {
-    pub id: u64,
-    /// By ascending id.
-    pub members: Vec<Member>,
-    /// `None` from etcd, and from earlier releases.
-    pub log: Option<LogReport>,
 }
 
 /// Versions that a member reports.
@@ -184,17 +174,6 @@ impl PeerClient {
         let head = Request::get(format!("/members/history/{index}/{term}"));
         let (request, _proof) = self.as_member(me, head);
         read_json(&self.first(urls, request, timeout).await?)
-    }
-
-    /// `GET /members` of one member.
-    pub async fn members(
-        &self,
-        url: &str,
-        timeout: Duration,
-    ) -> Result<RemoteCluster, RequestError> {
-        let request = build(Request::get("/members"), "");
-        let response = self.send(url, request, MEMBERS_MAX, timeout).await?;
-        read_cluster(&response)
     }
 
     /// `GET /version` of a member, at the first of its URLs that answers.
@@ -510,20 +489,6 @@ impl RequestError {
             _ => None,
         }
     }
-}
-
-fn read_cluster(response: &Response<Bytes>) -> Result<RemoteCluster, RequestError> {
-    let nonsense = |why: String| refused(response, &why);
-    let id = response
-        .headers()
-        .get(&CLUSTER_ID)
-        .and_then(|id| id_from_hex(id.to_str().ok()?))
-        .ok_or_else(|| nonsense("failed to parse cluster ID".to_owned()))?;
-    let mut members = read_members(response.body()).map_err(nonsense)?;
-    members.sort_by_key(|member| member.id);
-    let log = response.headers().get(position::HEADER);
-    let log = log.and_then(LogReport::from_header);
-    Ok(RemoteCluster { id, members, log })
 }
 
 fn read_members(body: &[u8]) -> Result<Vec<Member>, String> {

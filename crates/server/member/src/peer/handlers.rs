@@ -17,16 +17,17 @@ use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 
 use super::client::placement::Query;
-use super::client::position::{self, LogReport, Position};
+use super::client::survey::{ANCESTRY, REMOVED, REPORT};
 use super::client::witness_check::Check;
-use super::client::{CLUSTER_ID, Coverage, auto};
+use super::client::{CLUSTER_ID, Coverage};
 use super::response::{Rejection, allow, not_found, refuse, with_type};
+use super::routes::{self, Route};
 use crate::Member;
-use crate::cluster::auto::admission;
 use crate::cluster::changes;
 use crate::cluster::forward;
 use crate::cluster::managed::rotation;
 use crate::cluster::witnessing;
+use crate::cluster::{admission, survey};
 use crate::cluster::{placement, read_replicas};
 use crate::reads;
 use crate::roster::Roster;
@@ -42,63 +43,69 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a quorum to confirm that this member is up to date.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-pub(crate) const PROMOTE: &str = "/members/promote/";
 const LEASE_TIMED_OUT: &str = "waiting for node to catch up its applied index has timed out";
 const LEASE_NOT_FOUND: &str = "lease not found";
 
 type PeerResponse = Response<Bytes>;
 type Outcome = Result<PeerResponse, Rejection>;
 
-/// Answers the paths of etcd outside of `/raft`.
-pub(crate) async fn answer<B>(member: &Arc<Member>, request: Request<B>) -> Outcome
+/// Serves the routes that need no proof of membership. `certified` is the member in the caller's
+/// managed certificate.
+pub(crate) async fn answer<B>(
+    member: &Arc<Member>,
+    request: Request<B>,
+    certified: Option<u64>,
+) -> Outcome
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
     let allow = |method| allow(&head.method, method);
-    match head.uri.path() {
-        "/members" => allow(Method::GET).map(|()| probe(member, head.headers.get(auto::REMOVED))),
-        auto::JOIN => {
+    let (route, _, rest) = routes::find(head.uri.path()).ok_or_else(not_found)?;
+    match route {
+        Route::Members => allow(Method::GET).map(|()| probe(member, head.headers.get(REMOVED))),
+        Route::Join => {
             let roster = member.settings().roster.as_ref().ok_or_else(not_found)?;
             allow(Method::POST)?;
-            join(member, roster, &whole(body).await?).await
+            join(member, roster, &whole(body).await?, certified).await
         }
-        "/version" => {
+        Route::Version => {
             allow(Method::GET)?;
             Ok(json(member.versions(member.version_for_peers())))
         }
-        "/downgrade/enabled" => {
+        Route::Downgrade => {
             allow(Method::GET)?;
             downgrade_enabled(member).await
         }
-        "/members/hashkv" => {
+        Route::HashKv => {
             allow(Method::GET)?;
             hash_kv(member, head.headers.get(&CLUSTER_ID), body).await
         }
         // Here etcd sends no `Allow` header.
-        "/leases" | "/leases/internal" if head.method != Method::POST => {
+        Route::LeaseRenew | Route::LeaseTimeToLive if head.method != Method::POST => {
             Err(refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"))
         }
-        "/leases" => renew(member, body).await,
-        "/leases/internal" => time_to_live(member, body).await,
-        path => {
-            let id = path.strip_prefix(PROMOTE).ok_or_else(not_found)?;
+        Route::LeaseRenew => renew(member, body).await,
+        Route::LeaseTimeToLive => time_to_live(member, body).await,
+        Route::Promote => {
             allow(Method::POST)?;
             whole(body).await?;
-            promote(member, id, head.headers.get(header::AUTHORIZATION)).await
+            promote(member, rest, head.headers.get(header::AUTHORIZATION)).await
         }
+        _ => Err(not_found()),
     }
 }
 
 /// Answers the member `caller` on the paths that only Quorate has, except those of `repair`.
-pub(crate) async fn answer_member(
+pub(super) async fn answer_member(
     member: &Arc<Member>,
     caller: u64,
     method: &Method,
-    path: &str,
+    route: Route,
+    rest: &str,
 ) -> Outcome {
-    if path == auto::PROMOTE_SELF {
+    if route == Route::PromoteSelf {
         let roster = member.settings().roster.as_ref().ok_or_else(not_found)?;
         allow(method, Method::POST)?;
         let _changing = roster.changing.lock().await;
@@ -107,23 +114,21 @@ pub(crate) async fn answer_member(
             .map(|_| json("{}"))
             .map_err(|why| refuse(StatusCode::CONFLICT, why.text));
     }
-    if let Some(check) = Check::parse(path) {
+    if route == Route::Witness {
+        let check = Check::parse(rest).ok_or_else(not_found)?;
         allow(method, Method::POST)?;
         let outcome = Box::pin(witnessing::respond(member, check)).await;
         return Ok(json(serde_json::json!(outcome).to_string()));
     }
-    let route = path.strip_prefix("/members/");
-    let (name, rest) = route
-        .and_then(|route| route.split_once('/'))
-        .ok_or_else(not_found)?;
+
     allow(method, Method::GET)?;
-    match name {
-        "report" => report(member, rest),
-        "candidacy" => candidacy(member, caller, rest, Query::Local).await,
-        "reach" => candidacy(member, caller, rest, Query::WithReach).await,
-        "authority" => authority(member, rest).ok_or_else(not_found),
-        "digest" => digest(member, rest).await,
-        "history" => coverage(member, caller, rest).await,
+    match route {
+        Route::Report => report(member, rest),
+        Route::Candidacy => candidacy(member, caller, rest, Query::Local).await,
+        Route::Reach => candidacy(member, caller, rest, Query::WithReach).await,
+        Route::Authority => authority(member, rest).ok_or_else(not_found),
+        Route::Digest => digest(member, rest).await,
+        Route::History => coverage(member, caller, rest).await,
         _ => Err(not_found()),
     }
 }
@@ -180,13 +185,13 @@ async fn coverage(member: &Member, caller: u64, entry: &str) -> Outcome {
     Ok(json(serde_json::to_vec(&coverage).expect("a word")))
 }
 
-async fn join(member: &Member, roster: &Roster, body: &[u8]) -> Outcome {
+async fn join(member: &Member, roster: &Roster, body: &[u8], certified: Option<u64>) -> Outcome {
     let applicant = serde_json::from_slice(body)
         .map_err(|_| refuse(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
     if !member.raft.get().is_leader {
         return Err(refuse(StatusCode::NOT_FOUND, error::NOT_LEADER.text));
     }
-    match admission::admit(member, roster, &applicant).await {
+    match admission::admit_applicant(member, roster, &applicant, certified).await {
         Ok(()) => Ok(members(member)),
         Err(why) => Err(refuse(StatusCode::CONFLICT, &why.to_string())),
     }
@@ -200,26 +205,25 @@ fn probe(member: &Member, id: Option<&HeaderValue>) -> PeerResponse {
     };
     let mut response = members(member);
     if let Some(id) = id.filter(is_removed) {
-        response.headers_mut().insert(auto::REMOVED, id.clone());
+        response.headers_mut().insert(REMOVED, id.clone());
     }
     response
 }
 
 fn members(member: &Member) -> PeerResponse {
-    let (view, raft) = (member.view.load(), member.raft.get());
-    let (term, index) = raft.last.max((view.applied().1, view.applied().0));
-    let report = LogReport {
-        member_id: member.member_id,
-        last: Position { term, index },
-        has_leader: raft.leader != 0 && !raft.is_learner,
-        exempt_learners: read_replicas::exempt(member).len() as u64,
-        witness: (view.members().witness())
-            .map(|_| raft.witness.is_some_and(|status| status.problem.is_none())),
-        is_corrupt: view.alarms().is_quarantined(member.member_id)
-            || view.alarms().has(member.member_id, pb::AlarmType::Corrupt),
-    };
-    let mut response = with_cluster(member, json(list_of(&view.members().list())));
-    (response.headers_mut()).insert(position::HEADER, report.to_header());
+    let status = survey::own_status(member);
+    let mut response = with_cluster(member, json(list_of(&status.members)));
+    let ancestry = (!status.ancestry.is_empty()).then(|| status.ancestry.encode());
+    for (name, text) in [
+        (REPORT, status.log.map(|log| log.encode())),
+        (ANCESTRY, ancestry),
+    ] {
+        if let Some(text) = text {
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_str(&text).expect("ASCII"));
+        }
+    }
     response
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod queues;
 mod rafthttp;
 pub mod repair;
 mod response;
+mod routes;
 mod server;
 mod thread;
 

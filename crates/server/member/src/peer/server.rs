@@ -1,8 +1,6 @@
 //! Serves the peer port: listens, accepts connections, and routes each request by its path.
 //!
-//! etcd's paths are open to whoever passes the port's TLS settings, as in etcd. All other paths are
-//! below `/members/`, and need a caller that has proved to be a member ([`identify`]). The
-//! exception is `/members/join`, which `cluster::auto::admission` authorizes.
+//! [`routes`] lists the paths and their authorization.
 //!
 //! There are limits that etcd lacks: on connections, and on the time for a header. Source: upstream
 //! `server/etcdserver/api/etcdhttp/peer.go`.
@@ -33,7 +31,8 @@ use super::handlers;
 use super::rafthttp::{self, Body};
 use super::repair::protocol::{CLUSTER_ID, RepairRequest, SERVER_FROM};
 use super::repair::serve as repair;
-use super::response::{Rejection, TEXT, refuse, with_type};
+use super::response::{Rejection, TEXT, not_found, refuse, with_type};
+use super::routes::{self, Route};
 use crate::Member;
 
 mod binding;
@@ -231,30 +230,24 @@ impl Port {
             binding::check(&self.member, &request, certified)?;
         }
         let path = request.uri().path();
-        if path == "/raft" || path.starts_with("/raft/") {
-            return self
-                .raft
-                .answer(request, certified.map(|own| own.member_id))
-                .await;
-        }
-        if path.starts_with(proof::PATH) {
-            return confirm(&self.member.peer_client, path).map(|answer| answer.map(Body::from));
-        }
-        let (member, method) = (&self.member, request.method());
-        let is_ours = path
-            .strip_prefix("/members/")
-            .is_some_and(|rest| rest.contains('/'))
-            && !path.starts_with(handlers::PROMOTE);
-        if !is_ours {
-            return Ok(handlers::answer(member, request).await?.map(Body::from));
-        }
-        let caller = identify(member, request.headers()).await?;
-        match RepairRequest::parse(path) {
-            Some(wanted) => repair::answer(member, wanted, caller, method, request.headers()).await,
-            None => Ok(handlers::answer_member(member, caller, method, path)
-                .await?
-                .map(Body::from)),
-        }
+        let (route, access, rest) = routes::find(path).ok_or_else(not_found)?;
+        let member = &self.member;
+        let certified = certified.map(|own| own.member_id);
+        let response = match (route, access) {
+            (_, routes::Access::Member) => {
+                let caller = identify(member, request.headers()).await?;
+                let method = request.method();
+                if route == Route::Repair {
+                    let wanted = RepairRequest::parse(path).ok_or_else(not_found)?;
+                    return repair::answer(member, wanted, caller, method, request.headers()).await;
+                }
+                handlers::answer_member(member, caller, method, route, rest).await
+            }
+            (Route::Raft, _) => return self.raft.answer(request, certified).await,
+            (Route::Proof, _) => confirm(&member.peer_client, path),
+            _ => handlers::answer(member, request, certified).await,
+        };
+        Ok(response?.map(Body::from))
     }
 }
 

@@ -22,12 +22,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("protojson", &["go", "proto"]),
     ("pki", &["go"]),
     ("ca", &["pki"]),
-    ("health", &["proto"]),
+    ("health", &["cluster", "proto"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
-    ("replica", &["proto", "storage", "state"]),
+    ("cluster", &["state"]),
+    ("replica", &["cluster", "proto", "storage", "state"]),
     ("migrate", &["proto", "storage", "state"]),
-    ("backup", &["proto", "storage", "state"]),
+    ("backup", &["cluster", "proto", "storage", "state"]),
     ("archive", &["backup", "contain", "machine", "transport"]),
     ("witness", WITNESS),
     ("http2", &[]),
@@ -101,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "cluster",
             "witness",
             "ca",
             "health",
@@ -128,7 +130,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("lifecycle", LIFECYCLE),
     ("quorate", QUORATE),
-    ("sim", &["proto", "storage", "state", "replica", "backup"]),
+    (
+        "sim",
+        &["cluster", "proto", "storage", "state", "replica", "backup"],
+    ),
     // `sim` for its checker, which also judges what real clients saw.
     ("conformance", &["proto", "sim"]),
     ("bench", &["http2", "proto"]),
@@ -138,6 +143,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 
 const WITNESS: &[&str] = &["archive", "client", "contain", "proto", "replica"];
 const MEMBER: &[&str] = &[
+    "cluster",
     "witness",
     "ca",
     "health",
@@ -175,6 +181,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const LIFECYCLE: &[&str] = &[
+    "cluster",
     "witness",
     "machine",
     "ca",
@@ -215,6 +222,7 @@ const MEMBER_LAYERS: &[&[&str]] = &[
     &["peer::server"],
     &["peer::repair::serve", "peer::repair::fetch"],
     &["peer::handlers", "peer::rafthttp"],
+    &["peer::routes"],
     &["cluster"],
     &["threads"],
     &["backend_file", "defragment", "events", "overview", "reads"],
@@ -238,12 +246,13 @@ const MEMBER_LAYERS: &[&[&str]] = &[
         "peer::metrics",
         "peer::response",
     ],
-    &["calls", "metrics", "placement"],
-    &["allocator_trim", "error", "roster"],
+    &["calls", "metrics", "neighbors", "placement"],
+    &["allocator_trim", "error", "intent", "roster"],
 ];
 
 /// Crates whose results depend only on their inputs.
 const CORE: &[&str] = &[
+    "cluster",
     "go",
     "proto",
     "storage",

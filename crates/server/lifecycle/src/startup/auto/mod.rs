@@ -1,9 +1,6 @@
-//! `--initial-cluster-state=auto`: probes the other members until [`plan::decide`] lets this one
+//! Automatic membership: surveys the other members until [`cluster::formation`] lets this one
 //! run, join, or create the cluster. Decision 0021 has the safety argument.
 
-#[cfg(test)]
-mod model;
-mod plan;
 mod restore;
 mod rounds;
 
@@ -11,6 +8,7 @@ use std::thread;
 
 use archive::Archive;
 use member::cluster::bootstrap::Bootstrapped;
+use member::managed::Managed;
 use member::peer::Waiting;
 use member::roster::Roster;
 use state::membership::Member;
@@ -19,13 +17,17 @@ use transport::listen::Listener;
 
 use super::Starter;
 use crate::StartError;
+use crate::registration::Registration;
 use crate::start::no_thread;
 pub(crate) use restore::secret_keys;
 use rounds::Rounds;
 
-/// The parts of a start that only `auto` needs.
+/// The parts of a start that only `auto` and managed certificates need.
 pub(crate) struct Auto<'a> {
     pub roster: &'a Roster,
+    pub managed: Option<&'a Managed>,
+    /// Whether clients need no certificate.
+    pub accepts_any_client: bool,
     pub repository: Option<&'a Archive>,
     pub metrics_listeners: Vec<&'a Listener>,
 }
@@ -42,6 +44,13 @@ pub(super) enum Outcome {
 }
 
 impl Auto<'_> {
+    /// With managed certificates, `init` and `join` create the first member. Only lost data needs a survey.
+    pub(super) fn applies(&self, starter: &Starter<'_>) -> bool {
+        self.managed.is_none()
+            || !starter.layout().has_member(&*starter.disk).unwrap_or(true)
+                && Registration::read(starter.config).is_some()
+    }
+
     /// Waits until the member may start.
     pub(super) fn resolve(&self, starter: &Starter<'_>) -> Result<Outcome, StartError> {
         self.while_serving(starter, |rounds| rounds.resolve())

@@ -3,29 +3,31 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use cluster::formation::{self, Data, Facts, Mode, Plan, Wait};
+use cluster::identity::Process;
+use cluster::startup::LISTEN;
+use cluster::{Applicant, Backoff, RemoteCluster, Survey};
 use member::cluster::auto::WaitLog;
 use member::cluster::bootstrap::{self, Bootstrapped};
+use member::intent::Intent;
+use member::neighbors::stored_ancestry;
 use member::peer::Waiting;
-use member::peer::client::auto::Applicant;
+use member::peer::client::survey::Query;
 use replica::lost_log::PriorMembership;
 use state::membership::{Member, id_to_hex};
 use storage::catalog::Catalog;
 use storage::wal::{Identity, Wal};
 
-use super::plan::{self, Data, Facts, Plan, Probes, Wait};
 use super::{Auto, Outcome, Starter, restore};
 use crate::StartError;
 use crate::aside::{self, Reserved};
+use crate::registration::{Registration, known_urls};
 use crate::settings::draw;
 use crate::startup::Fence;
-use crate::startup::decision::LISTEN;
 
-/// Bounds of the pause between two rounds, which grows with the wait.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// Bounds of the pause before the backup repository is read again.
-const BACKUP_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
-const URLS_MAX: usize = 256;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// For reading the backup repository.
+const BACKUP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// Most `aside.N` directories that a member accumulates by itself.
 const ASIDE_MAX: usize = 8;
 
@@ -52,6 +54,8 @@ pub(super) struct Rounds<'a> {
     lock: Option<Reserved>,
     begun: Instant,
     log: WaitLog,
+    backoff: Backoff,
+    backup_backoff: Backoff,
     /// The last obstacle in the backup repository, and the time of the next attempt.
     backup_obstacle: Option<(String, Instant)>,
 }
@@ -65,6 +69,8 @@ impl<'a> Rounds<'a> {
             peer_urls: auto.roster.own_urls.clone(),
             is_read_replica: starter.config.raft.read_replica,
             has_repository: auto.repository.is_some(),
+            lineage: auto.roster.lineage,
+            accepts_any_client: auto.accepts_any_client,
             ..Applicant::default()
         };
         Rounds {
@@ -76,6 +82,8 @@ impl<'a> Rounds<'a> {
             lock: None,
             begun: Instant::now(),
             log: WaitLog::default(),
+            backoff: BACKOFF,
+            backup_backoff: BACKUP_BACKOFF,
             backup_obstacle: None,
         }
     }
@@ -84,6 +92,14 @@ impl<'a> Rounds<'a> {
         let Some(mut data) = self.data() else {
             return Ok(Outcome::Stored);
         };
+        let dir = &self.starter.config.data_dir;
+        if data == Data::Empty && self.mode() == Mode::List && Intent::Leave.is_stored(dir) {
+            return Err(StartError::Data(format!(
+                "this member has left its cluster. To add it again, run `quorate rejoin` with its options, or empty {}",
+                dir.display()
+            )));
+        }
+        let former = self.former();
         let mut earlier = None;
         loop {
             let api_error = match data {
@@ -93,7 +109,7 @@ impl<'a> Rounds<'a> {
             let probes = self.probe()?;
             if let Data::Member { cluster_id } = data
                 && self.auto.roster.statefulset.is_some()
-                && plan::is_removed(&probes, cluster_id)
+                && formation::is_removed(&probes, cluster_id)
             {
                 data = Data::Removed;
                 continue;
@@ -101,16 +117,27 @@ impl<'a> Rounds<'a> {
             let facts = Facts {
                 data,
                 me: &self.me,
-                probes: &probes,
+                survey: &probes,
                 earlier: earlier.as_ref(),
+                former: former.as_ref(),
+                mode: self.mode(),
             };
-            let attempt = match (plan::decide(&facts), api_error) {
+            let candidates = formation::candidates(&facts);
+            let attempt = match (formation::decide(&facts), api_error) {
                 (Plan::Run, _) => Ok(Outcome::Stored),
-                (Plan::Join(urls), _) => self.join(&urls, &probes),
+                (Plan::Join(urls), _) => self.join(&urls, &candidates),
                 (Plan::Create, _) => self.create(),
                 (Plan::Wait(why @ Wait::NoQuorum), _) => {
                     self.remember_cluster();
-                    self.join_as_added(&probes, &why)
+                    self.join_as_added(&candidates, &why)
+                }
+                (Plan::Wait(Wait::NoPeers), _) if probes.0.is_empty() && earlier.is_some() => {
+                    Err(Setback::Fatal(StartError::Data(format!(
+                        "the data in {} is missing, and this member knows no other. Check that its disk \
+                         is mounted. If other members exist, start them first; otherwise run \
+                         `quorate recover`",
+                        dir.display()
+                    ))))
                 }
                 (Plan::Wait(Wait::UnknownFounders), Some(why)) => Err(Setback::Wait(why)),
                 (Plan::Wait(why), _) => Err(Setback::Wait(why.to_string())),
@@ -128,13 +155,38 @@ impl<'a> Rounds<'a> {
     pub(super) fn members_of(mut self, cluster_id: u64) -> Result<Vec<Member>, StartError> {
         loop {
             let probes = self.probe()?;
-            let own = plan::clusters(&probes).filter(|(_, cluster)| cluster.id == cluster_id);
+            let own = probes
+                .clusters()
+                .filter(|(_, cluster)| cluster.id == cluster_id);
             let newest = own.max_by_key(|(_, cluster)| cluster.log.map(|log| log.last));
             match newest.filter(|(_, cluster)| !cluster.members.is_empty()) {
                 Some((_, cluster)) => return Ok(cluster.members.clone()),
                 None => self.pause(Wait::NoQuorum.to_string())?,
             }
         }
+    }
+
+    fn mode(&self) -> Mode {
+        match (self.auto.managed, &self.auto.roster.statefulset) {
+            (Some(_), _) => Mode::Managed {
+                is_requested: Intent::Join.is_stored(&self.starter.config.data_dir),
+            },
+            (None, Some(_)) => Mode::StatefulSet,
+            (None, None) => Mode::List,
+        }
+    }
+
+    /// The member that this machine is or was.
+    fn former(&self) -> Option<Process> {
+        let Some(stored) = self.stored else {
+            return Registration::read(self.starter.config)?.member;
+        };
+        Some(Process {
+            cluster_id: stored.cluster_id,
+            member_id: stored.member_id,
+            ancestry: stored_ancestry(&self.starter.layout().member_dir()),
+            ..Process::default()
+        })
     }
 
     /// Classifies the directory. `None`: it is unreadable; opening it repairs or reports that.
@@ -172,8 +224,10 @@ impl<'a> Rounds<'a> {
             .map(|set| self.block_on(set.refresh()));
         let api_error = refreshed.transpose()?.and_then(Result::err);
         self.me.founders = roster.declared().unwrap_or_default().to_vec();
-        let has_old_data =
-            self.stored.is_some() || aside::count(config) > 0 || Fence::read(config).is_some();
+        let has_old_data = self.auto.managed.is_some()
+            || self.stored.is_some()
+            || aside::count(config) > 0
+            || Fence::read(config).is_some();
         let caller = self.undeclared_callers().pop_first();
         // That member stops calling when it is recovered, and a restart must not forget it.
         if let Some(url) = &caller
@@ -196,27 +250,34 @@ impl<'a> Rounds<'a> {
     }
 
     /// Probes the declared members, and then the further members that they list. If none of them
-    /// runs, an empty member also probes those that have called it.
-    fn probe(&self) -> Result<Probes, StartError> {
-        let own_id = self.stored.map_or(0, |stored| stored.member_id);
-        let mut urls = BTreeSet::from_iter(self.auto.roster.seeds());
-        let mut probes = Probes::new();
-        for _ in 0..3 {
-            urls.retain(|url| !probes.contains_key(url) && !self.me.peer_urls.contains(url));
-            let probe = |url| self.starter.peer_client.probe(url, own_id);
-            let requests = urls.iter().take(URLS_MAX).map(String::as_str).map(probe);
-            let responses = self.block_on(join_all(requests))?;
-            probes.extend(urls.into_iter().zip(responses));
-            let listed = plan::clusters(&probes).flat_map(|(_, cluster)| &cluster.members);
-            urls = listed.flat_map(Member::peer_urls).cloned().collect();
-            if self.stored.is_none() && plan::clusters(&probes).next().is_none() {
-                urls = self.undeclared_callers();
-            }
+    /// lists it, an empty member also probes those that have called it.
+    fn probe(&self) -> Result<Survey, StartError> {
+        let query = Query {
+            member_id: self.stored.map_or(0, |stored| stored.member_id),
+            ..Query::TRANSITIVE
+        };
+        let ask = |mut urls: Vec<String>| {
+            urls.retain(|url| !self.me.peer_urls.contains(url));
+            self.block_on(self.starter.peer_client.survey(urls, query))
+        };
+        let mut survey = ask([self.auto.roster.seeds(), known_urls(self.starter.config)].concat())?;
+        if self.stored.is_none()
+            && survey
+                .clusters()
+                .all(|(_, cluster)| cluster.member_at(&self.me.peer_urls).is_none())
+        {
+            let mut callers = Vec::from_iter(self.undeclared_callers());
+            callers.retain(|url| !survey.0.contains_key(url));
+            survey.0.extend(ask(callers)?.0);
         }
-        Ok(probes)
+        Ok(survey)
     }
 
-    fn join(&self, urls: &[String], probes: &Probes) -> Result<Outcome, Setback> {
+    fn join(
+        &self,
+        urls: &[String],
+        candidates: &[(&String, &RemoteCluster)],
+    ) -> Result<Outcome, Setback> {
         let config = self.starter.config;
         if self.stored.is_some() && aside::count(config) >= ASIDE_MAX {
             return Err(Setback::Wait(format!(
@@ -232,7 +293,19 @@ impl<'a> Rounds<'a> {
         };
         self.waiting.state().applicant = Some(me.clone());
         let mut refusal = None;
-        for url in urls {
+        for (url, cluster) in candidates.iter().filter(|(url, _)| urls.contains(url)) {
+            if self.auto.managed.is_some() {
+                // The leader may fail between the removal of the old ID and the addition.
+                Intent::Join
+                    .store(&config.data_dir)
+                    .map_err(|why| Setback::Wait(why.to_string()))?;
+                crate::managed::bind(self.auto.managed, || {
+                    Some(Identity {
+                        cluster_id: cluster.id,
+                        member_id: me.id,
+                    })
+                });
+            }
             match self.block_on(self.starter.peer_client.join(url, &me))? {
                 Ok(Some(cluster)) => {
                     self.set_aside()?;
@@ -246,15 +319,25 @@ impl<'a> Rounds<'a> {
         let advice = "no leader with --initial-cluster-state=auto responds. Set it on all \
             members, or run `etcdctl member remove` for this member's old ID, if any, and \
             `etcdctl member add`";
+        let advice = match self.auto.managed {
+            Some(_) => {
+                "no leader admits members. If it runs an earlier release, stop this member and run `quorate rejoin`"
+            }
+            None => advice,
+        };
         refusal.map_or_else(
-            || self.join_as_added(probes, &advice),
+            || self.join_as_added(candidates, &advice),
             |why| Err(Setback::Wait(why)),
         )
     }
 
     /// Takes the ID from `etcdctl member add`, which needs neither a leader nor `auto` elsewhere.
-    fn join_as_added(&self, probes: &Probes, otherwise: &dyn ToString) -> Result<Outcome, Setback> {
-        for (_, cluster) in plan::clusters(probes).filter(|_| self.stored.is_none()) {
+    fn join_as_added(
+        &self,
+        candidates: &[(&String, &RemoteCluster)],
+        otherwise: &dyn ToString,
+    ) -> Result<Outcome, Setback> {
+        for (_, cluster) in candidates.iter().filter(|_| self.stored.is_none()) {
             let added = bootstrap::as_added(self.starter.config, self.starter.peer_client, cluster);
             if let Some(beginning) = self.block_on(added)? {
                 return Ok(Outcome::Added(beginning));
@@ -267,7 +350,10 @@ impl<'a> Rounds<'a> {
     /// beside it. Old data or backups already prevent that.
     fn remember_cluster(&self) {
         let config = self.starter.config;
-        if self.stored.is_none() && self.auto.repository.is_none() && Fence::read(config).is_none()
+        if self.auto.managed.is_none()
+            && self.stored.is_none()
+            && self.auto.repository.is_none()
+            && Fence::read(config).is_none()
         {
             Fence::write(
                 config,
@@ -293,7 +379,7 @@ impl<'a> Rounds<'a> {
             return Err(Setback::Wait(why.clone()));
         }
         self.bootstrap_or_restore().map_err(|why| {
-            let pause = (self.begun.elapsed() / 2).clamp(BACKUP_PAUSE.0, BACKUP_PAUSE.1);
+            let pause = self.backup_backoff.pause();
             self.backup_obstacle = Some((why.clone(), Instant::now() + pause));
             Setback::Wait(why)
         })
@@ -338,8 +424,10 @@ impl<'a> Rounds<'a> {
     fn pause(&mut self, reason: String) -> Result<(), StartError> {
         self.log
             .report("waiting to join or bootstrap the cluster", &reason);
-        self.waiting.state().reason = Some(reason);
-        let pause = (self.begun.elapsed() / 20).clamp(PAUSE.0, PAUSE.1);
+        if self.waiting.state().reason.replace(reason.clone()) != Some(reason) {
+            self.backoff = BACKOFF;
+        }
+        let pause = self.backoff.pause();
         self.block_on(async { tokio::time::sleep(pause).await })
     }
 

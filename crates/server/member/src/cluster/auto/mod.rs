@@ -1,13 +1,12 @@
-//! The duties of a running member with `--initial-cluster-state=auto` (decision 0021).
+//! The duties of a running member with automatic membership (decision 0021).
 //!
-//! The leader admits applicants and removes surplus pods, and a learner requests its own promotion.
+//! The leader removes surplus pods, and a learner requests its own promotion.
 
-pub(crate) mod admission;
 pub mod scale_down;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::Backoff;
 use tokio::time::sleep;
 
 use crate::Member;
@@ -47,20 +46,15 @@ impl WaitLog {
     }
 }
 
-/// Performs the duties for as long as the member runs.
-pub async fn run(member: Arc<Member>) {
-    if let Some(roster) = &member.settings().roster {
-        tokio::join!(become_voter(&member), scale_down::run(&member, roster));
-    }
-}
-
-async fn become_voter(member: &Member) {
+/// Requests the promotion of this learner, and returns when it votes. A read replica returns at once.
+pub async fn become_voter(member: &Member) {
     if member.settings().preferences.read_replica {
         return;
     }
     let mut log = WaitLog::default();
     let listed = |id| member.view.load().members().get(id).cloned();
     let mut pause = RETRY;
+    let mut backoff = Backoff::new(RETRY, LOG_CHANGE_AFTER);
     loop {
         sleep(pause).await;
         match (listed(member.member_id), listed(member.raft.get().leader)) {
@@ -75,7 +69,7 @@ async fn become_voter(member: &Member) {
                     let message = "waiting for promotion; if the leader does not have \
                         --initial-cluster-state=auto, run `etcdctl member promote`";
                     log.report(message, &why.to_string());
-                    pause = (2 * pause).min(LOG_CHANGE_AFTER);
+                    pause = backoff.pause();
                 }
             }
             _ => {}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use cluster::scale_down::{Observed, Step, next_step};
 use proto::error::RpcError;
 use replica::{MemberId, Request};
 use state::membership::{Member as ClusterMember, id_to_hex};
@@ -12,60 +12,17 @@ use tokio::time::{sleep, timeout};
 use super::{RETRY, WaitLog};
 use crate::Member;
 use crate::cluster::changes;
-use crate::peer::client::auto::Probe;
+use crate::cluster::survey;
 use crate::roster::{Roster, StatefulSet};
 
 /// Longest time for which a surplus pod delays its shutdown.
 const LINGER: Duration = Duration::from_secs(60);
 
-/// A member as the leader sees it.
-#[derive(Clone, Copy, Debug)]
-pub struct Observed {
-    pub id: u64,
-    pub is_voter: bool,
-    /// It responds, follows a leader, and its data is not known to be corrupt.
-    pub is_healthy: bool,
-    pub is_surplus: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    Done,
-    Remove(u64),
-    TransferLeadership(u64),
-    /// The remaining members would have no quorum.
-    Blocked,
-}
-
-/// Chooses the leader's next step. Unhealthy members go first, so no step lowers the share of
-/// healthy voters below that of the first or the final membership.
-pub fn next_step(members: &[Observed], leader: u64) -> Step {
-    let surplus = members.iter().filter(|member| member.is_surplus);
-    let Some(next) = surplus
-        .clone()
-        .min_by_key(|member| (member.is_voter, member.is_healthy))
-    else {
-        return Step::Done;
+/// Runs for the life of the member.
+pub async fn run(member: Arc<Member>) {
+    let Some(roster) = &member.settings().roster else {
+        return;
     };
-    let remaining = members
-        .iter()
-        .filter(|member| member.is_voter && !member.is_surplus);
-    let healthy: Vec<_> = remaining
-        .clone()
-        .filter(|member| member.is_healthy)
-        .collect();
-    if !next.is_voter {
-        Step::Remove(next.id)
-    } else if 2 * healthy.len() <= remaining.count() {
-        Step::Blocked
-    } else if surplus.clone().any(|member| member.id == leader) {
-        Step::TransferLeadership(healthy[0].id)
-    } else {
-        Step::Remove(next.id)
-    }
-}
-
-pub(super) async fn run(member: &Arc<Member>, roster: &Roster) {
     let Some(set) = &roster.statefulset else {
         return;
     };
@@ -75,7 +32,7 @@ pub(super) async fn run(member: &Arc<Member>, roster: &Roster) {
         let mut pause = member.settings().waits.scale_check;
         if member.raft.get().is_leader {
             let message = "cannot scale the cluster";
-            match reconcile(member, roster, set).await {
+            match reconcile(&member, roster, set).await {
                 Ok(Step::Done) => {}
                 Ok(Step::Blocked) => log.report(
                     message,
@@ -117,16 +74,19 @@ async fn reconcile(
     let _changing = roster.changing.lock().await;
     member.ask(Request::ReadBarrier).await.map_err(text)?;
     let members = member.view.load().members().list();
-    let health = join_all(members.iter().map(|other| is_healthy(member, other))).await;
-    let observed = members
-        .iter()
-        .zip(health)
-        .map(|(other, is_healthy)| Observed {
-            id: other.id,
-            is_voter: !other.is_learner,
-            is_healthy,
-            is_surplus: is_surplus(other),
-        });
+    let survey = survey::of(member, &members).await;
+    let follows = |other| {
+        survey
+            .of(other)
+            .flat_map(|status| status.member())
+            .all(|found| found.may_have_leader())
+    };
+    let observed = members.iter().map(|other| Observed {
+        id: other.id,
+        is_voter: !other.is_learner,
+        is_healthy: survey.can_acknowledge(member.cluster_id, other) && follows(other),
+        is_surplus: is_surplus(other),
+    });
     let step = next_step(&observed.collect::<Vec<_>>(), member.member_id);
     match step {
         // A former leader would forward the change, and its view may be outdated.
@@ -153,21 +113,6 @@ async fn reconcile(
 
 fn is_surplus(ordinal: usize, replicas: usize) -> bool {
     replicas > 0 && ordinal >= replicas
-}
-
-async fn is_healthy(member: &Member, other: &ClusterMember) -> bool {
-    if other.id == member.member_id {
-        return !member.raft.is_quarantined();
-    }
-    for url in other.peer_urls() {
-        if let Probe::Member { cluster, .. } = member.peer_client.probe(url, 0).await {
-            // etcd sends no report.
-            let follows = (cluster.log)
-                .is_none_or(|log| log.member_id == other.id && log.has_leader && !log.is_corrupt);
-            return follows && cluster.id == member.cluster_id;
-        }
-    }
-    false
 }
 
 /// Delays the shutdown of a surplus pod, whose vote the removals may need. The caller stops waiting
@@ -204,56 +149,4 @@ async fn replicas_at_shutdown(set: &StatefulSet) -> Option<usize> {
         }
     }
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn has_quorum(members: &[Observed]) -> bool {
-        let voters = members.iter().filter(|member| member.is_voter);
-        2 * voters.clone().filter(|member| member.is_healthy).count() > voters.count()
-    }
-
-    #[test]
-    fn every_scale_down_of_six_members_keeps_the_quorum_and_finishes_if_it_can() {
-        for bits in 0..1_u32 << 18 {
-            let member = |id: u64| {
-                let [is_voter, is_healthy, is_surplus] =
-                    [0, 1, 2].map(|bit| bits >> (3 * id + bit) & 1 == 1);
-                Observed {
-                    id,
-                    is_voter,
-                    is_healthy,
-                    is_surplus,
-                }
-            };
-            let (mut members, mut leader): (Vec<_>, _) = ((0..6).map(member).collect(), 0);
-            if !(members[0].is_voter && members[0].is_healthy && has_quorum(&members)) {
-                continue;
-            }
-            let mut wanted = members.clone();
-            wanted.retain(|member| !member.is_surplus);
-            for _ in 0..7 {
-                match next_step(&members, leader) {
-                    Step::Remove(id) => {
-                        assert!(id != leader && member(id).is_surplus);
-                        assert!(has_quorum(&wanted) || !member(id).is_voter);
-                        members.retain(|member| member.id != id);
-                    }
-                    Step::TransferLeadership(id) => leader = id,
-                    Step::Done | Step::Blocked => break,
-                }
-                assert!(
-                    has_quorum(&members) && member(leader).is_healthy,
-                    "{bits:o}"
-                );
-            }
-            assert_eq!(
-                members.len() == wanted.len(),
-                has_quorum(&wanted),
-                "{bits:o}"
-            );
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ca::protocol::{JoinRequest, JoinResponse, Listed};
 use ca::registry::Admission;
-use proto::error;
+use cluster::admission::{Candidate, Refusal};
 use state::membership::Member as ClusterMember;
 use tokio::io::AsyncReadExt as _;
 use transport::url::Url;
@@ -13,7 +13,7 @@ use transport::{dial, dns, go_errors};
 
 use super::{Failure, records};
 use crate::Member;
-use crate::cluster::{changes, read_replicas};
+use crate::cluster::{admission, read_replicas, survey};
 use crate::managed::Managed;
 
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,7 +25,20 @@ pub(crate) async fn admit(
     request: &JoinRequest,
 ) -> Result<JoinResponse, Failure> {
     records::catch_up(member).await?;
-    let member_id = decide(member, managed, request)?.member_id;
+    let Admission {
+        member_id,
+        replaces,
+        ..
+    } = decide(member, managed, request)?;
+    let candidate = Candidate {
+        id: Some(member_id),
+        replaces,
+        will_vote: request.will_vote,
+    };
+    if let Some(former) = replaces {
+        check_lost(member, former).await?;
+    }
+    admission::next_step(member, candidate).map_err(admission::Refusal::Rule)?;
     call_back(request).await?;
     if request.commit {
         let _alone = managed.command.lock().await;
@@ -34,11 +47,17 @@ pub(crate) async fn admit(
             records::add(member, claim).await?;
         }
         if !admission.is_added {
-            add_learner(member, member_id, request).await?;
+            let roster = member
+                .settings()
+                .roster
+                .as_ref()
+                .ok_or(admission::Refusal::Busy)?;
+            let urls = std::slice::from_ref(&request.peer_url);
+            contain::core_async(admission::admit(member, roster, candidate, urls)).await?;
         }
     }
     let mut members = listed(member);
-    members.retain(|other| other.id != member_id);
+    members.retain(|other| other.id != member_id && Some(other.id) != replaces);
     Ok(JoinResponse {
         members,
         member_id,
@@ -107,30 +126,33 @@ async fn call_back(request: &JoinRequest) -> Result<(), Failure> {
         })
 }
 
-async fn add_learner(member: &Arc<Member>, id: u64, request: &JoinRequest) -> Result<(), Failure> {
-    let learner = ClusterMember {
-        id,
-        peer_urls: Some(vec![request.peer_url.clone()]),
-        is_learner: true,
-        ..ClusterMember::default()
-    };
-    let Err(why) = contain::core_async(changes::add_joining(member, &learner)).await else {
-        tracing::info!(
-            "member-id" = format!("{id:x}"),
-            name = request.name,
-            "peer-url" = request.peer_url,
-            "added a learner that has presented a join token"
-        );
-        return Ok(());
-    };
-    let learners = listed(member).into_iter().filter(|other| other.is_learner);
-    let other = learners.min_by_key(|other| read_replicas::contains(member, other.id));
-    Err(match (*why, other) {
-        (error::TOO_MANY_LEARNERS, Some(Listed { id, .. })) => Failure::Unavailable(format!(
-            "member {id:x} is still joining. If it has been abandoned, run \
+/// A replacement must not cost the cluster a working member.
+async fn check_lost(member: &Member, id: u64) -> Result<(), Failure> {
+    let former = member.view.load().members().get(id).cloned();
+    let survey = survey::of(member, former.as_slice()).await;
+    match survey.members_of(member.cluster_id).next() {
+        None if member.connected_for(id).is_none() => Ok(()),
+        None => Err(Failure::Unavailable(format!(
+            "member {id:x} is still connected"
+        ))),
+        Some(_) => Err(Failure::Rejected(format!(
+            "member {id:x} is running; stop it before you replace it"
+        ))),
+    }
+}
+
+impl From<admission::Refusal> for Failure {
+    fn from(why: admission::Refusal) -> Failure {
+        match why {
+            admission::Refusal::Rule(Refusal::ThirdVoter) => Failure::Rejected(format!(
+                "{why}. To replace a lost member, add --replace NAME instead"
+            )),
+            admission::Refusal::Rule(Refusal::OtherLearner(id)) => Failure::Unavailable(format!(
+                "member {id:x} is still joining. If it has been abandoned, run \
              `etcdctl member remove {id:x}` on a member. {}",
-            read_replicas::LIMIT_ADVICE
-        )),
-        _ => why.into(),
-    })
+                read_replicas::LIMIT_ADVICE
+            )),
+            _ => Failure::Unavailable(why.to_string()),
+        }
+    }
 }

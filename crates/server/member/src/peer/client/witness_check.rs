@@ -22,8 +22,8 @@ pub(crate) enum Check {
 }
 
 impl Check {
-    pub(crate) fn parse(path: &str) -> Option<Check> {
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(path.strip_prefix(PATH)?).ok()?).ok()
+    pub(crate) fn parse(encoded: &str) -> Option<Check> {
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
     }
 }
 

@@ -6,6 +6,7 @@ use state::membership::id_from_hex;
 
 use super::{CLUSTER_ID, Rejection, SERVER_FROM, UNKNOWN_SENDER, refuse};
 use crate::Member;
+use crate::peer::routes::{self, Access, Route};
 
 /// Checks each request, because a member may be removed while its connection is open.
 ///
@@ -28,8 +29,9 @@ pub(super) fn check<B>(
             && header(CLUSTER_ID)
                 .map(id_from_hex)
                 .eq([Some(certified.cluster_id)]);
-        let passes =
-            ["/members", "/version"].contains(&path) || path.starts_with("/raft") && is_true;
+        let passes = routes::find(path).is_some_and(|(route, access, _)| {
+            access == Access::Any || route == Route::Raft && is_true
+        });
         let refusal = || refuse(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
         return passes.then_some(()).ok_or_else(refusal);
     }

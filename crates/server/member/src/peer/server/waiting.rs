@@ -1,9 +1,10 @@
-//! Responds to peers and health probes while `--initial-cluster-state=auto` decides how to start.
+//! Responds to peers and health probes while a member waits to join or create a cluster.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use cluster::Applicant;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use state::membership::id_from_hex;
@@ -11,7 +12,7 @@ use transport::listen::Listener;
 
 use super::starting::serve_all;
 use super::{CLUSTER_ID, Ports, TEXT, rafthttp, refuse, with_type};
-use crate::peer::client::auto::Applicant;
+
 use crate::peer::client::starting;
 
 /// Further callers are ignored. One suffices to prevent a bootstrap.
@@ -42,7 +43,10 @@ impl Waiting {
     /// Serves the peer port until dropped. Must run on [`Ports::runtime`].
     pub async fn serve_peers(&self, ports: &Ports) {
         let listeners = ports.listeners().map(|(listener, _)| listener);
-        serve_all(listeners, false, &|request| self.respond_to_peer(request)).await;
+        serve_all(listeners, ports.is_managed, &|request| {
+            self.respond_to_peer(request)
+        })
+        .await;
     }
 
     /// Serves the metrics listeners until dropped: a waiting member is alive, but not ready.

@@ -1,4 +1,4 @@
-//! A seeded model of five pods that follow [`plan::decide`] and [`next_step`], under crashes, lost
+//! A seeded model of five pods that follow [`formation::decide`] and [`next_step`], under crashes, lost
 //! volumes, lost probes and scaling.
 //!
 //! Each probe, admission step and disk operation is a separate event. Raft is abstract: a change
@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use member::cluster::auto::scale_down::{Observed, Step, next_step};
-use member::peer::client::RemoteCluster;
-use member::peer::client::auto::{Applicant, Probe};
-use member::peer::client::position::LogReport;
-
-use super::plan::{self, Data, Facts, Plan, Probes};
+use cluster::admission::{self, Candidate, Capacity};
+use cluster::formation::{self, Data, Facts, Mode, Plan};
+use cluster::scale_down::{Observed, Step, next_step};
+use cluster::{Applicant, LogReport, PeerStatus, RemoteCluster, Survey};
+use state::membership::Member;
 
 const PODS: usize = 5;
 
@@ -30,7 +29,7 @@ struct Log {
 enum Process {
     #[default]
     Down,
-    Probing(Probes, Option<Probes>),
+    Probing(Survey, Option<Survey>),
     Applying,
     Admitted,
     Creating,
@@ -148,7 +147,7 @@ impl World {
         }
     }
 
-    fn probe(&mut self, from: usize, to: usize) -> Probe {
+    fn probe(&mut self, from: usize, to: usize) -> PeerStatus {
         let is_lost = self.is_faulty && self.below(8) == 0;
         let own_id = self.pods[from].volume.as_ref().map_or(0, |(id, _)| *id);
         let process = if is_lost {
@@ -163,34 +162,34 @@ impl World {
                     has_leader,
                     ..LogReport::default()
                 });
-                Probe::Member {
-                    cluster: RemoteCluster {
-                        id: log.cluster_id,
-                        members: Vec::new(),
-                        log: report,
-                    },
+                PeerStatus::Member(RemoteCluster {
+                    id: log.cluster_id,
+                    log: report,
                     has_removed: log.removed.contains(&own_id),
-                }
+                    ..RemoteCluster::default()
+                })
             }
             (Process::Down, ..) if self.defect == Some(Defect::SilenceIsEmpty) => {
-                Probe::Applicant(Applicant {
+                PeerStatus::Applicant(Applicant {
                     is_pristine: true,
                     ..self.applicant(to)
                 })
             }
-            (Process::Down, ..) | (_, Data::Member { .. }, _) => Probe::Silent(String::new()),
-            _ => Probe::Applicant(self.applicant(to)),
+            (Process::Down, ..) | (_, Data::Member { .. }, _) => {
+                PeerStatus::Unreachable(String::new())
+            }
+            _ => PeerStatus::Applicant(self.applicant(to)),
         }
     }
 
     /// Sends the next probe of a round, or decides after the last one.
-    fn survey(&mut self, pod: usize, mut probes: Probes, earlier: Option<Probes>) -> Process {
-        if let Some(to) = (0..PODS).filter(|to| *to != pod).nth(probes.len()) {
-            probes.insert(to.to_string(), self.probe(pod, to));
+    fn survey(&mut self, pod: usize, mut probes: Survey, earlier: Option<Survey>) -> Process {
+        if let Some(to) = (0..PODS).filter(|to| *to != pod).nth(probes.0.len()) {
+            probes.0.insert(to.to_string(), self.probe(pod, to));
             return Process::Probing(probes, earlier);
         }
         if let Data::Member { cluster_id } = self.data(pod) {
-            self.pods[pod].knows_removal = plan::is_removed(&probes, cluster_id);
+            self.pods[pod].knows_removal = formation::is_removed(&probes, cluster_id);
         }
         if let (Some(Defect::KeepsLostIdentity), Data::Empty) = (self.defect, self.data(pod))
             && let Some(former) = self.committed.members.get(&pod)
@@ -200,28 +199,53 @@ impl World {
         }
         let (data, me) = (self.data(pod), &self.applicant(pod));
         let is_hasty = self.defect == Some(Defect::EveryFounderCreates);
-        match plan::decide(&Facts {
+        match formation::decide(&Facts {
             data,
             me,
-            probes: &probes,
+            survey: &probes,
             earlier: earlier.as_ref(),
+            former: None,
+            mode: Mode::StatefulSet,
         }) {
             Plan::Run => Process::Running,
             Plan::Join(_) => Process::Applying,
             Plan::Create => Process::Creating,
-            Plan::Wait(plan::Wait::FirstFounder(_)) if is_hasty => Process::Creating,
-            Plan::Wait(_) => Process::Probing(Probes::new(), Some(probes)),
+            Plan::Wait(formation::Wait::FirstFounder(_)) if is_hasty => Process::Creating,
+            Plan::Wait(_) => Process::Probing(Survey::default(), Some(probes)),
         }
     }
 
     fn admit(&mut self, pod: usize) -> Process {
         let former = self.committed.members.get(&pod).copied();
-        let has_room = self.committed.learner.is_none_or(|learner| learner == pod);
-        if self.quorum().is_none() || !has_room || (former.is_none() && pod >= self.replicas) {
-            return Process::Probing(Probes::new(), None);
-        }
         let id = self.pods[pod].applicant_id;
-        if former.is_some() {
+        let members: Vec<_> = self
+            .committed
+            .members
+            .iter()
+            .map(|(pod, id)| Member {
+                id: *id,
+                is_learner: self.committed.learner == Some(*pod),
+                ..Member::default()
+            })
+            .collect();
+        let capacity = Capacity {
+            members: &members,
+            has_witness: false,
+            learners_max: 1,
+            exempt: &[],
+        };
+        let step = admission::next_step(
+            capacity,
+            Candidate {
+                id: Some(id),
+                replaces: former,
+                will_vote: true,
+            },
+        );
+        if self.quorum().is_none() || step.is_err() || (former.is_none() && pod >= self.replicas) {
+            return Process::Probing(Survey::default(), None);
+        }
+        if let Ok(admission::Step::Remove(_)) = step {
             self.remove(pod);
             return Process::Applying;
         }
@@ -257,7 +281,7 @@ impl World {
             Process::Down if pod >= self.replicas => Process::Down,
             Process::Down => {
                 (self.pods[pod].applicant_id, self.pods[pod].knows_removal) = (self.draw(), false);
-                Process::Probing(Probes::new(), None)
+                Process::Probing(Survey::default(), None)
             }
             Process::Probing(probes, earlier) => self.survey(pod, probes, earlier),
             Process::Applying => self.admit(pod),

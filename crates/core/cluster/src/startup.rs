@@ -5,25 +5,44 @@
 
 use std::time::Duration;
 
-use config::Waits;
-use replica::lost_log::PriorMembership;
+use crate::Voters;
 
 /// Time for which an empty founder listens for the members of a cluster that it may have lost. They
 /// dial it at least every 500 ms.
-pub(super) const LISTEN: Duration = Duration::from_secs(1);
+pub const LISTEN: Duration = Duration::from_secs(1);
 /// Time after an empty start in which any former member refutes it, even one without a quorum.
-pub(super) const YOUNG: Duration = Duration::from_secs(60);
+pub const YOUNG: Duration = Duration::from_secs(60);
+
+/// Knowledge of the other members about a member with an empty log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PriorMembership {
+    /// It is new.
+    Nothing,
+    /// It has started before, so its log is lost.
+    Started,
+    /// Too few members answered.
+    #[default]
+    Unknown,
+}
+
+/// The waits of the same names in `config::Waits`.
+#[derive(Clone, Copy, Debug)]
+pub struct Waits {
+    pub election: Duration,
+    pub new_force: Duration,
+    pub leftover_force: Duration,
+}
 
 /// Everything that the decision depends on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Facts {
+pub struct Facts {
     pub directory: Directory,
     pub options: Options,
     pub replies: Replies,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Directory {
+pub enum Directory {
     /// `is_fenced`: an earlier start has found that this member's data is lost.
     Empty {
         is_fenced: bool,
@@ -39,7 +58,7 @@ pub(crate) enum Directory {
 
 /// A member whose data has been opened.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stored {
+pub struct Stored {
     /// An earlier process has found that the data is not of the cluster's history.
     pub is_fenced: bool,
     /// A witness counts as another voter.
@@ -52,7 +71,7 @@ pub(crate) struct Stored {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
+pub struct Options {
     /// `--initial-cluster-state=existing`.
     pub joins: bool,
     pub force: Force,
@@ -63,7 +82,7 @@ pub(crate) struct Options {
 
 /// `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Force {
+pub enum Force {
     Off,
     New,
     /// The last start had it too, with the same peer URLs or in the same directory.
@@ -76,7 +95,7 @@ pub(crate) enum Force {
 
 /// `None`: not asked, or no member has responded.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Replies {
+pub struct Replies {
     pub prior: Option<PriorMembership>,
     pub presence: Option<Presence>,
     pub history: Option<History>,
@@ -94,7 +113,7 @@ pub(crate) struct Replies {
 
 /// The voters that respond as members of this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Presence {
+pub struct Presence {
     /// All voters, with this member if it is one.
     pub voters: usize,
     /// Those that respond, without this member.
@@ -103,11 +122,13 @@ pub(crate) struct Presence {
     pub unreachable: usize,
     /// This process is not where the cluster expects its member: it runs on a copy of the directory.
     pub is_copy: bool,
+    /// One of them has a leader and the witness's vote.
+    pub has_witness_vote: bool,
 }
 
 /// Whether the cluster has this member's last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum History {
+pub enum History {
     /// No reply speaks against it.
     Shared,
     /// A majority lacks it, but has no leader yet.
@@ -117,7 +138,7 @@ pub(crate) enum History {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// Take part with the data as it is.
     Run,
     /// Remove all other members.
@@ -132,7 +153,7 @@ pub(crate) enum Decision {
 
 /// Each has a field in [`Replies`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub enum Question {
     Prior,
     Presence,
     History,
@@ -141,7 +162,7 @@ pub(crate) enum Question {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     NothingToForce,
     OnlyBackup,
     Corrupt,
@@ -155,7 +176,7 @@ pub(crate) enum Refusal {
 
 impl Options {
     /// Longest wait for the other members before they are removed.
-    pub(super) fn force_grace(&self) -> Duration {
+    pub fn force_grace(&self) -> Duration {
         match self.force {
             Force::New => self.waits.new_force,
             _ => self.waits.leftover_force,
@@ -164,12 +185,14 @@ impl Options {
 }
 
 impl Presence {
-    pub(crate) fn is_quorum(self, more: usize) -> bool {
-        2 * (self.present + more) > self.voters
+    pub fn is_quorum(self, more: usize) -> bool {
+        Voters::new(self.voters, self.present + more)
+            .with_witness(self.has_witness_vote.then_some(true))
+            .has_quorum()
     }
 }
 
-pub(crate) fn decide(facts: &Facts) -> Decision {
+pub fn decide(facts: &Facts) -> Decision {
     let Facts {
         options, replies, ..
     } = facts;
@@ -267,6 +290,12 @@ fn run(stored: Stored, options: &Options, replies: &Replies) -> Decision {
 mod tests {
     use super::*;
 
+    const WAITS: Waits = Waits {
+        election: Duration::from_secs(5),
+        new_force: Duration::from_secs(10),
+        leftover_force: Duration::from_secs(20),
+    };
+
     /// Each case is written as words, one for each fact that differs from a healthy member of three
     /// that has asked nobody. `2of3` is the presence of the other voters.
     fn facts(words: &str) -> Facts {
@@ -279,6 +308,7 @@ mod tests {
                 present,
                 unreachable: usize::from(has("partitioned")) * (voters - 1 - present),
                 is_copy: has("copy"),
+                has_witness_vote: has("holder"),
             })
         });
         fn pick<T: Copy>(
@@ -328,7 +358,7 @@ mod tests {
                 force: pick(has, &[("force", Force::New), ("leftover", leftover)])
                     .unwrap_or(Force::Off),
                 expects_peers: !has("loopback"),
-                waits: Waits::default(),
+                waits: WAITS,
             },
             replies: Replies {
                 prior: pick(has, &priors),
@@ -339,7 +369,7 @@ mod tests {
                 is_partner_active: pick(has, &[("active", true), ("inactive", false)]),
                 repair_failed: has("uncopied"),
                 waited: if has("late") {
-                    Waits::default().leftover_force
+                    WAITS.leftover_force
                 } else {
                     Duration::ZERO
                 },

@@ -1,10 +1,6 @@
-//! A header of `GET /members` that lets `quorate recover` compare the logs of the survivors.
+//! A member's report about itself, which is a header of `GET /members`.
 //!
 //! It is on the peer port because a member that starts without a quorum serves no clients.
-
-use http::{HeaderName, HeaderValue};
-
-pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-quorate-log");
 
 /// The end of a log. The order is raft's: by term, then by index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,25 +29,38 @@ pub struct LogReport {
     pub exempt_learners: u64,
     /// Whether the member can use the witness. `None` if the cluster has none.
     pub witness: Option<bool>,
+    /// Its disk is full or stalled.
+    pub is_log_blocked: bool,
+    /// Random at each start. 0 from earlier releases.
+    pub incarnation: u64,
+    /// See [`crate::identity::lineage`].
+    pub lineage: Option<u64>,
+    /// A hash of its backup URL.
+    pub repository: Option<u64>,
 }
 
 impl LogReport {
-    pub(crate) fn to_header(self) -> HeaderValue {
+    pub fn encode(self) -> String {
         let Position { term, index } = self.last;
         let [leader, corrupt] = [self.has_leader, self.is_corrupt].map(u8::from);
         let id = self.member_id;
         let mut text =
             format!("id={id} term={term} index={index} leader={leader} corrupt={corrupt}");
-        if let Some(is_usable) = self.witness {
-            text += &format!(" witness={}", u8::from(is_usable));
+        for (name, value) in [
+            ("witness", self.witness.map(u64::from)),
+            ("exempt", Some(self.exempt_learners)),
+            ("blocked", Some(self.is_log_blocked.into())),
+            ("incarnation", Some(self.incarnation)),
+            ("lineage", self.lineage),
+            ("repository", self.repository),
+        ] {
+            text.extend(value.map(|value| format!(" {name}={value}")));
         }
-        let text = format!("{text} exempt={}", self.exempt_learners);
-        HeaderValue::from_str(&text).expect("ASCII")
+        text
     }
 
     /// Ignores unknown fields.
-    pub(crate) fn from_header(value: &HeaderValue) -> Option<LogReport> {
-        let text = value.to_str().ok()?;
+    pub fn decode(text: &str) -> Option<LogReport> {
         let field = |name: &str| {
             let value = text.split(' ').find_map(|word| word.strip_prefix(name));
             value?.parse::<u64>().ok()
@@ -66,6 +75,10 @@ impl LogReport {
             is_corrupt: field("corrupt=")? != 0,
             exempt_learners: field("exempt=").unwrap_or(0),
             witness: field("witness=").map(|value| value != 0),
+            is_log_blocked: field("blocked=").is_some_and(|value| value != 0),
+            incarnation: field("incarnation=").unwrap_or(0),
+            lineage: field("lineage="),
+            repository: field("repository="),
         })
     }
 }

@@ -1,0 +1,303 @@
+//! How two processes relate (decision 0024).
+
+use serde::{Deserialize, Serialize};
+use state::membership;
+
+/// Bits 8 to 31 of a recovered cluster's ID.
+pub const RECOVERED: u64 = 0x72_6563;
+/// Backup timelines that are tried to recognize the origin of a cluster ID.
+const TIMELINES_MAX: u32 = 64;
+/// Limits of an [`Ancestry`], which must fit into an HTTP header and a marker file.
+const ITEMS_MAX: usize = 24;
+const URL_BYTES_MAX: usize = 300;
+const VERSION: &str = "1 ";
+
+/// The identity of a running or stored member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Process {
+    pub cluster_id: u64,
+    /// 0 for etcd, which does not report it.
+    pub member_id: u64,
+    /// Random at each start.
+    #[serde(skip)]
+    pub incarnation: u64,
+    /// All members of its cluster.
+    pub member_ids: Vec<u64>,
+    pub ancestry: Ancestry,
+}
+
+/// Where a cluster's data came from. It never changes, so members copy it from each other without Raft.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ancestry {
+    /// The clusters that recoveries have replaced, newest first.
+    pub replaced: Vec<Fork>,
+    /// Peer URLs of the replaced clusters, at which they or a rival may return.
+    pub former_urls: Vec<String>,
+    /// The member IDs in the snapshot or backup that this cluster was restored from.
+    pub source_members: Vec<u64>,
+}
+
+/// The point at which a recovery left a cluster's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fork {
+    pub cluster_id: u64,
+    /// The last revision that both clusters have.
+    pub revision: i64,
+}
+
+/// What another process is to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    Same,
+    /// A second process of this member.
+    Duplicate,
+    /// A recovery has replaced this cluster by the other one.
+    Successor,
+    Predecessor,
+    /// The other cluster was restored from this one's data, as a replacement or as a drill.
+    Restored,
+    /// This cluster was restored from the other one's data.
+    Source,
+    /// Both clusters descend from a third.
+    Rival,
+    Unrelated,
+}
+
+impl Relation {
+    /// Whether the other cluster was made from this one's data.
+    pub fn is_newer(self) -> bool {
+        matches!(self, Relation::Successor | Relation::Restored)
+    }
+
+    /// Whether this cluster was made from the other one's data.
+    pub fn is_older(self) -> bool {
+        matches!(self, Relation::Predecessor | Relation::Source)
+    }
+}
+
+pub fn relate(me: &Process, other: &Process) -> Relation {
+    if me.cluster_id == other.cluster_id {
+        let is_duplicate = me.member_id == other.member_id && me.incarnation != other.incarnation;
+        return if is_duplicate {
+            Relation::Duplicate
+        } else {
+            Relation::Same
+        };
+    }
+    // The strongest evidence comes first. Member IDs can repeat in every generation.
+    if other.replaces(me) {
+        Relation::Successor
+    } else if me.replaces(other) {
+        Relation::Predecessor
+    } else if other.has_id_from(me) {
+        Relation::Restored
+    } else if me.has_id_from(other) {
+        Relation::Source
+    } else if me.shares_origin_with(other) {
+        Relation::Rival
+    } else if other.was_restored_from(&me.member_ids) {
+        if me.was_restored_from(&other.member_ids) {
+            Relation::Rival
+        } else {
+            Relation::Restored
+        }
+    } else if me.was_restored_from(&other.member_ids) {
+        Relation::Source
+    } else {
+        Relation::Unrelated
+    }
+}
+
+impl Process {
+    fn replaces(&self, other: &Process) -> bool {
+        match self.ancestry.replaced.is_empty() {
+            // An earlier release stored no ancestry, and a new member may not have copied it yet.
+            true => is_recovered(self.cluster_id) && self.has_id_from(other),
+            false => self.ancestry.fork_from(other.cluster_id).is_some(),
+        }
+    }
+
+    fn has_id_from(&self, other: &Process) -> bool {
+        (1..=TIMELINES_MAX)
+            .any(|number| u64::from(id_prefix(number, other.cluster_id)) == self.cluster_id >> 32)
+    }
+
+    fn was_restored_from(&self, member_ids: &[u64]) -> bool {
+        self.ancestry
+            .source_members
+            .iter()
+            .any(|id| member_ids.contains(id))
+    }
+
+    fn shares_origin_with(&self, other: &Process) -> bool {
+        let prefix = self.cluster_id >> 32;
+        prefix != 0 && prefix == other.cluster_id >> 32
+            || self
+                .ancestry
+                .replaced
+                .iter()
+                .any(|fork| other.ancestry.fork_from(fork.cluster_id).is_some())
+            || self.was_restored_from(&other.ancestry.source_members)
+    }
+}
+
+impl Ancestry {
+    /// The ancestry of a cluster that replaces the one with this ancestry and these peer URLs.
+    #[must_use]
+    pub fn after_recovery(mut self, fork: Fork, peer_urls: Vec<String>) -> Ancestry {
+        self.replaced.insert(0, fork);
+        self.former_urls.retain(|url| !peer_urls.contains(url));
+        self.former_urls.splice(..0, peer_urls);
+        self.bounded()
+    }
+
+    /// The ancestry of a cluster that is restored from data with these members.
+    pub fn after_restore(source_members: Vec<u64>) -> Ancestry {
+        Ancestry {
+            source_members,
+            ..Ancestry::default()
+        }
+        .bounded()
+    }
+
+    pub fn fork_from(&self, cluster_id: u64) -> Option<Fork> {
+        self.replaced
+            .iter()
+            .copied()
+            .find(|fork| fork.cluster_id == cluster_id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Ancestry::default()
+    }
+
+    /// One line of ASCII: the version, and JSON.
+    pub fn encode(&self) -> String {
+        format!("{VERSION}{}", serde_json::json!(self))
+    }
+
+    pub fn decode(text: &str) -> Option<Ancestry> {
+        serde_json::from_str(text.strip_prefix(VERSION)?)
+            .ok()
+            .map(Ancestry::bounded)
+    }
+
+    fn bounded(mut self) -> Ancestry {
+        self.former_urls.retain(|url| {
+            url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic())
+        });
+        self.former_urls.truncate(ITEMS_MAX);
+        self.replaced.truncate(ITEMS_MAX);
+        self.source_members.truncate(ITEMS_MAX);
+        self
+    }
+}
+
+/// Distinguishes unrelated clusters for a member that has no data: a hash of `--initial-cluster-token`.
+pub fn lineage(token: &str) -> u64 {
+    membership::member_id(&[], token, None)
+}
+
+/// Whether an applicant's lineage excludes it from a cluster. etcd needs no token for a member that is
+/// already listed, so the default passes there.
+pub fn is_foreign(applicant: Option<u64>, cluster: Option<u64>, is_listed: bool) -> bool {
+    let (Some(applicant), Some(cluster)) = (applicant, cluster) else {
+        return false;
+    };
+    applicant != cluster && !(is_listed && applicant == lineage("etcd-cluster"))
+}
+
+/// The upper half of the ID of every cluster that is made from this backup timeline.
+pub fn id_prefix(timeline: u32, cluster_id: u64) -> u32 {
+    crc32c::crc32c(format!("v1-line{timeline:04}-{cluster_id:016x}").as_bytes())
+}
+
+/// Whether `quorate recover` has chosen this cluster ID.
+pub fn is_recovered(cluster_id: u64) -> bool {
+    cluster_id >> 8 & 0xff_ffff == RECOVERED
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Relation::*;
+    use super::*;
+
+    fn founded(cluster_id: u64) -> Process {
+        Process {
+            cluster_id,
+            member_id: cluster_id,
+            member_ids: vec![cluster_id],
+            ..Process::default()
+        }
+    }
+
+    fn recovered(old: &Process, cluster_id: u64) -> Process {
+        let fork = Fork {
+            cluster_id: old.cluster_id,
+            revision: 5,
+        };
+        Process {
+            cluster_id,
+            ancestry: old.ancestry.clone().after_recovery(fork, Vec::new()),
+            ..old.clone()
+        }
+    }
+
+    fn restored(old: &Process, cluster_id: u64) -> Process {
+        Process {
+            ancestry: Ancestry::after_restore(old.member_ids.clone()),
+            ..founded(cluster_id)
+        }
+    }
+
+    #[test]
+    fn both_sides_agree_on_their_relation() {
+        let first = &founded(1);
+        let second = &recovered(first, 2);
+        let by_id = |low: u64| founded(u64::from(id_prefix(3, 1)) << 32 | low);
+        for (me, other, expected) in [
+            (first, first.clone(), (Same, Same)),
+            (
+                first,
+                Process {
+                    incarnation: 9,
+                    ..first.clone()
+                },
+                (Duplicate, Duplicate),
+            ),
+            (first, founded(9), (Unrelated, Unrelated)),
+            (second, recovered(&founded(8), 9), (Unrelated, Unrelated)),
+            (first, second.clone(), (Successor, Predecessor)),
+            (first, recovered(second, 3), (Successor, Predecessor)),
+            (first, by_id(RECOVERED << 8), (Successor, Predecessor)),
+            (first, by_id(7), (Restored, Source)),
+            (first, restored(first, 4), (Restored, Source)),
+            (first, recovered(&restored(first, 4), 5), (Restored, Source)),
+            (second, recovered(first, 3), (Rival, Rival)),
+            (&by_id(7), by_id(8), (Rival, Rival)),
+            (&restored(first, 4), restored(first, 5), (Rival, Rival)),
+        ] {
+            assert_eq!(
+                (relate(me, &other), relate(&other, me)),
+                expected,
+                "{me:?} {other:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn version_1_of_an_ancestry_is_read() {
+        let text = r#"1 {"former_urls":["http://a:1"],"replaced":[{"cluster_id":7,"revision":5}],"source_members":[3]}"#;
+        let expected = Ancestry::after_restore(vec![3]).after_recovery(
+            Fork {
+                cluster_id: 7,
+                revision: 5,
+            },
+            vec!["http://a:1".into()],
+        );
+        assert_eq!(Ancestry::decode(text), Some(expected.clone()));
+        assert_eq!(Ancestry::decode(&expected.encode()), Some(expected));
+        assert_eq!(Ancestry::decode("2 {}"), None);
+    }
+}

@@ -1,0 +1,24 @@
+//! Decides who belongs to a cluster. Every function is pure, so the server, the commands and the
+//! simulator share them.
+//!
+//! A [`Survey`] says what runs at each peer URL, [`identity::relate`] how that relates to this member,
+//! and [`Voters`] whether it amounts to a quorum. The other modules choose the next step from these.
+
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
+
+pub mod admission;
+mod backoff;
+pub mod conflict;
+pub mod formation;
+pub mod identity;
+mod report;
+pub mod scale_down;
+pub mod startup;
+mod survey;
+mod voters;
+
+pub use backoff::Backoff;
+pub use report::{LogReport, Position};
+pub use survey::{Applicant, PeerStatus, RemoteCluster, Survey};
+pub use voters::Voters;

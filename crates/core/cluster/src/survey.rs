@@ -1,0 +1,163 @@
+//! What runs at each peer URL.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use state::membership::Member;
+
+use crate::LogReport;
+use crate::identity::{Ancestry, Process};
+
+/// The process at one peer URL. Each text is the error of the request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum PeerStatus {
+    Member(RemoteCluster),
+    Applicant(Applicant),
+    /// A member of this cluster that has not opened its data yet.
+    Starting(u64),
+    /// A server runs there, but TLS or the request has failed. It may be part of a quorum.
+    Rejected(String),
+    /// The host has refused the connection, so no member runs there.
+    Stopped(String),
+    /// A member may run behind a network partition.
+    Unreachable(String),
+}
+
+impl PeerStatus {
+    /// The response of a running member, or the reason why there is none.
+    pub fn member(&self) -> Result<&RemoteCluster, &str> {
+        match self {
+            PeerStatus::Member(cluster) => Ok(cluster),
+            PeerStatus::Applicant(_) => Err("it has no usable data, and waits to join"),
+            PeerStatus::Starting(_) => Err("it is starting"),
+            PeerStatus::Rejected(why) | PeerStatus::Stopped(why) | PeerStatus::Unreachable(why) => {
+                Err(why)
+            }
+        }
+    }
+}
+
+/// A cluster as one of its members describes it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RemoteCluster {
+    pub id: u64,
+    /// By ascending ID.
+    pub members: Vec<Member>,
+    /// `None` from etcd, and from earlier releases.
+    pub log: Option<LogReport>,
+    pub ancestry: Ancestry,
+    /// Whether it has removed the member that asked.
+    pub has_removed: bool,
+}
+
+impl RemoteCluster {
+    /// The identity of the responding process.
+    pub fn process(&self) -> Process {
+        let log = self.log.unwrap_or_default();
+        Process {
+            cluster_id: self.id,
+            member_id: log.member_id,
+            incarnation: log.incarnation,
+            member_ids: self.members.iter().map(|member| member.id).collect(),
+            ancestry: self.ancestry.clone(),
+        }
+    }
+
+    /// Whether the responding member counts toward a quorum. etcd does not report it, and counts.
+    pub fn can_acknowledge(&self) -> bool {
+        self.log
+            .is_none_or(|log| !log.is_log_blocked && !log.is_corrupt)
+    }
+
+    /// Whether the responding member follows a leader. etcd does not report it, and counts.
+    pub fn may_have_leader(&self) -> bool {
+        self.log.is_none_or(|log| log.has_leader)
+    }
+
+    /// The member that has one of these peer URLs.
+    pub fn member_at(&self, urls: &[String]) -> Option<&Member> {
+        self.members
+            .iter()
+            .find(|member| member.peer_urls().iter().any(|url| urls.contains(url)))
+    }
+}
+
+/// A process that wants to become a member. It responds to `GET /members` with status 404 and this
+/// body, and posts the same body to the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its future member ID, which is random at each start.
+    pub id: u64,
+    pub peer_urls: Vec<String>,
+    /// The peer URLs of the declared members; empty while they are unknown.
+    pub founders: Vec<Vec<String>>,
+    /// Whether it has no evidence of an existing cluster.
+    pub is_pristine: bool,
+    /// Whether it will stay a learner.
+    #[serde(default)]
+    pub is_read_replica: bool,
+    /// Whether it has a backup repository.
+    #[serde(default)]
+    pub has_repository: bool,
+    /// See [`crate::identity::lineage`].
+    #[serde(default)]
+    pub lineage: Option<u64>,
+    /// Whether it would serve clients that have no certificate.
+    #[serde(default)]
+    pub accepts_any_client: bool,
+}
+
+/// The status at each peer URL that was asked.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Survey(pub BTreeMap<String, PeerStatus>);
+
+impl Survey {
+    /// The responses of running members, with their URLs.
+    pub fn clusters(&self) -> impl Iterator<Item = (&String, &RemoteCluster)> + Clone {
+        self.0
+            .iter()
+            .filter_map(|(url, status)| Some((url, status.member().ok()?)))
+    }
+
+    /// The responses of one cluster's members.
+    pub fn members_of(&self, cluster_id: u64) -> impl Iterator<Item = &RemoteCluster> + Clone {
+        self.clusters()
+            .map(|(_, cluster)| cluster)
+            .filter(move |cluster| cluster.id == cluster_id)
+    }
+
+    /// The statuses at the listed peer URLs of `member`.
+    pub fn of<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a PeerStatus> {
+        member.peer_urls().iter().filter_map(|url| self.0.get(url))
+    }
+
+    /// Whether a member of the cluster has responded at one of `urls`.
+    pub fn responds(&self, cluster_id: u64, urls: &[String]) -> bool {
+        self.clusters()
+            .any(|(url, cluster)| cluster.id == cluster_id && urls.contains(url))
+    }
+
+    /// Whether `member` runs at its listed address, and counts toward a quorum.
+    pub fn can_acknowledge(&self, cluster_id: u64, member: &Member) -> bool {
+        self.of(member).flat_map(PeerStatus::member).any(|found| {
+            found.id == cluster_id
+                && found.log.is_none_or(|log| log.member_id == member.id)
+                && found.can_acknowledge()
+        })
+    }
+
+    /// Whether a member of the cluster can use the witness. `None`: no member reports one.
+    pub fn witness(&self, cluster_id: u64) -> Option<bool> {
+        self.members_of(cluster_id)
+            .filter_map(|cluster| cluster.log?.witness)
+            .max()
+    }
+
+    /// Each URL without a running member, and the reason.
+    pub fn failures(&self) -> Vec<String> {
+        self.0
+            .iter()
+            .filter_map(|(url, status)| Some(format!("{url}: {}", status.member().err()?)))
+            .collect()
+    }
+}

@@ -1,0 +1,108 @@
+//! Checks that a member which gives up its data does not return to an older cluster unnoticed.
+
+use cli::say;
+use cluster::identity::{Process, Relation, relate};
+use cluster::{RemoteCluster, Survey};
+use config::Config;
+use lifecycle::recover::Local;
+use lifecycle::registration::Registration;
+use member::neighbors::stored_ancestry;
+
+use super::steps::{Found, Peers};
+
+pub(crate) fn discard_flag() -> clap::Arg {
+    cli::flags::switch(
+        "discard-recovery",
+        "join the cluster that `quorate recover` has replaced, and lose all later writes",
+    )
+}
+
+/// The member that this machine is or was, and what runs at the addresses that it knows.
+pub(crate) struct Surroundings {
+    pub(crate) own: Option<Process>,
+    pub(crate) survey: Survey,
+}
+
+impl Surroundings {
+    pub(crate) fn survey(
+        config: &Config,
+        found: &Found,
+        peers: &Peers,
+    ) -> Result<Surroundings, String> {
+        let mut members = Local::read(config, found.has_data).members().to_vec();
+        let stored = found.identity.map(|stored| Process {
+            cluster_id: stored.cluster_id,
+            member_id: stored.member_id,
+            incarnation: 0,
+            member_ids: members.iter().map(|member| member.id).collect(),
+            ancestry: stored_ancestry(&lifecycle::member_dir(config)),
+        });
+        let own = stored.or_else(|| Registration::read(config)?.member);
+        members.push(state::membership::Member {
+            peer_urls: own.as_ref().map(|own| own.ancestry.former_urls.clone()),
+            ..Default::default()
+        });
+        Ok(Surroundings {
+            own,
+            survey: peers.positions(config, &members)?,
+        })
+    }
+
+    /// The responses of other machines, without the clusters that one of them has replaced. If a
+    /// cluster knows this machine, also without the unrelated ones.
+    pub(crate) fn targets(&self, own_urls: &[String]) -> Vec<&RemoteCluster> {
+        let others = self
+            .survey
+            .clusters()
+            .filter(|(url, _)| !own_urls.contains(url));
+        let mut targets: Vec<_> = others.map(|(_, cluster)| cluster).collect();
+        let all: Vec<_> = targets.iter().map(|cluster| cluster.process()).collect();
+        let listing = targets
+            .iter()
+            .filter(|cluster| cluster.member_at(own_urls).is_some());
+        let known: Vec<_> = listing
+            .map(|cluster| cluster.process())
+            .chain(self.own.clone())
+            .collect();
+        let is_related = |cluster: &&RemoteCluster| {
+            known
+                .iter()
+                .any(|own| relate(own, &cluster.process()) != Relation::Unrelated)
+        };
+        if targets.iter().any(is_related) {
+            targets.retain(is_related);
+        }
+        targets.retain(|cluster| {
+            all.iter()
+                .all(|other| relate(&cluster.process(), other) != Relation::Successor)
+        });
+        targets
+    }
+
+    /// Says what joining `target` loses, and refuses to undo a recovery unless `discards_recovery`.
+    pub(crate) fn check(&self, target: &Process, discards_recovery: bool) -> Result<(), String> {
+        let Some(own) = &self.own else { return Ok(()) };
+        let since = match own.ancestry.fork_from(target.cluster_id) {
+            Some(fork) => format!("its recovery at revision {}", fork.revision),
+            None => "it was recovered or restored".to_owned(),
+        };
+        let losses = format!(
+            "cluster {:x} lacks every write that cluster {:x} has accepted since {since}",
+            target.cluster_id, own.cluster_id
+        );
+        match relate(own, target) {
+            Relation::Predecessor if !discards_recovery => {
+                return Err(format!(
+                    "this member belongs to the newer cluster: {losses}. To keep those writes, start this \
+                 member, which stops the old members, and run this command on them instead. To lose \
+                 the writes, add --discard-recovery"
+                ));
+            }
+            Relation::Predecessor | Relation::Source | Relation::Rival => {
+                say!("Warning: {losses}.")
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

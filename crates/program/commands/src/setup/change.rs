@@ -1,0 +1,207 @@
+//! Prepares an existing member for `join --move` and `join --set-aside`. Each stores an intent, which
+//! the member completes when it starts.
+
+use std::net::{IpAddr, TcpListener};
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use cli::flags::Given as _;
+use cli::say;
+use cluster::Voters;
+use config::{Config, Env};
+use lifecycle::aside::Reserved;
+use lifecycle::registration::Registration;
+use member::intent::Intent;
+use member::peer::client::survey::urls_of;
+
+use super::{Address, Installation, read_config};
+use crate::rejoin::steps::{self, Peers};
+use crate::rejoin::target::Surroundings;
+use crate::rejoin::texts;
+use crate::unit::systemctl;
+
+/// Surveys the cluster, and refuses on a copy of a running member.
+fn survey(config: &Config) -> Result<Surroundings, String> {
+    let found = steps::inspect(config)?;
+    let surroundings = Surroundings::survey(config, &found, &Peers::new(config)?)?;
+    let original = surroundings.survey.clusters().find(|(_, other)| {
+        surroundings
+            .own
+            .as_ref()
+            .zip(other.log)
+            .is_some_and(|(own, log)| (own.cluster_id, own.member_id) == (other.id, log.member_id))
+    });
+    match original {
+        Some((url, _)) if !found.is_in_use => Err(format!(
+            "this member is running at {url}, so this directory is a copy. Stop the original first"
+        )),
+        _ => Ok(surroundings),
+    }
+}
+
+fn stop_service(installation: &Installation) -> Result<(), String> {
+    match installation.is_service() {
+        true => systemctl(&["stop"]),
+        false => Ok(()),
+    }
+}
+
+/// Moves the data aside, if a cluster can replace it.
+pub(crate) fn set_aside(
+    given: &ArgMatches,
+    installation: &Installation,
+    config: &Config,
+) -> Result<(), String> {
+    let surroundings = installation.as_user(|| survey(config))?;
+    let own_urls = texts(&config.urls.advertise_peer);
+    let mut targets = surroundings.targets(&own_urls);
+    targets.retain(|target| {
+        let survey = &surroundings.survey;
+        let voters = Voters::of(&target.members, |voter| {
+            voter.peer_urls() != own_urls && survey.can_acknowledge(target.id, voter)
+        });
+        voters
+            .with_witness(target.log.and_then(|log| log.witness))
+            .has_quorum()
+    });
+    let flag = installation.flag();
+    let Some(target) = targets
+        .first()
+        .filter(|first| targets.iter().all(|other| other.id == first.id))
+    else {
+        return Err(format!(
+            "nothing was changed, because no single cluster with a quorum responds. Start the other \
+             members. If they have new addresses, run `quorate rejoin{flag} --set-aside --endpoints URL`; \
+             if they are lost, run `quorate recover{flag}`"
+        ));
+    };
+    surroundings.check(&target.process(), given.is_on("discard-recovery"))?;
+    stop_service(installation)?;
+    installation.as_user(|| {
+        let lock = Reserved::new(config)?;
+        Registration::new(surroundings.own.clone(), urls_of(&target.members))
+            .store(&installation.dir.0)?;
+        Intent::Join
+            .store(&config.data_dir)
+            .map_err(|why| why.to_string())?;
+        for dir in lock.set_aside()? {
+            say!("Moved the data to {}.", dir.display());
+        }
+        Ok(())
+    })
+}
+
+/// Writes the new address into the member's files. Returns the new configuration.
+pub(crate) fn change_address(
+    given: &ArgMatches,
+    installation: &Installation,
+    config: &Config,
+) -> Result<Config, String> {
+    if ["name", "client-port", "peer-port", "set"]
+        .iter()
+        .any(|flag| given.value_source(flag) == Some(ValueSource::CommandLine))
+    {
+        return Err(format!(
+            "--move changes only the address; edit the other options in {}",
+            installation.conf.display()
+        ));
+    }
+    let address = Address::new(given, None, installation.is_service())?;
+    TcpListener::bind((address.peer.ip(), 0))
+        .map_err(|why| format!("{} is not an address of this machine: {why}", address.host))?;
+    if !installation.has_data(config)? {
+        return Err("this member has no data to move; empty its directory, and run `quorate join TOKEN --replace NAME`".into());
+    }
+    let surroundings = installation.as_user(|| survey(config))?;
+    let old = &config.urls.advertise_peer[0];
+    let url = format!("https{}{}", url_host(&address.host), old.port_text());
+    let own_id = surroundings.own.as_ref().map(|own| own.member_id);
+    let mut owners = surroundings
+        .survey
+        .clusters()
+        .filter_map(|(_, cluster)| cluster.member_at(std::slice::from_ref(&url)));
+    if let Some(other) = owners.find(|other| Some(other.id) != own_id) {
+        return Err(format!(
+            "member {:x} already has the peer URL {url}",
+            other.id
+        ));
+    }
+    stop_service(installation)?;
+    installation.as_user(|| {
+        let _lock = Reserved::new(config)?;
+        Intent::Move
+            .store(&config.data_dir)
+            .map_err(|why| why.to_string())
+    })?;
+    installation.edit(&|text| with_host(text, old.hostname(), &address.host, address.peer.ip()))?;
+    say!(
+        "Changed the address in {} to {}.",
+        installation.conf.display(),
+        address.host
+    );
+    read_config(&installation.conf, &Env::without_variables())
+}
+
+/// The part of a URL between its scheme and its port.
+fn url_host(host: &str) -> String {
+    match host.contains(':') {
+        true => format!("://[{host}]:"),
+        false => format!("://{host}:"),
+    }
+}
+
+/// Replaces the host in this member's own URLs, and keeps all other text.
+fn with_host(text: &str, old: &str, new: &str, listen: IpAddr) -> String {
+    let edit = |line: &str| {
+        let name = line.split('=').next().unwrap_or_default();
+        if name.contains("ETCD_LISTEN_") {
+            let line = line.replace(&url_host(old), &url_host(&listen.to_string()));
+            // A wildcard address includes loopback, which could then not be bound as well.
+            let port = line
+                .split_once(&url_host(&listen.to_string()))
+                .map(|(_, rest)| {
+                    rest.chars()
+                        .take_while(char::is_ascii_digit)
+                        .collect::<String>()
+                });
+            match port.filter(|_| listen.is_unspecified()) {
+                Some(port) => line.replace(&format!(",https://127.0.0.1:{port}"), ""),
+                None => line,
+            }
+        } else if ["ADVERTISE_", "ETCD_INITIAL_CLUSTER", "ETCDCTL_ENDPOINTS"]
+            .iter()
+            .any(|part| name.contains(part))
+        {
+            // The member's own URL is the first in each list.
+            line.replacen(&url_host(old), &url_host(new), 1)
+        } else {
+            line.to_owned()
+        }
+    };
+    text.split_inclusive('\n').map(edit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_changes_only_the_own_urls() {
+        for (before, after) in [
+            (
+                "ETCD_LISTEN_CLIENT_URLS=https://10.0.0.1:1,https://127.0.0.1:1\r\n",
+                "ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:1\r\n",
+            ),
+            (
+                "ETCD_INITIAL_CLUSTER=a=https://10.0.0.1:2,b=https://10.0.0.1:4",
+                "ETCD_INITIAL_CLUSTER=a=https://db:2,b=https://10.0.0.1:4",
+            ),
+            (
+                "ETCD_BACKUP_URL=http://10.0.0.1:9",
+                "ETCD_BACKUP_URL=http://10.0.0.1:9",
+            ),
+        ] {
+            assert_eq!(with_host(before, "10.0.0.1", "db", [0; 4].into()), after);
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Looks for other clusters and for duplicates of this member, and carries out [`cluster::conflict`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::conflict::{self, Neighbor, Stop};
+use cluster::identity::Relation;
+use cluster::{RemoteCluster, Survey};
+use config::Config;
+use member::Member;
+use member::cluster::survey::own_status;
+use member::peer::client::survey::{Query, urls_of};
+use storage::datadir::marker_files::MarkerFile;
+use storage::disk::OsDisk;
+use storage::wal::Identity;
+use tokio::task::spawn_blocking;
+
+use crate::startup::Fence;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Rounds between requests to the silent addresses of a replaced cluster.
+const FORMER_ROUNDS: u64 = 3;
+/// Election timeouts for which a member looks for a leader beside a restored copy of its cluster.
+const GRACE_TIMEOUTS: u32 = 10;
+
+/// Returns the message for a member that must stop, whose data ends at `revision` if that is known. It
+/// fences a replaced member.
+pub(crate) fn enforce(
+    config: &Config,
+    me: Identity,
+    revision: Option<i64>,
+    stop: &Stop<'_>,
+) -> String {
+    let Neighbor { url, cluster, .. } = match stop {
+        Stop::Replaced(successor) => successor,
+        Stop::Copy(original) => {
+            return format!(
+                "member {:x} is already running at {}, so {} is a copy of its data. To inspect the copy, \
+             start it with --force-new-cluster and without --backup-url. To move the member, stop the \
+             original first",
+                me.member_id,
+                original.url,
+                config.data_dir.display()
+            );
+        }
+    };
+    let losses = match (cluster.ancestry.fork_from(me.cluster_id), revision) {
+        (Some(fork), Some(own)) if own > fork.revision => {
+            format!("revisions {} to {own} of this member", fork.revision + 1)
+        }
+        (Some(fork), _) => format!("any writes after revision {}", fork.revision),
+        (None, _) => "any writes after its restore point".to_owned(),
+    };
+    let endpoints: Vec<_> = cluster
+        .members
+        .iter()
+        .flat_map(|member| member.client_urls.clone())
+        .collect();
+    let remedy = match &config.managed_dir {
+        Some(_) => "`quorate join --set-aside`".to_owned(),
+        None if endpoints.is_empty() => {
+            "`quorate rejoin --set-aside` with this member's options".to_owned()
+        }
+        None => format!(
+            "`quorate rejoin --set-aside --endpoints={}` with this member's options",
+            endpoints.join(",")
+        ),
+    };
+    let finding = format!(
+        "cluster {:x} was replaced by cluster {:x}, which runs at {url} and lacks {losses}. To join \
+         it and keep a copy of the old data, run {remedy}",
+        me.cluster_id, cluster.id
+    );
+    Fence::write(config, me.member_id, &finding);
+    finding
+}
+
+/// Surveys every address at which something else may run. Returns the reason to stop.
+///
+/// A cluster whose members are connected makes no requests, unless it has replaced other members.
+pub(crate) async fn watch(member: &Arc<Member>, config: &Config) -> String {
+    let mut strangers = member.gate.strangers();
+    // The first sighting of a restored copy, and whether this member has had a leader since.
+    let mut beside_restored: Option<(Instant, bool)> = None;
+    // Members whose ancestry is known.
+    let mut asked = BTreeSet::new();
+    let advertised: Vec<_> = config
+        .urls
+        .advertise_peer
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let mut round = 0_u64;
+    loop {
+        let own = own_status(member);
+        let mut urls =
+            urls_of(
+                own.members
+                    .iter()
+                    .filter(|other| match other.id == member.member_id {
+                        true => own.members.len() > 1 && other.peer_urls() != advertised,
+                        false => {
+                            member.connected_for(other.id).is_none() || !asked.contains(&other.id)
+                        }
+                    }),
+            );
+        urls.extend(
+            member
+                .neighbors
+                .found
+                .load()
+                .iter()
+                .filter(|found| found.relation != Relation::Unrelated)
+                .map(|found| found.url.clone()),
+        );
+        if strangers.has_changed().unwrap_or(false) {
+            urls.extend(strangers.borrow_and_update().first().cloned());
+        }
+        if round.is_multiple_of(FORMER_ROUNDS) {
+            let listed = urls_of(&own.members);
+            urls.extend(
+                own.ancestry
+                    .former_urls
+                    .iter()
+                    .filter(|url| !listed.contains(url))
+                    .cloned(),
+            );
+        }
+        let survey = member.peer_client.survey(urls, Query::DIRECT).await;
+        let own = own_status(member);
+        asked = own
+            .members
+            .iter()
+            .filter(|other| asked.contains(&other.id) || survey.responds(own.id, other.peer_urls()))
+            .map(|other| other.id)
+            .collect();
+        copy_ancestry(member, &own, &survey).await;
+
+        let found = conflict::neighbors(&own_status(member).process(), &own.members, &survey);
+        beside_restored = found
+            .iter()
+            .any(|other| other.relation == Relation::Restored && other.listed.is_some())
+            .then(|| {
+                let (since, has_worked) = beside_restored.unwrap_or((Instant::now(), false));
+                (since, has_worked || member.raft.has_leader())
+            });
+        let grace = GRACE_TIMEOUTS * member.settings().election_timeout.max(INTERVAL);
+        let may_be_working =
+            beside_restored.is_none_or(|(since, has_worked)| has_worked || since.elapsed() < grace);
+        if let Some(stop) = conflict::must_stop(member.member_id, &found, may_be_working) {
+            return enforce(
+                config,
+                member.identity(),
+                Some(member.view.load().revision()),
+                &stop,
+            );
+        }
+        member.neighbors.found.store(Arc::new(found));
+        round += 1;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// A member that has joined takes the ancestry of a listed member.
+async fn copy_ancestry(member: &Member, own: &RemoteCluster, survey: &Survey) {
+    let mut listed = own
+        .members
+        .iter()
+        .flat_map(|other| survey.of(other))
+        .flat_map(|status| status.member());
+    if own.ancestry.is_empty()
+        && let Some(other) = listed.find(|other| other.id == own.id && !other.ancestry.is_empty())
+    {
+        member
+            .neighbors
+            .ancestry
+            .store(Arc::new(other.ancestry.clone()));
+        let dir = member.settings().member_dir.clone();
+        let text = other.ancestry.encode();
+        if let Ok(Err(error)) =
+            spawn_blocking(move || MarkerFile::Ancestry.write(&OsDisk, &dir, &text)).await
+        {
+            tracing::warn!(%error, "cannot store the cluster's ancestry; the next start copies it again");
+        }
+    }
+}
