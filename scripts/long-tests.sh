@@ -5,11 +5,12 @@
 #   scripts/long-tests.sh [AREA...]      (default: all)
 #
 # The area "etcd" needs QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7: directories with those releases' binaries.
+# The area "upgrade" builds the previous release from the Git history, unless QUORATE_PREVIOUS_BIN is its binary.
 # Exit status: 1 if an area failed, 2 for invalid arguments, 3 if a selected area could not run.
 set -euo pipefail
 
 areas=(v2 v3 etcd lost overload accounting operator placement witness secure backups large bench soak chart console
-    systemd integrations decoders simulator planted model rust-version macos arm64 packages release)
+    upgrade systemd integrations decoders simulator planted model rust-version macos arm64 packages release)
 
 declare -A results
 [[ $# -gt 0 ]] || set -- "${areas[@]}"
@@ -84,6 +85,15 @@ run_area() {
             # Seeds that have found bugs, then fresh ones.
             for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
             QUORATE_SEEDS=100 ignored operator
+            ;;
+        upgrade)
+            if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
+                mkdir -p "$target/previous"
+                git archive 017664bb | tar -x -C "$target/previous"
+                (cd "$target/previous" && cargo build --locked --target-dir target)
+                export QUORATE_PREVIOUS_BIN=$target/previous/target/debug/quorate
+            fi
+            ignored upgrade
             ;;
         witness) ignored witness ;;
         secure)

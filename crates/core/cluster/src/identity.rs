@@ -1,4 +1,4 @@
-//! How two processes relate (decision 0024).
+//! How two processes relate (decision 0025).
 
 use serde::{Deserialize, Serialize};
 use state::membership;

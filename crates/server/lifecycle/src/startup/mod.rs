@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::startup::{
-    Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored, Waits, decide,
+    Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored,
+    Waits, decide,
 };
 use config::Config;
 use member::cluster::addresses;

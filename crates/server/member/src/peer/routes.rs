@@ -24,6 +24,7 @@ pub(super) enum Route {
     Digest,
     History,
     Repair,
+    Unknown,
 }
 
 /// Every level first requires whatever the port's TLS settings do.
@@ -63,10 +64,15 @@ const ROUTES: &[(&str, Route, Access)] = &[
     ("/members/copy/", Route::Repair, Access::Member),
 ];
 
-/// Returns the route of a path, and the rest of the path after a prefix.
+/// Returns the route of a path, and the rest of the path after a prefix. An unknown path that has the
+/// form of ours needs a member too.
 pub(super) fn find(path: &str) -> Option<(Route, Access, &str)> {
-    ROUTES.iter().find_map(|&(pattern, route, access)| {
+    let known = ROUTES.iter().find_map(|&(pattern, route, access)| {
         let rest = path.strip_prefix(pattern)?;
         (rest.is_empty() || pattern.ends_with('/')).then_some((route, access, rest))
-    })
+    });
+    let is_ours = path
+        .strip_prefix("/members/")
+        .is_some_and(|rest| rest.contains('/'));
+    known.or(is_ours.then_some((Route::Unknown, Access::Member, "")))
 }

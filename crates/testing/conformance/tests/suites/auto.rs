@@ -2,6 +2,7 @@
 
 mod api_server;
 mod hosts;
+mod neighbors;
 mod scaling;
 
 use conformance::cluster::admin;

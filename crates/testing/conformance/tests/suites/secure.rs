@@ -5,6 +5,7 @@ mod certificates;
 mod clients;
 mod interrupted;
 mod joining;
+mod membership;
 mod recovery;
 mod renewal;
 mod service;

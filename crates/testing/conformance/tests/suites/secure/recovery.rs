@@ -44,10 +44,10 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     let rejoin = recover(&mut two);
     assert_eq!(read(two.path("m/etcd.conf")), conf);
 
-    // The old members return with valid certificates, and even form a quorum of their own.
-    three.respawn();
-    one.restart();
-    one.ctl("put a stale");
+    // The old members return with valid certificates, and would form a quorum of their own.
+    for old in [&mut one, &mut three] {
+        old.refuses("join", "was replaced by cluster");
+    }
     assert_eq!(two.ctl("get a"), "a\nb\n");
     assert_eq!(two.member_count(), 1);
     let former = Identity::peer(&one);
@@ -59,8 +59,7 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     three.kill();
     one.rejoin(&rejoin);
     three.delete("m/data");
-    three.refuses("join", "quorate rejoin");
-    three.rejoin(&rejoin);
+    three.start("join");
     assert_eq!(two.member_count(), 3);
     two.until_healthy();
     for node in [&one, &two, &three] {
