@@ -320,7 +320,7 @@ mod tests {
             let rest = super::Remaining {
                 voters,
                 running: (0..running).collect(),
-                has_witness: false,
+                witness: None,
             };
             let text = rest.check().map_or_else(|why| why, |()| rest.tolerance());
             assert!(text.contains(expected), "{text}");
