@@ -85,6 +85,20 @@ pub fn relate(me: &Process, other: &Process) -> Relation {
             Relation::Same
         };
     }
+    if me.reuses_id_replaced_by(other) {
+        return if me.was_restored_without(other) {
+            Relation::Source
+        } else {
+            Relation::Rival
+        };
+    }
+    if other.reuses_id_replaced_by(me) {
+        return if other.was_restored_without(me) {
+            Relation::Restored
+        } else {
+            Relation::Rival
+        };
+    }
     // The strongest evidence comes first. Member IDs can repeat in every generation.
     if other.replaces(me) {
         Relation::Successor
@@ -116,6 +130,24 @@ impl Process {
             true => is_recovered(self.cluster_id) && self.has_id_from(other),
             false => self.ancestry.fork_from(other.cluster_id).is_some(),
         }
+    }
+
+    /// A snapshot restore with the original options repeats the ID of a cluster that was replaced. A true
+    /// successor would have inherited this cluster's source.
+    fn reuses_id_replaced_by(&self, other: &Process) -> bool {
+        let source = &self.ancestry.source_members;
+        other.replaces(self)
+            && !other.ancestry.is_empty()
+            && !source.is_empty()
+            && *source != other.ancestry.source_members
+    }
+
+    /// Whether `other` has a member of this cluster's source that this cluster lacks.
+    fn was_restored_without(&self, other: &Process) -> bool {
+        other
+            .member_ids
+            .iter()
+            .any(|id| !self.member_ids.contains(id) && self.ancestry.source_members.contains(id))
     }
 
     fn has_id_from(&self, other: &Process) -> bool {
@@ -255,6 +287,10 @@ mod tests {
     fn both_sides_agree_on_their_relation() {
         let first = &founded(1);
         let second = &recovered(first, 2);
+        let grown = Process {
+            member_ids: vec![1, 6],
+            ..second.clone()
+        };
         let by_id = |low: u64| founded(u64::from(id_prefix(3, 1)) << 32 | low);
         for (me, other, expected) in [
             (first, first.clone(), (Same, Same)),
@@ -275,6 +311,13 @@ mod tests {
             (first, restored(first, 4), (Restored, Source)),
             (first, recovered(&restored(first, 4), 5), (Restored, Source)),
             (second, recovered(first, 3), (Rival, Rival)),
+            (&grown, restored(&grown, 1), (Restored, Source)),
+            (second, restored(first, 1), (Rival, Rival)),
+            (
+                &restored(first, 4),
+                recovered(&restored(first, 4), 5),
+                (Successor, Predecessor),
+            ),
             (&by_id(7), by_id(8), (Rival, Rival)),
             (&restored(first, 4), restored(first, 5), (Rival, Rival)),
         ] {

@@ -157,6 +157,7 @@ pub(super) fn settings(
         roster,
         incarnation: draw().max(1),
         repository: repository(config),
+        lineage: lineage(config),
         witness_access: witness_access(config),
         quota_shown: config.quota_bytes.unwrap_or(0),
         election_timeout: Duration::from_millis(config.raft.election_ms),
@@ -272,6 +273,12 @@ pub(super) fn file_limit() -> Result<u64, String> {
 pub(super) fn repository(config: &Config) -> Option<u64> {
     let url = config.backups.url.trim_end_matches('/');
     (!url.is_empty()).then(|| state::membership::member_id(&[], url, None))
+}
+
+/// `None` if the CA or the StatefulSet identifies the cluster.
+pub(super) fn lineage(config: &Config) -> Option<u64> {
+    let uses_token = config.managed_dir.is_none() && config.bootstrap.auto.statefulset.is_empty();
+    uses_token.then(|| cluster::identity::lineage(&config.bootstrap.token))
 }
 
 #[cfg(test)]

@@ -115,6 +115,8 @@ pub struct Settings {
     pub managed: Option<Arc<crate::managed::Managed>>,
     /// Random at each start.
     pub incarnation: u64,
+    /// See [`cluster::identity::lineage`].
+    pub lineage: Option<u64>,
     /// A hash of the backup URL.
     pub repository: Option<u64>,
     /// `None` without automatic membership.
@@ -158,6 +160,7 @@ impl Default for Settings {
             managed: None,
             roster: None,
             incarnation: 0,
+            lineage: None,
             repository: None,
             witness_access: witness::Access::default(),
             client_cert_optional: false,

@@ -22,8 +22,7 @@ pub struct Roster {
     /// `--initial-cluster`, ordered by name.
     listed: Vec<Vec<String>>,
     pub statefulset: Option<StatefulSet>,
-    /// See [`cluster::identity::lineage`]. `None` if the CA or the StatefulSet identifies the cluster.
-    pub lineage: Option<u64>,
+
     pub(crate) has_plain_peer_port: bool,
     /// Authentication is about to be enabled, if it is not yet.
     pub(crate) has_root_password: bool,
@@ -77,9 +76,6 @@ impl Roster {
         }
         let statefulset = (!auto.statefulset.is_empty()).then(|| StatefulSet::new(config));
         Ok(Some(Roster {
-            lineage: statefulset
-                .is_none()
-                .then(|| cluster::identity::lineage(&config.bootstrap.token)),
             statefulset: statefulset
                 .transpose()
                 .map_err(|why| ("kubernetes-statefulset", why))?,
@@ -97,7 +93,7 @@ impl Roster {
                 .map(|urls| sorted(urls))
                 .collect(),
             statefulset: None,
-            lineage: None,
+
             has_plain_peer_port: !config.urls.listen_peer.iter().all(Url::is_tls),
             has_root_password,
             changing: tokio::sync::Mutex::default(),

@@ -154,7 +154,16 @@ fn url_host(host: &str) -> String {
 fn with_host(text: &str, old: &str, new: &str, listen: IpAddr) -> String {
     let edit = |line: &str| {
         let name = line.split('=').next().unwrap_or_default();
-        if name.contains("ETCD_LISTEN_") {
+        if name.contains("ETCD_LISTEN_") && !line.contains("://") {
+            let bare = |host: &str| url_host(host).replace("://", "");
+            let edit = |item: &str| match item.strip_prefix(&bare(old)) {
+                Some(port) => bare(&listen.to_string()) + port,
+                None => item.to_owned(),
+            };
+            line.split_inclusive(['=', ',', '"', '\''])
+                .map(edit)
+                .collect()
+        } else if name.contains("ETCD_LISTEN_") {
             let line = line.replace(&url_host(old), &url_host(&listen.to_string()));
             // A wildcard address includes loopback, which could then not be bound as well.
             let port = line
@@ -188,6 +197,10 @@ mod tests {
     #[test]
     fn a_move_changes_only_the_own_urls() {
         for (before, after) in [
+            (
+                "ETCD_LISTEN_DNS=10.0.0.1:53,110.0.0.1:54",
+                "ETCD_LISTEN_DNS=0.0.0.0:53,110.0.0.1:54",
+            ),
             (
                 "ETCD_LISTEN_CLIENT_URLS=https://10.0.0.1:1,https://127.0.0.1:1\r\n",
                 "ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:1\r\n",

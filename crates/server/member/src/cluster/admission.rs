@@ -189,7 +189,7 @@ fn policy(member: &Member, roster: &Roster, members: &[ClusterMember]) -> Policy
         || member.view.load().auth().is_enabled()
         || requires_client_certificates;
     Policy {
-        lineage: roster.lineage,
+        lineage: member.settings().lineage,
         is_open: roster.statefulset.is_none() && (has_certificate || !needs_credentials),
         requires_peer_tls: members
             .iter()

@@ -28,7 +28,7 @@ pub fn own_status(member: &Member) -> RemoteCluster {
             || view.alarms().has(member.member_id, AlarmType::Corrupt),
         is_log_blocked: member.is_log_blocked(),
         incarnation: settings.incarnation,
-        lineage: settings.roster.as_ref().and_then(|roster| roster.lineage),
+        lineage: settings.lineage,
         repository: settings.repository,
     };
     RemoteCluster {

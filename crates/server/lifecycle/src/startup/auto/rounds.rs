@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use cluster::conflict::{self, Stop};
 use cluster::formation::{self, Data, Facts, Mode, Plan, Wait};
-use cluster::identity::Process;
+use cluster::identity::{Process, Relation};
 use cluster::startup::LISTEN;
 use cluster::{Applicant, Backoff, RemoteCluster, Survey};
 use member::cluster::auto::WaitLog;
@@ -69,7 +70,7 @@ impl<'a> Rounds<'a> {
             peer_urls: auto.roster.own_urls.clone(),
             is_read_replica: starter.config.raft.read_replica,
             has_repository: auto.repository.is_some(),
-            lineage: auto.roster.lineage,
+            lineage: crate::settings::lineage(starter.config),
             accepts_any_client: auto.accepts_any_client,
             ..Applicant::default()
         };
@@ -139,6 +140,10 @@ impl<'a> Rounds<'a> {
                         dir.display()
                     ))))
                 }
+                (Plan::Wait(why @ Wait::OtherCluster { .. }), _) => {
+                    self.fence_if_replaced(&probes);
+                    Err(Setback::Wait(why.to_string()))
+                }
                 (Plan::Wait(Wait::UnknownFounders), Some(why)) => Err(Setback::Wait(why)),
                 (Plan::Wait(why), _) => Err(Setback::Wait(why.to_string())),
             };
@@ -163,6 +168,24 @@ impl<'a> Rounds<'a> {
                 Some((_, cluster)) => return Ok(cluster.members.clone()),
                 None => self.pause(Wait::NoQuorum.to_string())?,
             }
+        }
+    }
+
+    /// Keeps the stored member from running when its successor is down later.
+    fn fence_if_replaced(&self, survey: &Survey) {
+        let config = self.starter.config;
+        let (Some(stored), Some(former), None) = (self.stored, self.former(), Fence::read(config))
+        else {
+            return;
+        };
+        let found = conflict::neighbors(&former, &[], survey);
+        let successor = found.iter().find(|other| {
+            other.relation == Relation::Successor && self.auto.roster.seeds().contains(&other.url)
+        });
+        if let Some(successor) = successor
+            && let Ok(_lock) = Reserved::new(config)
+        {
+            crate::conflicts::enforce(config, stored, None, &Stop::Replaced(successor));
         }
     }
 
