@@ -17,6 +17,12 @@ use state::membership::{ChangeContext, Member, Membership};
 
 use crate::MemberId;
 
+/// A conditional change was not applied, and may be checked and proposed again.
+pub const OVERTAKEN: RpcError = RpcError {
+    code: error::Code::Unavailable,
+    text: "quorate: the membership has changed since this request was checked; try again",
+};
+
 /// The state of the connection to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
@@ -76,6 +82,36 @@ pub fn may_change(
             // The new member counts as down. A single member may always grow.
             healthy_if(count == 1 || Voters::new(count + 1, healthy).has_quorum())
         }
+    }
+}
+
+/// Checks that the cluster can still commit after a change. [`may_change`] counts every connected
+/// member, even one whose disk is full.
+///
+/// # Errors
+/// The cluster is unhealthy, or the learner is not ready.
+pub fn keeps_quorum(
+    members: &Membership,
+    change: &ConfChange,
+    can_acknowledge: impl Fn(&Member) -> bool,
+) -> Result<(), &'static RpcError> {
+    let id = change.node_id();
+    let others = members.members.values().filter(|member| member.id != id);
+    let others = Voters::of(others, &can_acknowledge);
+    match (change.r#type(), members.get(id)) {
+        (ConfChangeType::ConfChangeRemoveNode, Some(target)) if !target.is_learner => {
+            healthy_if(others.has_quorum() || !can_acknowledge(target))
+        }
+        // One more available voter never costs a quorum.
+        (ConfChangeType::ConfChangeAddNode, Some(target))
+            if is_promotion(change) && target.is_learner && !can_acknowledge(target) =>
+        {
+            Err(&error::LEARNER_NOT_READY)
+        }
+        (ConfChangeType::ConfChangeAddNode, None) if !is_promotion(change) => {
+            healthy_if(others.members == 1 || others.with_member(false).has_quorum())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -235,6 +271,26 @@ mod tests {
         assert_eq!(ask(&members(4, &[], &[4]), &promote, &[2, 3, 4]), Ok(()));
         assert_eq!(ask(&members(4, &[2, 3], &[4]), &promote, &[]), UNSTARTED);
         assert!(is_ready(90, 100) && is_ready(0, 0) && !is_ready(89, 100));
+    }
+
+    #[test]
+    fn a_member_that_cannot_acknowledge_is_not_counted_or_promoted_but_can_be_replaced() {
+        use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
+        let not_ready = Err(error::LEARNER_NOT_READY.text);
+        for (change, blocked, expected) in [
+            (change(ConfChangeRemoveNode, 2, false), &[3][..], UNHEALTHY),
+            (change(ConfChangeRemoveNode, 3, false), &[2, 3], Ok(())),
+            (change(ConfChangeRemoveNode, 4, false), &[2, 3], Ok(())),
+            (change(ConfChangeAddNode, 5, false), &[3], UNHEALTHY),
+            (change(ConfChangeAddNode, 5, false), &[4], Ok(())),
+            (change(ConfChangeAddLearnerNode, 5, false), &[3], Ok(())),
+            (change(ConfChangeAddNode, 4, true), &[3], Ok(())),
+            (change(ConfChangeAddNode, 4, true), &[4], not_ready),
+        ] {
+            let can_acknowledge = |member: &Member| !blocked.contains(&member.id);
+            let outcome = keeps_quorum(&members(4, &[], &[4]), &change, can_acknowledge);
+            assert_eq!(outcome.map_err(|why| why.text), expected, "{change:?}");
+        }
     }
 
     #[test]

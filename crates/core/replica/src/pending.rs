@@ -50,6 +50,10 @@ impl Pending {
         all.filter(|(_, id)| self.waiting.contains_key(id))
     }
 
+    pub fn contains(&self, id: u64) -> bool {
+        self.waiting.contains_key(&id)
+    }
+
     pub fn len(&self) -> usize {
         self.waiting.len()
     }

@@ -59,7 +59,12 @@ pub enum Request {
     Propose { id: u64, data: Vec<u8> },
     /// Add, remove, update or promote a member. Answered with [`Reply::Applied`]. The server has
     /// checked [`crate::members::may_change`]. Only the leader accepts a promotion.
-    ChangeMembers { change: raftpb::ConfChange },
+    ChangeMembers {
+        change: raftpb::ConfChange,
+        /// The applied index at the check. The request fails with [`crate::members::OVERTAKEN`] if
+        /// another change follows that index. It must be `None` if the leader would ignore it.
+        checked_at: Option<u64>,
+    },
     /// Answered with [`Reply::ReadReady`] once the published view contains everything that was
     /// committed when the request arrived.
     ReadBarrier,

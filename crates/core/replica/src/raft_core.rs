@@ -136,6 +136,7 @@ pub(crate) struct RaftCore {
     are_proposals_deferred: bool,
     are_proposals_urgent: bool,
     held_change: Option<HeldChange>,
+    last_change: u64,
     divergence: Divergence,
     /// The current term, and the number of the ready that first wrote it.
     term_from: (u64, u64),
@@ -199,6 +200,7 @@ impl RaftCore {
             are_proposals_deferred: false,
             are_proposals_urgent: false,
             held_change: None,
+            last_change: config.applied.0,
             divergence: Divergence::default(),
             term_from: (0, 0),
             written: 0,
@@ -460,9 +462,13 @@ impl RaftCore {
             let conf_state = conf_state_out(metadata.get_conf_state());
             (metadata.index, metadata.term, conf_state)
         });
+        let change = rd
+            .committed_entries()
+            .iter()
+            .rfind(|entry| is_change(entry));
+        self.last_change = change.map_or(self.last_change, |entry| entry.index);
         // A restart that forgets a committed removal may wait for the vote of a member that is gone.
-        let must_sync = rd.must_sync()
-            || (self.unsaved.is_some() && rd.committed_entries().iter().any(is_change));
+        let must_sync = rd.must_sync() || (self.unsaved.is_some() && change.is_some());
         let ready = Ready {
             number: rd.number(),
             must_sync,
@@ -489,6 +495,7 @@ impl RaftCore {
                 "a snapshot comes alone"
             );
             self.node.mut_store().restart(index, term);
+            self.last_change = index;
         }
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
         if bytes > 0 {

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use prost::Message as _;
 use proto::error::{self, RpcError};
 use proto::raftpb;
 use storage::fault::{Fault, FaultKind};
@@ -22,7 +21,7 @@ use crate::placement::Tracker;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{ReadPurpose, Reads};
 use crate::workers::{LogJob, entry_bytes};
-use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, members, witness};
+use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, witness};
 use checkpoints::CheckpointClock;
 use installing::Installing;
 use lost_log_check::Suspect;
@@ -33,6 +32,7 @@ use transfer::DiskLag;
 
 mod applying;
 mod backlog;
+mod changes;
 mod checkpoints;
 mod installing;
 mod lost_log_check;
@@ -146,6 +146,8 @@ pub struct Replica {
     core: RaftCore,
     ids: Arc<RequestIds>,
     pending: Pending,
+    /// The pending conditional changes: for each request ID, the index of its check.
+    conditions: BTreeMap<u64, u64>,
     orphans: Orphans,
     group_commit: GroupCommit,
     reads: Reads,
@@ -213,6 +215,7 @@ impl Replica {
             core,
             ids,
             pending: Pending::default(),
+            conditions: BTreeMap::new(),
             orphans: Orphans::default(),
             group_commit: GroupCommit::default(),
             reads: Reads::default(),
@@ -431,22 +434,8 @@ impl Replica {
             Request::Propose { id, data } => {
                 self.propose(id, data, Proposal::Normal, ticket, deadline_us, effects);
             }
-            Request::ChangeMembers { change } => {
-                if members::is_promotion(&change)
-                    && let Err(why) = self.check_promotion(change.node_id())
-                {
-                    effects.push(Effect::Reply(ticket, Err(why)));
-                    return;
-                }
-                let id = change.id();
-                self.propose(
-                    id,
-                    change.encode_to_vec(),
-                    Proposal::Change,
-                    ticket,
-                    deadline_us,
-                    effects,
-                );
+            Request::ChangeMembers { change, checked_at } => {
+                self.change_members(&change, checked_at, ticket, deadline_us, effects);
             }
             Request::ReadBarrier => self.read(ticket, ReadPurpose::Barrier, deadline_us, effects),
             Request::LeaseRenew { id } => {
@@ -519,6 +508,7 @@ impl Replica {
         self.run_raft(effects);
         self.follow_leadership(now, effects);
         self.send_apply_jobs(effects);
+        self.fail_overtaken(effects);
         self.answer_reads(now, effects);
         if self.renewals.take_proposed() {
             self.run_raft(effects);
@@ -604,6 +594,8 @@ impl Replica {
         let after = self.raft_state;
         if (before.leader, before.term) != (after.leader, after.term) && before.leader != 0 {
             self.collect_orphans();
+            // The next leader may run a program that ignores them.
+            self.conditions.clear();
             for ticket in self.reads.leader_changed() {
                 effects.push(Effect::Reply(ticket, Err(&error::LEADER_CHANGED)));
             }

@@ -6,6 +6,10 @@
 //!
 //! A change that arrives while another is uncommitted is still dropped, because it was checked
 //! against a membership that is about to be replaced.
+//!
+//! A conditional change carries the log index at which its proposer checked it, in the entry's own
+//! index, which every Raft leader overwrites. This leader drops it if its log has a later change. The
+//! proposer learns that when it applies the later change, so no message is needed.
 
 use raft::eraftpb::Entry;
 use raft::{GetEntriesContext, StateRole};
@@ -21,8 +25,12 @@ pub(super) struct HeldChange {
 }
 
 impl RaftCore {
-    /// Returns the entry if it may be proposed now. Otherwise holds it, in place of an earlier one.
+    /// Returns the entry if it may be proposed now. Otherwise drops it, or holds it in place of an
+    /// earlier one.
     pub(super) fn hold_change(&mut self, entry: Entry) -> Option<Entry> {
+        if is_change(&entry) && self.is_overtaken(&entry) {
+            return None;
+        }
         if !is_change(&entry) || !self.must_hold(&entry) {
             return Some(entry);
         }
@@ -49,6 +57,21 @@ impl RaftCore {
             self.add_proposal(held.entry);
             self.propose_all();
         }
+    }
+
+    /// An upper bound for the index of the last committed change. It is exact for changes since the
+    /// start or the last snapshot.
+    pub fn last_change(&self) -> u64 {
+        self.last_change
+    }
+
+    fn is_overtaken(&self, change: &Entry) -> bool {
+        let (raft, checked_at) = (&self.node.raft, change.index);
+        let applied = checked_at.max(raft.raft_log.applied);
+        raft.state == StateRole::Leader
+            && checked_at != 0
+            && (checked_at < self.last_change
+                || self.has_entry(applied, raft.pending_conf_index, is_change))
     }
 
     fn must_hold(&self, change: &Entry) -> bool {

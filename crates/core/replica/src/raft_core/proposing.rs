@@ -20,11 +20,12 @@ impl RaftCore {
         });
     }
 
-    /// Proposes a membership change in etcd's encoding.
-    pub fn propose_change(&mut self, data: Vec<u8>) {
+    /// Proposes a membership change in etcd's encoding. `checked_at` makes it conditional.
+    pub fn propose_change(&mut self, data: Vec<u8>, checked_at: Option<u64>) {
         let mut entry = eraftpb::Entry::default();
         entry.set_entry_type(eraftpb::EntryType::EntryConfChange);
         entry.data = wrap_change(data.into());
+        entry.index = checked_at.unwrap_or(0);
         self.add_proposal(entry);
     }
 

@@ -253,7 +253,7 @@ fn a_change_that_the_library_has_no_number_for_is_proposed_and_comes_out_as_it_w
             .iter()
             .for_each(|entry| core.applied(entry.index(), entry.term()));
     }
-    core.propose_change(change.encode_to_vec());
+    core.propose_change(change.encode_to_vec(), None);
     let ready = core.ready().expect("the change to persist");
     let data = ready.entries[0].data.clone().expect("a change");
     assert_eq!(raftpb::ConfChange::decode(data), Ok(change));
@@ -293,7 +293,7 @@ fn deferred_proposals_leave_at_a_tick_or_with_an_urgent_one() {
         RaftCore::tick,
         RaftCore::expedite_proposals,
         |core| core.defer_proposals(false),
-        |core| core.propose_change(Vec::new()),
+        |core| core.propose_change(Vec::new(), None),
         |core| core.propose(vec![0; 350 << 10]),
     ];
     for end in ends {
@@ -314,7 +314,7 @@ fn only_the_commit_of_a_membership_change_is_written_at_once() {
         let mut core = core(1);
         core.campaign();
         match is_change {
-            true => core.propose_change(Vec::new()),
+            true => core.propose_change(Vec::new(), None),
             false => core.propose(b"x".to_vec()),
         }
         let proposed = core.ready().expect("entries to persist");
@@ -349,9 +349,9 @@ fn a_change_waits_a_limited_time_for_the_leader_to_apply_the_previous_one() {
     for (ticks, expected) in [(0, 1), (39, 1), (40, 0)] {
         let mut core = core(1);
         core.campaign();
-        core.propose_change(Vec::new());
+        core.propose_change(Vec::new(), None);
         assert_eq!(commit_changes(&mut core), 1);
-        core.propose_change(Vec::new());
+        core.propose_change(Vec::new(), None);
         (0..ticks).for_each(|_| core.tick());
         assert_eq!(commit_changes(&mut core), 0);
         apply_committed(&mut core);
@@ -368,7 +368,7 @@ fn a_change_waits_for_a_new_leader_to_apply_the_log_of_its_predecessor() {
     let written = append(&mut core, entry, 0).expect("an entry to write");
     core.persisted(written.number);
     core.campaign();
-    core.propose_change(Vec::new());
+    core.propose_change(Vec::new(), None);
     assert_eq!(commit_changes(&mut core), 0);
     apply_committed(&mut core);
     assert_eq!(commit_changes(&mut core), 1);
@@ -378,10 +378,28 @@ fn a_change_waits_for_a_new_leader_to_apply_the_log_of_its_predecessor() {
 fn a_change_is_dropped_while_another_is_uncommitted() {
     let mut core = core(1);
     core.campaign();
-    core.propose_change(Vec::new());
+    core.propose_change(Vec::new(), None);
     core.ready().expect("the first change to persist");
-    core.propose_change(Vec::new());
+    core.propose_change(Vec::new(), None);
     assert_eq!(commit_changes(&mut core), 1);
     apply_committed(&mut core);
     assert_eq!(commit_changes(&mut core), 0);
+}
+
+#[test]
+fn a_conditional_change_is_appended_only_if_its_check_saw_the_previous_one() {
+    for is_held in [false, true] {
+        for (checked_at, expected) in [(1, 0), (2, 1)] {
+            let mut core = core(1);
+            core.campaign();
+            core.propose_change(Vec::new(), None);
+            assert_eq!((commit_changes(&mut core), core.last_change()), (1, 2));
+            if !is_held {
+                apply_committed(&mut core);
+            }
+            core.propose_change(Vec::new(), Some(checked_at));
+            apply_committed(&mut core);
+            assert_eq!(commit_changes(&mut core), expected);
+        }
+    }
 }

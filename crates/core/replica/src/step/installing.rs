@@ -83,6 +83,8 @@ impl Replica {
             self.applied,
             self.apply_jobs
         );
+        // The snapshot may contain these very changes.
+        self.conditions.clear();
         self.apply_backlog.clear();
         self.unapplied_bytes = 0;
         let job = LogJob {

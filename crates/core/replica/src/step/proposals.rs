@@ -31,7 +31,7 @@ pub(super) struct Stalled {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proposal {
     Normal,
-    Change,
+    Change { checked_at: Option<u64> },
 }
 
 impl Replica {
@@ -148,7 +148,7 @@ impl Replica {
         // If raft drops the proposal because the leader has just gone, `orphans` answers the call.
         match kind {
             Proposal::Normal => self.core.propose(data),
-            Proposal::Change => self.core.propose_change(data),
+            Proposal::Change { checked_at } => self.core.propose_change(data, checked_at),
         }
     }
 

@@ -494,7 +494,10 @@ impl Cluster {
             node_id: Some(id),
             context: Some(context.into()),
         };
-        Request::ChangeMembers { change }
+        Request::ChangeMembers {
+            change,
+            checked_at: None,
+        }
     }
 
     pub fn change(

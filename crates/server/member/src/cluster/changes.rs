@@ -5,21 +5,24 @@
 //! `PromoteMember`, `UpdateMember`), `server/etcdserver/api/v3rpc/member.go`.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
+use cluster::{Backoff, Survey};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, StatusCode};
 use proto::error::{self, RpcError};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::{MemberId, Reply, Request, members};
 use state::Response;
 use state::membership::{
-    ChangeContext, Member as ClusterMember, WITNESS_FORBIDS_THIRD, id_to_hex, learner_to_json,
-    member_id,
+    ChangeContext, Member as ClusterMember, Membership, WITNESS_FORBIDS_THIRD, id_to_hex,
+    learner_to_json, member_id,
 };
 use transport::url::Url;
 
 use super::witnessing::guard;
-use super::{forward, read_replicas};
+use super::{forward, read_replicas, survey};
 use crate::Member;
 
 /// The reason for rejecting a change.
@@ -31,6 +34,9 @@ pub(crate) const PROMOTION_REFUSALS: [ChangeError; 3] = [
     &WITNESS_FORBIDS_THIRD,
     &guard::UNSUPPORTED,
 ];
+
+/// Pauses before a change is checked again, after another one has overtaken it.
+const RECHECK: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// Adds a learner or a voter. Returns the new member, and then all members.
 pub async fn add(
@@ -83,7 +89,8 @@ pub(crate) async fn add_joining(
         node_id: Some(learner.id),
         context: Some(context.into()),
     };
-    propose(member, change).await
+    guard::check(member, &change).await?;
+    submit(member, change).await
 }
 
 /// Removes a member. Its id can't be used again.
@@ -91,10 +98,20 @@ pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>,
     change(member, ConfChangeType::ConfChangeRemoveNode, id, Vec::new()).await
 }
 
-/// Removes a member without the strict check. The caller has just confirmed the remaining quorum.
+/// Removes a member without the strict check. The caller has just confirmed that it does not run.
 pub(super) async fn remove_unchecked(
     member: &Member,
     id: u64,
+) -> Result<Vec<ClusterMember>, ChangeError> {
+    remove_as_of(member, id, None).await
+}
+
+/// Removes a member unless the membership has changed since the index `checked_at`, at which this
+/// leader has confirmed the remaining quorum.
+pub(super) async fn remove_as_of(
+    member: &Member,
+    id: u64,
+    checked_at: Option<u64>,
 ) -> Result<Vec<ClusterMember>, ChangeError> {
     let change = ConfChange {
         id: Some(member.ids.next()),
@@ -102,7 +119,8 @@ pub(super) async fn remove_unchecked(
         node_id: Some(id),
         context: None,
     };
-    propose(member, change).await
+    guard::check(member, &change).await?;
+    submit_as_of(member, change, checked_at).await
 }
 
 /// Replaces the peer URLs of a member. Like etcd, doesn't check them.
@@ -217,22 +235,17 @@ async fn change(
     id: u64,
     context: Vec<u8>,
 ) -> Result<Vec<ClusterMember>, ChangeError> {
-    let change = ConfChange {
-        id: Some(member.ids.next()),
-        r#type: Some(kind as i32),
-        node_id: Some(id),
-        context: (!context.is_empty()).then(|| context.into()),
-    };
-    guard::check(member, &change).await?;
-    if member.settings().strict_reconfig {
-        let view = member.view.load_full();
-        let link = |id| match member.connected_for(id) {
-            None => members::Link::Down,
-            Some(age) if age < member.settings().waits.healthy_connection => members::Link::Recent,
-            Some(_) => members::Link::Healthy,
+    let deadline = Instant::now() + member.settings().request_timeout;
+    let mut backoff = RECHECK;
+    while Instant::now() < deadline {
+        let change = ConfChange {
+            id: Some(member.ids.next()),
+            r#type: Some(kind as i32),
+            node_id: Some(id),
+            context: (!context.is_empty()).then(|| context.clone().into()),
         };
-        let me = MemberId(member.member_id);
-        members::may_change(view.members(), &change, me, link).inspect_err(|why| {
+        guard::check(member, &change).await?;
+        let checked_at = check(member, &change).await.inspect_err(|why| {
             tracing::warn!(
                 "local-member-id" = id_to_hex(member.member_id),
                 "requested-member-id" = id_to_hex(id),
@@ -241,14 +254,83 @@ async fn change(
                 "rejecting a membership change that would put the quorum at risk"
             );
         })?;
+        match submit_as_of(member, change, checked_at).await {
+            Err(why) if *why == members::OVERTAKEN => tokio::time::sleep(backoff.pause()).await,
+            outcome => return outcome,
+        }
     }
-    submit(member, change).await
+    Err(&error::TIMEOUT)
 }
 
-/// Proposes a change without the strict check.
-async fn propose(member: &Member, change: ConfChange) -> Result<Vec<ClusterMember>, ChangeError> {
-    guard::check(member, &change).await?;
-    submit(member, change).await
+/// The strict check. Returns the index for which it holds, if the leader can enforce that.
+async fn check(member: &Member, change: &ConfChange) -> Result<Option<u64>, ChangeError> {
+    let settings = member.settings();
+    if !settings.strict_reconfig || change.r#type() == ConfChangeType::ConfChangeUpdateNode {
+        return Ok(None);
+    }
+    let (known, index) = {
+        let view = member.view.load();
+        (view.members().clone(), view.applied().0)
+    };
+    let link = |id| match member.connected_for(id) {
+        None => members::Link::Down,
+        Some(age) if age < settings.waits.healthy_connection => members::Link::Recent,
+        Some(_) => members::Link::Healthy,
+    };
+    members::may_change(&known, change, MemberId(member.member_id), link)?;
+    let survey = confirm_quorum(member, &known, change).await?;
+    // etcd and earlier releases report no incarnation. Without a leader, any member may be the next.
+    let leader = member.raft.get().leader;
+    let mut leaders = known
+        .members
+        .values()
+        .filter(|other| leader == 0 || other.id == leader);
+    let is_ignored = leaders.any(|other| {
+        let mut found = survey.of(other).flat_map(|status| status.member());
+        found.any(|found| found.log.is_none_or(|log| log.incarnation == 0))
+    });
+    Ok((!is_ignored).then_some(index))
+}
+
+/// Surveys the members for [`members::keeps_quorum`]. It ends as soon as the leader and enough others
+/// have responded, so a dead member delays nothing.
+async fn confirm_quorum(
+    member: &Member,
+    known: &Membership,
+    change: &ConfChange,
+) -> Result<Survey, ChangeError> {
+    let mut requests = FuturesUnordered::new();
+    let mut awaited = Vec::new();
+    for other in known.members.values() {
+        if other.id == member.member_id || member.connected_for(other.id).is_some() {
+            awaited.push(other.id);
+            requests.push(async move {
+                (
+                    other.id,
+                    survey::of(member, std::slice::from_ref(other)).await,
+                )
+            });
+        }
+    }
+    let is_removal = change.r#type() == ConfChangeType::ConfChangeRemoveNode;
+    let mut survey = Survey::default();
+    loop {
+        // Assume the worst of those that have not responded: only the one to remove is working.
+        let outcome =
+            members::keeps_quorum(known, change, |other| match awaited.contains(&other.id) {
+                true => is_removal && other.id == change.node_id(),
+                false => survey.can_acknowledge(member.cluster_id, other),
+            });
+        let leader = member.raft.get().leader;
+        if outcome.is_ok() && leader != 0 && !awaited.contains(&leader) {
+            return Ok(survey);
+        }
+        let Some((id, response)) = requests.next().await else {
+            return outcome.map(|()| survey);
+        };
+        awaited.retain(|other| *other != id);
+        survey.0.extend(response.0);
+    }
 }
 
 /// Proposes a change without any check, and waits until it is applied.
@@ -256,8 +338,19 @@ pub(super) async fn submit(
     member: &Member,
     change: ConfChange,
 ) -> Result<Vec<ClusterMember>, ChangeError> {
+    submit_as_of(member, change, None).await
+}
+
+async fn submit_as_of(
+    member: &Member,
+    change: ConfChange,
+    checked_at: Option<u64>,
+) -> Result<Vec<ClusterMember>, ChangeError> {
     let begun = Instant::now();
-    match member.ask(Request::ChangeMembers { change }).await {
+    match member
+        .ask(Request::ChangeMembers { change, checked_at })
+        .await
+    {
         Ok(Reply::Applied(applied)) => match applied.outcome {
             Ok(Response::Members(members)) => Ok(members),
             Ok(_) => Ok(member.view.load().members().list()),

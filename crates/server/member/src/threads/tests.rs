@@ -226,7 +226,15 @@ fn a_removed_member_is_no_peer_while_its_link_is_still_open() {
             node_id: Some(7),
             context: Some(context.into()),
         };
-        let applied = ask(&running, 0, number, Request::ChangeMembers { change });
+        let applied = ask(
+            &running,
+            0,
+            number,
+            Request::ChangeMembers {
+                change,
+                checked_at: None,
+            },
+        );
         assert!(applied.outcome.is_ok(), "{applied:?}");
     };
     call(&running, 0, 0, put("first"));

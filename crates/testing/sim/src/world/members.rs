@@ -88,7 +88,16 @@ impl World {
             _ => {}
         }
         self.note(leader, "change", id, kind);
-        self.input(leader, Input::Client(ticket, Ask::ChangeMembers { change }));
+        self.input(
+            leader,
+            Input::Client(
+                ticket,
+                Ask::ChangeMembers {
+                    change,
+                    checked_at: None,
+                },
+            ),
+        );
     }
 
     /// Whether the cluster goes on without this member: a majority of the voters must be sound

@@ -73,6 +73,7 @@ async fn reconcile(
     let text = |why: &RpcError| why.text.to_owned();
     let _changing = roster.changing.lock().await;
     member.ask(Request::ReadBarrier).await.map_err(text)?;
+    let checked_at = member.view.load().applied().0;
     let members = member.view.load().members().list();
     let survey = survey::of(member, &members).await;
     let follows = |other| {
@@ -92,7 +93,9 @@ async fn reconcile(
         // A former leader would forward the change, and its view may be outdated.
         _ if !member.raft.get().is_leader => return Ok(Step::Done),
         Step::Remove(id) => {
-            changes::remove_unchecked(member, id).await.map_err(text)?;
+            changes::remove_as_of(member, id, Some(checked_at))
+                .await
+                .map_err(text)?;
             tracing::info!(
                 "member-id" = id_to_hex(id),
                 replicas,
