@@ -13,6 +13,7 @@ use replica::{MemberId, Request};
 use state::membership::{Member as ClusterMember, id_to_hex};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::survey;
 use crate::Member;
 use crate::peer::client::placement::{Candidacy, Query};
 use crate::placement::Facts;
@@ -157,7 +158,7 @@ pub fn is_witness_ready(member: &Member) -> bool {
 }
 
 /// Chooses the successor of a leader that shuts down: by health, then by priority, then by the age
-/// of its connection. Any connected voter is better than an election.
+/// of its connection. Any connected voter that can write its log is better than an election.
 pub async fn successor(member: &Member) -> Option<u64> {
     let facts = member.placement.facts.borrow().clone();
     let priority = |id| facts.peers.get(&id).map_or(0, |peer| peer.leader_priority);
@@ -178,8 +179,9 @@ pub async fn successor(member: &Member) -> Option<u64> {
         };
         unfit.extend(facts.peers.keys().copied().filter(|id| !is_fit(*id)));
     }
-    let view = member.view.load();
-    voters.iter().map(|voter| voter.id).max_by_key(|&id| {
+    let view = member.view.load_full();
+    voters.sort_by_cached_key(|voter| {
+        let id = voter.id;
         let (is_sound, is_fit) = (!view.alarms().is_quarantined(id), !unfit.contains(&id));
         let contact = facts.followers.get(&id);
         (
@@ -188,7 +190,24 @@ pub async fn successor(member: &Member) -> Option<u64> {
             is_fit.then(|| priority(id)),
             member.connected_for(id),
         )
-    })
+    });
+    for voter in voters.iter().rev() {
+        if !is_log_blocked(member, voter).await {
+            return Some(voter.id);
+        }
+    }
+    None
+}
+
+/// Whether a voter reports that it cannot write, so that it could not win its election.
+async fn is_log_blocked(member: &Member, voter: &ClusterMember) -> bool {
+    let asked = survey::of(member, std::slice::from_ref(voter));
+    let survey = timeout(member.settings().election_timeout / 2, asked)
+        .await
+        .unwrap_or_default();
+    survey
+        .members_of(member.cluster_id)
+        .any(|found| found.log.is_some_and(|log| log.is_log_blocked))
 }
 
 /// This member's report for `caller`.
