@@ -105,6 +105,8 @@ pub enum Input {
     /// This member was connected, and now its port refuses connections: its process has ended. If
     /// it led the cluster, an election need not wait for the whole timeout.
     PeerGone(MemberId),
+    /// A peer has reported that this member was removed from the cluster.
+    Removed,
     /// Everything up to this ready number is durable in the log.
     Persisted { number: u64 },
     /// The apply worker has applied a batch.

@@ -180,7 +180,7 @@ pub struct Replica {
     /// removed. Once it is applied, so is every entry that another member may have used to answer a
     /// client.
     lead_from: u64,
-    /// Time at which this member applied its own removal.
+    /// Time at which this member learned of its own removal.
     removed_us: Option<u64>,
     checkpoint: CheckpointClock,
     leases_expired: u64,
@@ -270,10 +270,13 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         for input in inputs {
-            if self.stopped {
-                return;
+            match input {
+                input if !self.stopped => self.take(now, input, effects),
+                Input::Client(ticket, _) if self.removed_us.is_some() => {
+                    effects.push(Effect::Reply(ticket, Err(&error::STOPPED)))
+                }
+                _ => {}
             }
-            self.take(now, input, effects);
         }
         if !self.stopped {
             self.drive(now, effects);
@@ -320,6 +323,7 @@ impl Replica {
             Input::Peer(message) => self.receive(&message, effects),
             Input::PeerUnreachable(peer) => self.core.report_unreachable(peer.0),
             Input::PeerGone(peer) => self.core.report_gone(peer.0),
+            Input::Removed => _ = self.removed_us.get_or_insert(now.monotonic_us),
             Input::Persisted { number } => {
                 let had_taken_part = self.has_taken_part();
                 self.persisted(number);
@@ -373,14 +377,16 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self
-            .removed_us
-            .is_some_and(|removed| now.monotonic_us >= removed + FAREWELL_US)
-            && !self.core.is_unheard()
-        {
-            self.stopped = true;
-            effects.push(Effect::Removed);
-            return;
+        if let Some(removed_us) = self.removed_us {
+            let elapsed_us = now.monotonic_us.saturating_sub(removed_us);
+            self.stopped = elapsed_us >= FAREWELL_US && !self.core.is_unheard();
+            // The last commits get a tick to arrive, and their results come first.
+            if self.stopped || elapsed_us >= self.config.tick_us && self.is_idle() {
+                self.fail_open_calls(effects);
+            }
+            if self.stopped {
+                return effects.push(Effect::Removed);
+            }
         }
         if self.installing.is_some() {
             return self.expire(now, effects);
@@ -394,6 +400,15 @@ impl Replica {
         self.expire_orphans(now, effects);
         self.do_duties(now);
         self.start_checkpoint_if_due(now, effects);
+    }
+
+    /// No leader responds to a removed member, so its calls would wait for their deadlines.
+    fn fail_open_calls(&mut self, effects: &mut Vec<Effect>) {
+        let end_of_time = Now::at(u64::MAX);
+        let proposals = self.pending.expire(end_of_time);
+        for ticket in proposals.into_iter().chain(self.reads.expire(end_of_time)) {
+            effects.push(Effect::Reply(ticket, Err(&error::STOPPED)));
+        }
     }
 
     /// Whether an entry of a leader is durable in this member's log.

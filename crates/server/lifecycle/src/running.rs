@@ -204,7 +204,6 @@ impl Running {
         let stop_requested = async {
             self.control.stop_requested().await;
             member.placement.set_stopping();
-            auto::scale_down::linger(member).await;
         };
         let end = self.runtime.block_on(async {
             tokio::select! {
@@ -237,6 +236,8 @@ impl Running {
             End::Removed
                 if crate::rejoins_after_removal(config) && self.control.check().is_err() =>
             {
+                // `stop` must not wait for the removal again.
+                member.was_removed();
                 End::Requested
             }
             end => end,
@@ -270,7 +271,12 @@ impl Running {
         };
         // The next leader may be stopping, too.
         flush_backups();
-        if matches!(end, End::Requested) {
+        let is_requested = matches!(end, End::Requested);
+        let scaled_down = match is_requested {
+            true => self.runtime.block_on(auto::scale_down::at_shutdown(member)),
+            false => None,
+        };
+        if is_requested && scaled_down.is_none() {
             // Do this first, so that the other members go on while this one finishes its open calls.
             self.runtime.block_on(hand_over(member));
         }
@@ -282,6 +288,16 @@ impl Running {
             DRAIN
         };
         self.transport.stop(drain);
+        // A surplus pod stays only as a voter, so that its removal interrupts no client.
+        if let Some(set) = scaled_down {
+            self.runtime.block_on(async {
+                tokio::select! {
+                    () = auto::scale_down::linger(member, set) => hand_over(member).await,
+                    () = member.removed.notified() => {}
+                    fault = threads.fault() => tracing::error!("{fault}"),
+                }
+            });
+        }
         flush_backups();
         self.peers.stop();
         if let Some(why) = threads.stop(LAST_CHECKPOINT) {

@@ -118,17 +118,17 @@ fn is_surplus(ordinal: usize, replicas: usize) -> bool {
     replicas > 0 && ordinal >= replicas
 }
 
+/// This member's StatefulSet, if its pod is stopping because of a scale-down.
+pub async fn at_shutdown(member: &Member) -> Option<&StatefulSet> {
+    let set = member.settings().roster.as_ref()?.statefulset.as_ref()?;
+    (set.own_ordinal != 0 && is_surplus(set.own_ordinal, replicas_at_shutdown(set).await?))
+        .then_some(set)
+}
+
 /// Delays the shutdown of a surplus pod, whose vote the removals may need. The caller stops waiting
 /// when the member is removed.
-pub async fn linger(member: &Member) {
-    let roster = member.settings().roster.as_ref();
-    let Some(set) = roster.and_then(|roster| roster.statefulset.as_ref()) else {
-        return;
-    };
+pub async fn linger(member: &Member, set: &StatefulSet) {
     let must_stay = |replicas| is_surplus(set.own_ordinal, replicas);
-    if set.own_ordinal == 0 || !replicas_at_shutdown(set).await.is_some_and(must_stay) {
-        return;
-    }
     tracing::info!("the StatefulSet was scaled down; running until this member is removed");
     let until_reverted = async {
         while set.refresh().await.map_or(true, must_stay) {

@@ -38,6 +38,8 @@ pub(crate) struct Context {
 impl Context {
     /// Stops this member: a peer answered that it was removed from the cluster.
     pub(crate) fn report_removed(&self) {
+        // If the queue is full, the open calls fail at their deadlines.
+        let _ = self.member.send(replica::Input::Removed);
         self.member.was_removed();
     }
 }
