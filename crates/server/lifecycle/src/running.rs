@@ -219,6 +219,7 @@ impl Running {
                 },
                 refusal = guard.run(member, config) => End::Fault(refusal),
                 conflict = crate::conflicts::watch(member, config) => End::Fault(conflict),
+                advice = member::cluster::quota::watch(member) => End::Fault(advice),
                 panic = supervisor.failure() => End::Fault(panic),
                 loss = dir_monitor.until_lost(member) => End::DataGone(loss),
                 _ = futures_util::future::join(serve_clients, serve_metrics) => {

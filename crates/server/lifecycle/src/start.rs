@@ -160,6 +160,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         backups,
         traces: checked.traces,
     });
+    member::cluster::quota::at_start(&member, &booted.members);
     for corruption in &repaired {
         member.metrics.corrupt_files.inc();
         log_repair(&member, corruption);

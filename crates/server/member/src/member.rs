@@ -276,6 +276,8 @@ pub struct Member {
     core: Arc<dyn ReplicaPort>,
     /// Whether a downgrade of the cluster was cancelled since this member started.
     pub downgrade_cancelled: AtomicBool,
+    /// False for a learner, and for a new voter until the data has fitted its quota.
+    pub may_raise_nospace: AtomicBool,
 }
 
 impl Member {
@@ -317,6 +319,7 @@ impl Member {
             settings: parts.settings,
             core: parts.core,
             downgrade_cancelled: AtomicBool::new(false),
+            may_raise_nospace: AtomicBool::new(true),
         })
     }
 

@@ -18,6 +18,8 @@ pub enum MarkerFile {
     Forced,
     /// Another member had different data, and no majority has decided which is right.
     Disputed,
+    /// The data exceeded the quota of this member before it was an established voter.
+    OverQuota,
     /// The program that each other member runs.
     Peers,
     /// The last release of the witness's record that this member attempted.
@@ -36,6 +38,7 @@ impl MarkerFile {
             MarkerFile::Fence => "fenced",
             MarkerFile::Forced => "forced",
             MarkerFile::Disputed => "disputed",
+            MarkerFile::OverQuota => "over-quota",
             MarkerFile::Peers => "peers",
             MarkerFile::Witness => "witness",
             MarkerFile::Ancestry => "ancestry",

@@ -1,5 +1,7 @@
 //! Rejects writes that the quota has no room for.
 
+use std::sync::atomic::Ordering;
+
 use member::Error;
 use proto::error;
 use proto::etcdserverpb as pb;
@@ -21,7 +23,9 @@ pub(crate) async fn check(client: &impl Client, bytes: u64) -> Result<(), Error>
 async fn raise_alarm(client: &impl Client) -> Result<(), Error> {
     let (shard, member) = (client.shard(), &client.shard().member);
     let view = member.view.load_full();
-    if view.alarms().has(member.member_id, pb::AlarmType::Nospace) {
+    if !member.may_raise_nospace.load(Ordering::Relaxed)
+        || view.alarms().has(member.member_id, pb::AlarmType::Nospace)
+    {
         return Ok(());
     }
     view.note_lack_of_room();

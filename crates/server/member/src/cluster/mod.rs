@@ -13,6 +13,7 @@ pub mod forward;
 pub mod managed;
 pub mod monitor;
 pub mod placement;
+pub mod quota;
 pub mod read_replicas;
 pub mod root_password;
 pub mod survey;

@@ -4,6 +4,7 @@
 //! applies a small batch itself; [`super::handle`] has the reason, and the rule that keeps the
 //! order.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -364,7 +365,13 @@ impl Applier {
                         self.scheduler.hub_was_full(hub);
                     }
                 }
-                Effect::Report(input) => {
+                Effect::Report(mut input) => {
+                    if let Input::Applied(done) = &mut input
+                        && !member.may_raise_nospace.load(Ordering::Relaxed)
+                    {
+                        done.facts
+                            .retain(|fact| !matches!(fact, state::Fact::QuotaExceeded));
+                    }
                     if let (Input::Applied(done), Some(before)) = (&input, &before) {
                         events::log_applied(member, before, &done.facts);
                         member.marks.add(&done.facts);

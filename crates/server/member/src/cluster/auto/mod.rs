@@ -59,6 +59,7 @@ pub async fn become_voter(member: &Member) {
         sleep(pause).await;
         match (listed(member.member_id), listed(member.raft.get().leader)) {
             (Some(own), _) if !own.is_learner => return,
+            _ if super::quota::is_too_small(member) => {}
             // A learner that has applied its own client URLs has caught up.
             (Some(own), Some(leader)) if !own.client_urls.is_empty() => {
                 let client = &member.peer_client;
