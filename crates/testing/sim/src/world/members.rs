@@ -5,6 +5,8 @@
 //! never starts again. If it was down at its removal, the others inform it when it returns, as
 //! etcd's members do with "410 Gone".
 
+use cluster::Voters;
+use cluster::admission::{self, Candidate, Capacity, Step};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::lost_log::{PriorMembership, judge};
 use replica::members::{self, Link};
@@ -195,10 +197,7 @@ impl World {
                 && !self.changes_asked.contains_key(&id)
                 && !self.machines[id as usize - 1].is_impaired()
         };
-        let (all, sound) = voters.fold((0, 0), |(all, sound), id| {
-            (all + 1, sound + usize::from(is_sound(id)))
-        });
-        sound > all / 2
+        Voters::count(voters.map(is_sound)).has_quorum()
     }
 
     fn draw_change(&mut self, known: &Membership) -> Option<ConfChange> {
@@ -222,7 +221,7 @@ impl World {
         let draw = rng.below(10);
         let (kind, id, is_promote) = match (lost, draw) {
             // A lost member makes room for another.
-            (Some(lost), _) => (ConfChangeType::ConfChangeRemoveNode, lost, false),
+            (Some(_), _) => return self.admit(known, lost),
             (_, 0..6) if !learners.is_empty() => {
                 (ConfChangeType::ConfChangeAddNode, learners[0], true)
             }
@@ -232,11 +231,7 @@ impl World {
             (_, 0..5)
                 if voters.len() <= self.plan.members && self.machines.len() < MACHINES_MAX =>
             {
-                (
-                    ConfChangeType::ConfChangeAddLearnerNode,
-                    self.buy_machine(),
-                    false,
-                )
+                return self.admit(known, None);
             }
             (_, 7) => {
                 let all: Vec<u64> = known.members.keys().copied().collect();
@@ -250,6 +245,28 @@ impl World {
             _ => return None,
         };
         Some(self.change_of(kind, id, is_promote))
+    }
+
+    /// The next change for a new machine.
+    fn admit(&mut self, known: &Membership, replaces: Option<u64>) -> Option<ConfChange> {
+        let capacity = Capacity {
+            members: &known.list(),
+            has_witness: known.witness().is_some(),
+            // The replicated state must reject a surplus learner by itself.
+            learners_max: MACHINES_MAX,
+            exempt: &[],
+        };
+        let candidate = Candidate {
+            id: None,
+            replaces,
+            will_vote: true,
+        };
+        let (kind, id) = match admission::next_step(capacity, candidate).ok()? {
+            Step::Remove(id) => (ConfChangeType::ConfChangeRemoveNode, id),
+            Step::AddLearner => (ConfChangeType::ConfChangeAddLearnerNode, self.buy_machine()),
+            Step::Done => return None,
+        };
+        Some(self.change_of(kind, id, false))
     }
 
     pub(super) fn change_of(&self, kind: ConfChangeType, id: u64, is_promote: bool) -> ConfChange {
