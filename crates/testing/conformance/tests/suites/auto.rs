@@ -1,7 +1,7 @@
 //! `--initial-cluster-state=auto`: members bootstrap, join and replace themselves.
 
-mod api_server;
-mod hosts;
+pub(crate) mod api_server;
+pub(crate) mod hosts;
 mod neighbors;
 mod scaling;
 

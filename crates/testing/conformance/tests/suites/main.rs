@@ -34,6 +34,7 @@ mod peers_mixed;
 mod placement;
 mod process;
 mod proxy;
+mod quorum_safety;
 mod quota;
 mod read_replicas;
 mod recover;

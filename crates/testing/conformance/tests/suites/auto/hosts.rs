@@ -28,7 +28,12 @@ pub struct Hosts {
 
 impl Hosts {
     pub fn new(program: Program, listed: Range<usize>) -> Hosts {
-        let plan = Plan::new(&vec![program; 5]).flags([
+        Hosts::with_plan(Plan::new(&vec![program; 5]), listed)
+    }
+
+    /// The plan has at most five members.
+    pub fn with_plan(plan: Plan, listed: Range<usize>) -> Hosts {
+        let plan = plan.flags([
             "--heartbeat-interval=50",
             "--election-timeout=500",
             "--bcrypt-cost=4",
