@@ -307,6 +307,11 @@ impl Replica {
         self.status
     }
 
+    /// Sets [`witness::Config::may_be_copy`]. Call it before the first step.
+    pub fn suspect_copy(&mut self) {
+        self.core.suspect_copy();
+    }
+
     fn take(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.tick(now, effects),

@@ -28,6 +28,19 @@ pub struct Versioned {
     pub version: String,
     /// Distinguishes writes of the same bytes.
     pub modified: String,
+    /// Whether the bucket is known to keep every version.
+    pub keeps_versions: bool,
+}
+
+/// The store's response to a conditional write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Put {
+    Written,
+    ConditionFailed,
+    /// Not applied because of a concurrent write, although the condition may hold.
+    Collided,
+    /// Rejected for now, as by a rate limit. The text is the store's error.
+    Busy(String),
 }
 
 /// An object, with the credentials of one moment.
@@ -75,6 +88,8 @@ impl ConditionalObject {
             Cloud::Google => meta.version.clone(),
             Cloud::S3 | Cloud::Azure => meta.e_tag,
         };
+        // Enabling versioning gives existing objects this ID.
+        let id = meta.version.filter(|id| id != "null");
         let time = meta.last_modified.timestamp_millis();
         Ok(Some(Versioned {
             bytes: object
@@ -84,22 +99,31 @@ impl ConditionalObject {
             version: version
                 .filter(|tag| !tag.is_empty())
                 .ok_or("the server returned no ETag")?,
-            modified: format!("{time} {}", meta.version.unwrap_or_default()),
+            keeps_versions: id.is_some() && !matches!(self.cloud, Cloud::Google),
+            modified: format!("{time} {}", id.unwrap_or_default()),
         }))
     }
 
-    /// Replaces the version `expected`, or with `None` creates the object. Returns whether that
-    /// condition held.
+    /// A well-formed version that no object has.
+    #[must_use]
+    pub fn impossible_version(&self) -> &'static str {
+        match self.cloud {
+            Cloud::S3 => "\"00000000000000000000000000000000\"",
+            Cloud::Azure => "\"0x800000000000000\"",
+            Cloud::Google => "1",
+        }
+    }
+
+    /// Replaces the version `expected`, or with `None` creates the object.
     ///
     /// # Errors
     /// The request failed, but may still take effect.
-    pub async fn put(&self, bytes: Bytes, expected: Option<&str>) -> Result<bool, String> {
-        let outcome = self.send(bytes, expected, None).await;
-        outcome.map_err(|failure| self.describe(failure))
+    pub async fn put(&self, bytes: Bytes, expected: Option<&str>) -> Result<Put, String> {
+        self.send(bytes, expected, None).await
     }
 
     /// Sends two writes with the same condition, the second while the body of the first is
-    /// incomplete. Returns how many succeeded, which is at most one if conditions are atomic.
+    /// incomplete. At most one succeeds if conditions are atomic.
     ///
     /// # Errors
     /// As [`ConditionalObject::put`].
@@ -108,7 +132,7 @@ impl ConditionalObject {
         first: Bytes,
         second: Bytes,
         expected: Option<&str>,
-    ) -> Result<usize, String> {
+    ) -> Result<[Put; 2], String> {
         let pause = Pause::default();
         let paused = async {
             let outcome = self.send(first, expected, Some(pause.clone())).await;
@@ -128,15 +152,7 @@ impl ConditionalObject {
             }
         };
         let (paused, overtaking) = tokio::join!(paused, overtaking);
-        let mut successes = 0;
-        for outcome in [paused, overtaking] {
-            match outcome {
-                Ok(is_written) => successes += usize::from(is_written),
-                Err(failure) if failure.cause == Some(Cause::Busy) => {}
-                Err(failure) => return Err(self.describe(failure)),
-            }
-        }
-        Ok(successes)
+        Ok([paused?, overtaking?])
     }
 
     async fn send(
@@ -144,7 +160,7 @@ impl ConditionalObject {
         bytes: Bytes,
         expected: Option<&str>,
         pause: Option<Pause>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Put, String> {
         let mut options = PutOptions::from(expected.map_or(PutMode::Create, |expected| {
             PutMode::Update(UpdateVersion {
                 e_tag: Some(expected.into()),
@@ -160,15 +176,17 @@ impl ConditionalObject {
             .store
             .put_opts(&self.path, bytes.into(), options);
         let Err(failure) = outcome.await.map_err(Failure::from) else {
-            return Ok(true);
+            return Ok(Put::Written);
         };
         match failure.cause {
-            Some(Cause::ConditionFailed) => Ok(false),
-            Some(Cause::NoSuchObject) if expected.is_some() => Ok(false),
-            Some(Cause::ChecksumRequired) => Err(Failure::other(
-                "the bucket requires checksums; set AWS_CHECKSUM_ALGORITHM=sha256",
-            )),
-            _ => Err(failure),
+            Some(Cause::ConditionFailed) => Ok(Put::ConditionFailed),
+            Some(Cause::NoSuchObject) if expected.is_some() => Ok(Put::ConditionFailed),
+            Some(Cause::Collided) => Ok(Put::Collided),
+            Some(Cause::Busy) => Ok(Put::Busy(self.describe(failure))),
+            Some(Cause::ChecksumRequired) => {
+                Err("the bucket requires checksums; set AWS_CHECKSUM_ALGORITHM=sha256".into())
+            }
+            _ => Err(self.describe(failure)),
         }
     }
 

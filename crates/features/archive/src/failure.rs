@@ -55,8 +55,10 @@ pub(crate) enum Cause {
     /// A bucket with Object Lock rejects uploads without a checksum.
     ChecksumRequired,
     TokenExpired,
-    /// A conditional write was not applied.
+    /// The condition of a write does not hold.
     ConditionFailed,
+    /// A conditional write was not applied because of a concurrent one.
+    Collided,
     /// The status with which some stores reject a write while another one is in progress.
     Busy,
 }
@@ -107,9 +109,8 @@ impl Failure {
         let cause = match (status.as_u16(), code) {
             (_, "NoSuchBucket" | "ContainerNotFound") => None,
             (_, "ExpiredToken") => Some(Cause::TokenExpired),
-            (412, _) | (409, "ConditionalRequestConflict" | "BlobAlreadyExists") if is_object => {
-                Some(Cause::ConditionFailed)
-            }
+            (409, "ConditionalRequestConflict") if is_object => Some(Cause::Collided),
+            (412, _) | (409, "BlobAlreadyExists") if is_object => Some(Cause::ConditionFailed),
             (409 | 423 | 429 | 503, _) if is_object => Some(Cause::Busy),
             (404, _) if is_object => Some(Cause::NoSuchObject),
             (400, _)

@@ -30,7 +30,7 @@ use backup::{StoreError, Visit};
 use bytes::Bytes;
 use machine::text_file;
 
-pub use conditional::{ConditionalObject, Versioned};
+pub use conditional::{ConditionalObject, Put, Versioned};
 pub use credentials::{Access, read_variables};
 pub use keys::{Identity, Recipient};
 pub use location::Location;

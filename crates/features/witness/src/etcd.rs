@@ -1,12 +1,14 @@
 //! One key in an etcd or Quorate cluster, with conditional writes.
 
-use archive::Versioned;
+use archive::{Put, Versioned};
 use bytes::Bytes;
 use client::{Channel, Error, Options};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::{self as pb, request_op};
 
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The first write of a cluster has revision 2.
+pub(crate) const IMPOSSIBLE_VERSION: &str = "1 none";
 
 pub(crate) struct Key {
     channel: Channel,
@@ -38,12 +40,13 @@ impl Key {
             // A restored cluster reuses revisions, so the value is part of the version.
             version: format!("{} {}", kv.mod_revision, String::from_utf8_lossy(&kv.value)),
             modified: kv.mod_revision.to_string(),
+            keeps_versions: false,
             bytes: kv.value,
         }))
     }
 
     /// See [`archive::ConditionalObject::put`].
-    pub(crate) async fn put(&self, value: Bytes, expected: Option<&str>) -> Result<bool, String> {
+    pub(crate) async fn put(&self, value: Bytes, expected: Option<&str>) -> Result<Put, String> {
         let equals = |target: CompareTarget, operand| pb::Compare {
             key: self.key.clone(),
             target: target as i32,
@@ -78,7 +81,10 @@ impl Key {
             success,
             failure: Vec::new(),
         };
-        Ok(self.call(&txn).await?.succeeded)
+        Ok(match self.call(&txn).await?.succeeded {
+            true => Put::Written,
+            false => Put::ConditionFailed,
+        })
     }
 
     async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, String> {

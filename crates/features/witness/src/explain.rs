@@ -20,7 +20,7 @@ pub fn explain(problem: Problem) -> Explanation {
         Problem::Unreachable => (
             "unreachable",
             "the witness is unreachable",
-            "check the store, the network and this member's --witness-credentials-file",
+            "check that the store accepts reads and writes, the network, and this member's --witness-credentials-file",
         ),
         Problem::Missing => ("missing", "the witness record is missing", RECREATE),
         Problem::Corrupt => (

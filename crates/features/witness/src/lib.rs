@@ -15,7 +15,7 @@ mod store;
 pub use archive::Access;
 pub use explain::{Explanation, explain};
 pub use location::Location;
-pub use store::{Error, Store};
+pub use store::{Error, SILENCE_MAX, Store};
 
 /// The body of `POST /quorate/witness`.
 #[derive(serde::Serialize, serde::Deserialize)]

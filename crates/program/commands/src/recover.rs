@@ -174,7 +174,7 @@ impl Recovery<'_> {
         let stored = first.facts.local.stored();
         let witness = match stored.and_then(|own| Some((own.witness.as_ref()?, own.identity))) {
             Some((witness, me)) => {
-                local_member.as_user(|| self.check_witness(witness, me.member_id))?
+                local_member.as_user(|| self.check_witness(witness, me.member_id, &first.facts))?
             }
             None => None,
         };
@@ -272,8 +272,13 @@ impl Recovery<'_> {
         })
     }
 
-    /// Refuses if another member than `me` serves alone. `None` with `--skip-witness`.
-    fn check_witness(&self, witness: &Witness, me: u64) -> Result<Option<WitnessCheck>, String> {
+    /// Refuses if a member serves alone, or was recovered. `None` with `--skip-witness`.
+    fn check_witness(
+        &self,
+        witness: &Witness,
+        me: u64,
+        facts: &Facts,
+    ) -> Result<Option<WitnessCheck>, String> {
         if self.given.is_on("skip-witness") {
             say!(
                 "{}",
@@ -281,10 +286,15 @@ impl Recovery<'_> {
             );
             return Ok(None);
         }
-        say!("  witness: {}", harmless(&witness.url));
-        let check = WitnessCheck::take(&self.local_member.config, witness, me);
-        let checked = transport::runtime()?.block_on(check);
-        checked.map(Some).map_err(|why| why.to_string())
+        let config = &self.local_member.config;
+        let limit = WitnessCheck::watch_time(config).as_secs();
+        say!(
+            "  witness: {} (checking for up to {limit} s)",
+            harmless(&witness.url)
+        );
+        let checked = transport::runtime()?.block_on(WitnessCheck::take(config, witness, me));
+        let check = checked.map_err(|why| why.to_string())?;
+        Ok(Some(check.sparing_original(config, facts)))
     }
 
     fn retire_witness(&self, check: &WitnessCheck) -> Result<(), String> {

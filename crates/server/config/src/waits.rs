@@ -25,6 +25,8 @@ pub struct Waits {
     pub version_check: Duration,
     /// Interval between requests for the size of a StatefulSet.
     pub scale_check: Duration,
+    /// The scale, for a wait that another crate derives from its own constants.
+    pub percent: u32,
 }
 
 impl Default for Waits {
@@ -43,6 +45,7 @@ impl Waits {
             leftover_force: seconds(20),
             version_check: seconds(4),
             scale_check: seconds(2),
+            percent,
         }
     }
 

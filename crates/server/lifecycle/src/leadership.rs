@@ -47,13 +47,14 @@ pub(super) async fn hand_over(member: &Arc<Member>) {
     };
     // In a rolling restart, the other member may be about to get back in sync.
     let deadline = Instant::now() + 2 * member.settings().election_timeout;
-    while !placement::is_witness_ready(member) {
-        if Instant::now() >= deadline {
-            let error = "the witness is not ready";
-            tracing::warn!("local-member-id" = me, error, "leadership transfer failed");
-            return;
-        }
+    while !placement::is_witness_ready(member) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    // A partner that has caught up can claim the witness as the leader, even if the record omits it.
+    if member.raft.leads_alone() {
+        let error = "the other member has not caught up";
+        tracing::warn!("local-member-id" = me, error, "leadership transfer failed");
+        return;
     }
     let to = id_to_hex(target);
     tracing::info!(

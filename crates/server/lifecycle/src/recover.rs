@@ -13,7 +13,7 @@ pub use cluster::{LogReport, Position};
 pub use local::{Local, Stored, migrate_from_etcd};
 pub(crate) use swap::refuse_unfinished;
 pub use swap::{Swap, is_prepared};
-pub use witness_check::{PartnerActive, WitnessCheck};
+pub use witness_check::{Objection, WitnessCheck};
 
 use config::Config;
 use storage::datadir::Layout;

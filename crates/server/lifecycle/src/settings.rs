@@ -90,6 +90,8 @@ pub(super) fn boot_params(
             witness: replica::witness::Config {
                 allows_cold_start: config.witness.allows_cold_start,
                 last_release: member::witness_state::last_release(&layout.member_dir()),
+                // Known only once the member list is read.
+                may_be_copy: false,
             },
             // Members, and starts of a member, need different election timeouts.
             // Nothing else uses the seed.

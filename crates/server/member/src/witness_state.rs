@@ -1,13 +1,14 @@
 //! A member's unreplicated state about the witness. The protocol's status is in `RaftStatus`.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use contain::Boundary;
-use replica::witness::Position;
+use replica::witness::{Position, Record, Request};
 use storage::datadir::marker_files::MarkerFile;
-use storage::disk::OsDisk;
+use storage::disk::{Disk as _, Open, OsDisk};
 use transport::metrics::Counter;
 use witness::{Access, Error, Store, record};
 
@@ -20,7 +21,8 @@ pub struct WitnessState {
     /// Held while this member adds or removes the witness.
     pub(crate) changing: tokio::sync::Mutex<()>,
     access: Access,
-    last_error: ArcSwapOption<String>,
+    read_error: ArcSwapOption<String>,
+    write_error: ArcSwapOption<String>,
     support: ArcSwap<BTreeMap<u64, bool>>,
 }
 
@@ -32,26 +34,34 @@ impl WitnessState {
             boundary: Boundary::new("witness"),
             changing: Default::default(),
             access,
-            last_error: Default::default(),
+            read_error: Default::default(),
+            write_error: Default::default(),
             support: Default::default(),
         }
     }
 
-    /// The reason why the last request failed, if it did. It contains no credentials.
+    /// The reason why the last read, or else the last write, failed. It contains no credentials.
     pub fn last_error(&self) -> Option<String> {
-        self.last_error.load().as_deref().cloned()
+        let error = self
+            .read_error
+            .load_full()
+            .or_else(|| self.write_error.load_full());
+        error.as_deref().cloned()
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<Store, Error> {
         Ok(Store::open(url, &self.access)?.with_boundary(self.boundary.clone()))
     }
 
-    pub(crate) fn count_request(&self, error: Option<&Error>) {
+    pub(crate) fn count_request(&self, request: &Request, error: Option<&Error>) {
         let error = error.filter(|error| **error != Error::Conflict);
         self.requests.inc();
         self.failures.add(error.is_some().into());
-        self.last_error
-            .store(error.map(|error| error.to_string().into()));
+        let last = match request {
+            Request::Read => &self.read_error,
+            Request::Write { .. } | Request::TestWrite => &self.write_error,
+        };
+        last.store(error.map(|error| error.to_string().into()));
     }
 
     /// Whether a peer's program supports witnesses. `None`: it has not contacted this process.
@@ -84,10 +94,35 @@ pub fn last_release(member_dir: &Path) -> Option<Position> {
     position.or(Some(record::UNKNOWN_RELEASE))
 }
 
-pub(crate) fn save_release(member_dir: &Path, position: Position) -> Result<(), Error> {
-    let saved = MarkerFile::Witness.write(&OsDisk, member_dir, &record::encode_release(position));
+/// Stores the note for [`last_release`], also on a full disk if there is an earlier one.
+pub fn save_release(member_dir: &Path, position: Position) -> Result<(), Error> {
+    let text = record::encode_release(position);
     let path = MarkerFile::Witness.path(member_dir);
+    let saved = MarkerFile::Witness.write(&OsDisk, member_dir, &text);
+    let saved = saved.or_else(|why| match why.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            overwrite(member_dir, &text).map_err(|_| why)
+        }
+        _ => Err(why),
+    });
     saved.map_err(|why| Error::Unavailable(format!("cannot write {}: {why}", path.display())))
+}
+
+/// Needs no free space. A torn note is safe, because it counts as later than every record.
+fn overwrite(member_dir: &Path, text: &str) -> io::Result<()> {
+    let file = OsDisk.open(&MarkerFile::Witness.path(member_dir), Open::Write)?;
+    file.write_at(0, text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.sync()?;
+    OsDisk.sync_dir(member_dir)
+}
+
+/// Allocates the note, with a position that is not later than any record.
+pub(crate) fn reserve_note(member_dir: &Path, witness: u64) {
+    if let Ok(None) = MarkerFile::Witness.read(&OsDisk, member_dir) {
+        // The first release tries again, and reports the error.
+        let _ = save_release(member_dir, Record::new(witness).position());
+    }
 }
 
 #[cfg(test)]
@@ -97,7 +132,7 @@ mod tests {
     #[test]
     fn a_release_survives_a_restart_and_a_corrupt_note_fails_closed() {
         let dir = tempfile::tempdir().unwrap();
-        let position = replica::witness::Record::new(7).position();
+        let position = Record::new(7).position();
         assert_eq!(last_release(dir.path()), None);
         save_release(dir.path(), position).unwrap();
         assert_eq!(last_release(dir.path()), Some(position));

@@ -49,6 +49,7 @@ impl Scenario {
         if budget.corrupt_records > 0 {
             let kinds = [
                 RecordFault::Deleted,
+                RecordFault::DeletedUnnoticed,
                 RecordFault::Corrupt,
                 RecordFault::Foreign,
                 RecordFault::Retired,
@@ -133,7 +134,7 @@ impl Step<'_> {
         self.exclude(Exclusion::UnreadRecord, is_holder && !knows_witness)?;
         let names_it = |write: &Request| match write {
             Request::Write { record, .. } => record.in_sync.contains(&id.raw()),
-            Request::Read => false,
+            Request::Read | Request::TestWrite => false,
         };
         let is_in_flight = store.late_writes.iter().any(names_it)
             || delayed
@@ -156,7 +157,7 @@ impl Step<'_> {
         let version = version(&store.record);
         let expects_it = |request: &Request| match request {
             Request::Write { expected, .. } => *expected == version,
-            Request::Read => false,
+            Request::Read | Request::TestWrite => false,
         };
         let is_in_flight = store.late_writes.iter().any(expects_it)
             || self.state.nodes.iter().any(|node| match &node.io {

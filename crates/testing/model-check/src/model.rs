@@ -55,6 +55,8 @@ pub struct Scenario {
     pub ignores_conditions: bool,
     /// Restoring the record also restores its modification stamp.
     pub keeps_stamp: bool,
+    /// A leader asks its partner about a record that differs only in its stamp.
+    pub accepts_stamps: bool,
     pub defect: &'static str,
     /// An undetected case that this search does not exclude.
     pub admits: Option<Exclusion>,
@@ -89,7 +91,7 @@ events! {
         ReadAlone, ReadWithPartner, ReadOnDeposedLeader, Renewal, RenewalRefused, Snapshot,
         LastConfiguration, RemovedMemberCampaigns, NewMemberTakesOver, HolderResumes,
         ColdTakeover, ColdStartRefused, DiskRollbackDetected, RecordRollbackDetected,
-        RecordRepaired, MissingRecord, ForeignRecord, VoteAfterHolderRemoved;
+        RecordRepaired, StampAccepted, MissingRecord, ForeignRecord, VoteAfterHolderRemoved;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Hash)]

@@ -170,6 +170,7 @@ impl Step<'_> {
             let config = Config {
                 allows_cold_start: cold_start,
                 last_release,
+                may_be_copy: false,
             };
             let startup = Startup {
                 term,

@@ -161,6 +161,10 @@ safe! {
         reaches [RecordRollbackDetected, RecordRepaired]
         small [terms 2, store_writes 2, proposals 1, restored_records 1]
         large [terms 2, store_writes 3, restored_records 1, store_faults 1]
+    changed_stamp { polls: true, accepts_stamps: true }
+        reaches [StampAccepted, Takeover]
+        small [terms 2, store_writes 2, restored_records 1, store_faults 1]
+        large [terms 2, store_writes 3, restored_records 1, store_faults 1]
     cold_start { cold_start: true }
         reaches [ColdTakeover, OutOfSync]
         small [terms 2, store_writes 2, proposals 1, crashes 1]
@@ -187,6 +191,8 @@ broken! {
         [terms 2, store_writes 3, proposals 1] => LostEntry
     an_acknowledgement_during_a_release { defect: "WitnessAcksDuringRelease" }
         [terms 2, store_writes 3, proposals 1, store_faults 1] => LostEntry
+    an_unconfirmed_stamp { defect: "StampNotConfirmed", accepts_stamps: true }
+        [terms 2, store_writes 2, restored_records 1] => StaleRead
 
     a_recent_holder_disk { admits: Some(Exclusion::RecentHolderDisk) }
         [terms 2, store_writes 1, proposals 1, restored_disks 1] => LostEntry

@@ -32,6 +32,8 @@ pub enum Latency {
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
 pub enum RecordFault {
     Deleted,
+    /// Deleted while the members were out of contact with the store.
+    DeletedUnnoticed,
     Corrupt,
     Foreign,
     Retired,
@@ -216,7 +218,23 @@ impl Step<'_> {
             self.note(Event::DiskRollbackDetected, true);
         }
         self.node_mut(id).io = next.map_or(Io::Idle, Io::Sent);
+        if self.scenario.accepts_stamps {
+            self.accept_stamp(id, &context);
+        }
         self.settle(id, is_partner_late);
+        Some(())
+    }
+
+    /// Lets the partner confirm a leader that doubts a stamp, at the earliest possible moment.
+    fn accept_stamp(&mut self, id: Id, context: &Context) -> Option<()> {
+        let stamp = self.node(id).protocol.as_ref()?.doubted_stamp()?.to_owned();
+        let partner = &self.state.nodes[context.partner?.id as usize - 1];
+        require(partner.term <= context.term || self.scenario.defect == "StampNotConfirmed")?;
+        self.node_mut(id)
+            .protocol
+            .as_mut()?
+            .accept_stamp(stamp.as_bytes());
+        self.note(Event::StampAccepted, true);
         Some(())
     }
 
@@ -271,6 +289,7 @@ impl Step<'_> {
         match store.corruption {
             None => {}
             Some(RecordFault::Deleted) => return Response::Missing,
+            Some(RecordFault::DeletedUnnoticed) => return Response::MissingAfterSilence,
             Some(RecordFault::Corrupt) => return Response::Corrupt,
             Some(RecordFault::Retired) => record.is_retired = true,
             // Another cluster with the same member IDs, whose record would allow any vote.

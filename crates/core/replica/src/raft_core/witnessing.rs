@@ -5,9 +5,9 @@ use raft::eraftpb::{Message, MessageType};
 use state::membership::Witness;
 
 use super::RaftCore;
-use crate::witness::timers::Timers;
+use crate::witness::timers::{Timers, WriteAccess};
 use crate::witness::{
-    Call, Config, Context, Partner, Protocol, Request, Response, Role, Startup, Status,
+    Call, Config, Context, Partner, Problem, Protocol, Request, Response, Role, Startup, Status,
 };
 
 mod removals;
@@ -26,8 +26,10 @@ pub(super) struct Witnessing {
     witness: Witness,
     protocol: Protocol,
     timers: Timers,
+    access: WriteAccess,
     request: Option<Request>,
-    /// Marks the read index requests that confirm this process's log.
+    /// Marks the read index requests that confirm this process's log. A counter follows, and then
+    /// the doubted stamp, if there is one.
     barrier_prefix: Vec<u8>,
     barrier_ticks: u64,
     barrier: Option<u64>,
@@ -35,9 +37,20 @@ pub(super) struct Witnessing {
 
 impl Witnessing {
     pub(super) fn read_confirmed(&mut self, context: &[u8], index: u64) {
-        if context.starts_with(&self.barrier_prefix) {
+        if let Some(suffix) = context.strip_prefix(&self.barrier_prefix[..]) {
             self.barrier.get_or_insert(index);
+            if let Some(stamp @ [_, ..]) = suffix.get(size_of::<u64>()..) {
+                self.protocol.accept_stamp(stamp);
+            }
         }
+    }
+
+    fn status(&self, context: &Context) -> Status {
+        self.access.correct(self.protocol.status(context))
+    }
+
+    fn is_busy(&self) -> bool {
+        self.protocol.is_busy() || self.access.is_testing()
     }
 }
 
@@ -62,12 +75,25 @@ impl RaftCore {
                 witness: witness.clone(),
                 protocol: Protocol::new(me, witness.id, startup),
                 timers: Timers::new(self.election_ticks as u64, setup.tick_us),
+                access: WriteAccess::default(),
                 request: None,
                 barrier_prefix: [witness.id, me, setup.nonce].map(u64::to_be_bytes).concat(),
                 barrier_ticks: 0,
                 barrier: None,
             })
         });
+    }
+
+    /// Sets [`Config::may_be_copy`], before the first request to the store.
+    pub fn suspect_copy(&mut self) {
+        self.witness_setup.config.may_be_copy = true;
+        if let Some(state) = self.witnessing.take() {
+            assert!(
+                !state.is_busy() || state.request.is_some(),
+                "a request is in flight"
+            );
+            self.set_witness(Some(&state.witness));
+        }
     }
 
     pub(super) fn witness_id(&self) -> Option<u64> {
@@ -78,7 +104,7 @@ impl RaftCore {
     pub fn witness_status(&self) -> Option<Status> {
         let state = self.witnessing.as_ref()?;
         let is_voter = self.node.raft.promotable();
-        is_voter.then(|| state.protocol.status(&self.witness_context(state)))
+        is_voter.then(|| state.status(&self.witness_context(state)))
     }
 
     /// See [`Protocol::is_fenced`]. A member that has a leader got its witness while running, and a
@@ -94,6 +120,7 @@ impl RaftCore {
     pub fn take_witness_call(&mut self) -> Option<Call> {
         let state = self.witnessing.as_mut()?;
         let request = state.request.take()?;
+        state.access.sent(&request);
         let witness = state.witness.clone();
         Some(Call { witness, request })
     }
@@ -104,9 +131,10 @@ impl RaftCore {
         }
         self.with_witness(|core, state, context| {
             assert!(state.request.is_none(), "the request was not sent yet");
-            state.request = state.protocol.handle(context, response);
+            let response = state.access.responded(response);
+            state.request = response.and_then(|response| state.protocol.handle(context, response));
             if state.request.is_none() {
-                state.timers.round_ended(state.protocol.status(context));
+                state.timers.round_ended(state.status(context));
             }
             if state.protocol.take_pre_vote() {
                 core.vote_as_witness(
@@ -150,6 +178,7 @@ impl RaftCore {
 
     /// Advances the timers. Call it before Raft's own tick.
     pub(super) fn tick_witness(&mut self) {
+        let mut successor = None;
         self.with_witness(|core, state, context| {
             state.timers.tick(context);
             let is_holder = state.protocol.observe(context);
@@ -159,16 +188,30 @@ impl RaftCore {
                 progress.recent_active = is_holder || (is_usable && state.timers.is_within_grace());
             }
             // A new election would void the vote of a distant store before it arrives.
-            if context.role == Role::Candidate && is_usable && state.protocol.is_busy() {
+            if context.role == Role::Candidate && is_usable && state.is_busy() {
                 raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
             }
-            if !state.protocol.is_confirmed() && state.barrier.is_none() && core.has_leader() {
+            let needs_barrier = !state.protocol.is_confirmed() && state.barrier.is_none();
+            let stamp = state.protocol.doubted_stamp();
+            if (needs_barrier || stamp.is_some()) && core.has_leader() {
                 // Each request needs its own context, or late responses would confirm other reads.
                 state.barrier_ticks += 1;
                 let suffix = state.barrier_ticks.to_be_bytes();
-                core.read_index([&state.barrier_prefix[..], &suffix].concat());
+                let stamp = stamp.unwrap_or_default().as_bytes();
+                core.read_index([&state.barrier_prefix[..], &suffix, stamp].concat());
+            }
+            // Any elected leader may write the record, and the partner may be able to.
+            let is_failing = state.status(context).problem == Some(Problem::Unreachable);
+            let unreleased = state.protocol.unreleased(context).filter(|_| is_failing);
+            if state.timers.tick_release(unreleased)
+                && let Some(partner) = context.partner
+            {
+                successor = Some(partner.id);
             }
         });
+        if let Some(successor) = successor {
+            self.transfer_leader(successor);
+        }
     }
 
     /// Gives Raft the responses that the protocol allows now, and begins a round if one is due.
@@ -186,12 +229,16 @@ impl RaftCore {
             if let Some(index) = state.protocol.acknowledge(context) {
                 core.acknowledge_as_witness(state.witness.id, index);
             }
-            let (protocol, timers) = (&mut state.protocol, &state.timers);
-            if !protocol.is_busy()
+            if !state.is_busy()
                 && core.node.raft.promotable()
-                && timers.is_round_due(protocol.needs_round(context), protocol.status(context))
+                && state
+                    .timers
+                    .is_round_due(state.protocol.needs_round(context), state.status(context))
             {
-                state.request = Some(protocol.begin());
+                if state.protocol.status(context).is_ready && !state.protocol.needs_round(context) {
+                    state.request = state.access.begin_test();
+                }
+                state.request.get_or_insert_with(|| state.protocol.begin());
             }
         });
         self.drop_messages_to_witness();

@@ -5,10 +5,13 @@
 //! to use it, and `raft_core::witnessing` turns its decisions into the third voter's responses.
 
 mod protocol;
+#[cfg(test)]
+mod tests;
 pub(crate) mod timers;
 
 pub use protocol::{Context, Partner, Protocol, Role, Startup};
 use state::membership::Witness;
+pub use timers::REFRESH_US;
 
 /// The contents of the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,6 +81,8 @@ pub enum Request {
         record: Record,
         expected: String,
     },
+    /// A write whose condition cannot hold. [`Response::Conflict`] shows that the store accepts writes.
+    TestWrite,
 }
 
 impl Request {
@@ -107,6 +112,8 @@ pub enum Response {
     /// The condition of a write failed. An earlier attempt at the same write may have succeeded.
     Conflict,
     Missing,
+    /// Missing, and last read so long ago that it may have been retired before it was deleted.
+    MissingAfterSilence,
     Corrupt,
     /// Any other failure. A write may have been applied, or may still be.
     Unavailable,
@@ -120,11 +127,14 @@ pub struct Config {
     pub allows_cold_start: bool,
     /// See [`Request::release`].
     pub last_release: Option<Position>,
+    /// This process is not at the member's listed address, so the original may still hold the record.
+    pub may_be_copy: bool,
 }
 
 /// A reason why the witness would not vote for this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Problem {
+    /// Reads or writes fail.
     Unreachable,
     Missing,
     Corrupt,

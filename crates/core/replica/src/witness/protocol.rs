@@ -77,6 +77,8 @@ pub struct Protocol {
     phase: Phase,
     /// The newest record seen, and its modification stamp if known.
     newest: Option<(Record, Option<String>)>,
+    /// Another stamp with which this leader has read the newest record.
+    doubted_stamp: Option<String>,
     /// The term in which a write made this member the holder, until it begins a release.
     held_in: Option<u64>,
     /// The term in which a release succeeded, until the next write.
@@ -104,6 +106,7 @@ impl Protocol {
             startup,
             phase: Phase::Idle,
             newest: None,
+            doubted_stamp: None,
             held_in: None,
             released_in: None,
             acknowledged: 0,
@@ -126,6 +129,34 @@ impl Protocol {
         self.is_confirmed
     }
 
+    /// The new stamp of a record that is otherwise unchanged. Either its metadata was edited, or a
+    /// restore hides the partner's takeover.
+    #[must_use]
+    pub fn doubted_stamp(&self) -> Option<&str> {
+        self.doubted_stamp.as_deref()
+    }
+
+    /// Notes that the partner has confirmed this leader after it read `stamp`, and so had not taken
+    /// over. The next release makes the record valid for the partner too.
+    pub fn accept_stamp(&mut self, stamp: &[u8]) {
+        let accepted = self
+            .doubted_stamp
+            .take_if(|doubted| doubted.as_bytes() == stamp);
+        if let (Some(accepted), Some((_, modified))) = (accepted, &mut self.newest) {
+            *modified = Some(accepted);
+            self.released_in = None;
+        }
+    }
+
+    /// The position of the record, if it excludes a partner that has caught up with this leader.
+    #[must_use]
+    pub fn unreleased(&self, context: &Context) -> Option<Position> {
+        let is_due =
+            matches!(goal(context), Some(Goal::Release { .. })) && self.needs_round(context);
+        let record = self.record()?;
+        (is_due && record.in_sync == [self.me]).then(|| record.position())
+    }
+
     /// Whether a restarted member must neither receive Raft messages nor campaign. A holder with a
     /// rolled-back disk and its stale partner would form a quorum that lacks committed entries.
     /// A failed request also ends the wait, because two members must work without the store.
@@ -138,6 +169,9 @@ impl Protocol {
     /// votes for it, and confirms its leadership for reads.
     pub fn observe(&mut self, context: &Context) -> bool {
         self.is_confirmed |= context.role == Role::Leader;
+        if context.role != Role::Leader {
+            self.doubted_stamp = None;
+        }
         let follows = context.role == Role::Follower && context.term > self.startup.term;
         self.has_followed = !self.is_confirmed && (self.has_followed || follows);
         // A release begins here, before the record changes.
@@ -201,6 +235,7 @@ impl Protocol {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         assert_ne!(phase, Phase::Idle, "a response without a request");
         self.has_response = true;
+        self.doubted_stamp = None;
         if self.problem == Some(Problem::DiskRolledBack) {
             return None;
         }
@@ -215,6 +250,10 @@ impl Protocol {
                 };
             }
             (_, Response::Missing) => Problem::Missing,
+            (_, Response::MissingAfterSilence) => {
+                self.held_in = None;
+                Problem::Missing
+            }
             (_, Response::Corrupt) => Problem::Corrupt,
             _ => Problem::Unreachable,
         };
@@ -260,6 +299,8 @@ impl Protocol {
     fn accept(&mut self, context: &Context, stored: &Stored) -> Result<(), Problem> {
         let record = &stored.record;
         if record.witness != self.witness {
+            // A key is reused only after its record was retired or deleted.
+            self.held_in = None;
             return Err(Problem::Foreign);
         }
         if record.is_retired || record.term > context.term {
@@ -272,6 +313,9 @@ impl Protocol {
             let is_rewritten =
                 record != newest || modified.as_ref().is_some_and(|old| *old != stored.modified);
             if record.position() <= newest.position() && is_rewritten {
+                if record == newest && context.role == Role::Leader && self.held_in.is_none() {
+                    self.doubted_stamp = Some(stored.modified.clone());
+                }
                 return Err(Problem::RecordRolledBack);
             }
             if record != newest {
@@ -299,7 +343,8 @@ impl Protocol {
         let may_be_replaced = startup.config.last_release.is_some_and(is_later)
             || startup.term.max(context.last.1) > record.term
             || self.has_followed;
-        let is_trusted = startup.config.allows_cold_start || (is_holder && !may_be_replaced);
+        let is_trusted = startup.config.allows_cold_start
+            || (is_holder && !may_be_replaced && !startup.config.may_be_copy);
         self.is_confirmed |= is_disk_current && is_trusted;
         Ok(())
     }

@@ -1,12 +1,57 @@
 //! Decides when the partner counts as late, and when to contact the store. Only availability
 //! depends on this module.
 
-use super::{Context, Role, Status};
+use super::{Context, Position, Problem, Request, Response, Role, Status};
 
-/// The interval of checks while both members are in sync.
+/// The interval of checks while both members are in sync. Reads and test writes alternate.
 const READY_CHECK_US: u64 = 40_000_000;
 /// The interval at which the holder checks the record and advances its index.
-const ALONE_CHECK_US: u64 = 5_000_000;
+pub const REFRESH_US: u64 = 5_000_000;
+/// Election timeouts after which a leader that cannot release the record hands over.
+const RELEASE_TIMEOUTS: u64 = 5;
+
+/// Tracks whether the store accepts this member's writes, which a healthy pair needs only to fail over.
+#[derive(Debug, Default)]
+pub(crate) struct WriteAccess {
+    /// The outcome of the last write. `None` before the first one.
+    is_granted: Option<bool>,
+    was_last_a_read: bool,
+    is_testing: bool,
+}
+
+impl WriteAccess {
+    pub fn sent(&mut self, request: &Request) {
+        self.was_last_a_read = *request == Request::Read;
+    }
+
+    /// Begins a test write, if it is its turn.
+    pub fn begin_test(&mut self) -> Option<Request> {
+        self.is_testing = self.was_last_a_read;
+        self.is_testing.then_some(Request::TestWrite)
+    }
+
+    pub fn is_testing(&self) -> bool {
+        self.is_testing
+    }
+
+    /// Returns the response if it is for the protocol.
+    pub fn responded(&mut self, response: Response) -> Option<Response> {
+        if !self.was_last_a_read {
+            self.is_granted = Some(response != Response::Unavailable);
+        }
+        (!std::mem::take(&mut self.is_testing)).then_some(response)
+    }
+
+    /// Corrects the protocol's status, for which a successful read suffices.
+    pub fn correct(&self, status: Status) -> Status {
+        let refusal = (self.is_granted == Some(false)).then_some(Problem::Unreachable);
+        Status {
+            is_ready: status.is_ready && self.is_granted == Some(true),
+            problem: status.problem.or(refusal),
+            ..status
+        }
+    }
+}
 
 /// Counts ticks for one witness.
 #[derive(Debug)]
@@ -27,6 +72,10 @@ pub(crate) struct Timers {
     idle: u64,
     /// Ticks before a round is retried.
     backoff: u64,
+    /// Ticks for which a release has been failing.
+    unreleased: u64,
+    /// The record for which this member has last handed over.
+    handed_over: Option<Position>,
 }
 
 impl Timers {
@@ -43,6 +92,8 @@ impl Timers {
             is_partner_late: false,
             idle: 0,
             backoff: 0,
+            unreleased: 0,
+            handed_over: None,
         }
     }
 
@@ -52,6 +103,7 @@ impl Timers {
             *self = Timers {
                 epoch: (term, role),
                 is_partner_late,
+                handed_over: self.handed_over,
                 ..Timers::new(self.election_ticks, self.tick_us)
             };
         }
@@ -98,12 +150,26 @@ impl Timers {
         }
     }
 
+    /// Counts a tick, in which this leader may be failing to release the record at `position`. Returns
+    /// whether to hand over now. That happens once for each record, as the partner may hand back.
+    pub fn tick_release(&mut self, position: Option<Position>) -> bool {
+        self.unreleased = position.map_or(0, |_| self.unreleased + 1);
+        let is_due = self.unreleased >= RELEASE_TIMEOUTS * self.election_ticks
+            && self.handed_over != position;
+        if is_due {
+            self.handed_over = position;
+        }
+        is_due
+    }
+
     pub fn is_round_due(&self, is_needed: bool, status: Status) -> bool {
         let idle_us = self.idle.saturating_mul(self.tick_us);
         if !is_needed && status.is_ready {
             idle_us >= READY_CHECK_US
         } else if !is_needed && status.is_alone {
-            idle_us >= ALONE_CHECK_US
+            // `recover` takes a holder that stops writing for dead.
+            let has_failed = status.problem == Some(Problem::Unreachable);
+            idle_us >= REFRESH_US || (has_failed && self.idle >= self.backoff)
         } else {
             self.idle >= self.backoff
         }
@@ -111,7 +177,7 @@ impl Timers {
 
     pub fn round_ended(&mut self, status: Status) {
         self.idle = 0;
-        self.backoff = match status.is_ready {
+        self.backoff = match status.is_ready || (status.is_alone && status.problem.is_none()) {
             true => 0,
             false => (self.backoff + 1).min(2 * self.election_ticks),
         };

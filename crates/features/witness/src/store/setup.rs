@@ -1,12 +1,15 @@
 //! Creates, probes and retires a record.
 
+use archive::Put;
 use client::BoxFuture;
 use replica::witness::{Record, Stored};
 
-use super::{Client, Error, Store, decode};
+use super::{BUSY_BACKOFF, Client, Error, Store, decode};
 use crate::record::encode;
 
 const RETIRE_ATTEMPTS: usize = 5;
+/// One may meet a rate limit, and one may have the wrong form of the ETag.
+const RACE_ATTEMPTS: usize = 3;
 
 impl Store {
     /// Checks that the cluster `cluster_id` may create its record here. Returns the condition for
@@ -73,7 +76,7 @@ impl Store {
                 ),
                 (None, "created the same key twice (If-None-Match)"),
             ] {
-                match self.write_once(&successor(&next), expected).await {
+                match self.write_retrying(&successor(&next), expected).await {
                     Err(Error::Conflict) => {}
                     Err(why) => return Err(advise(why)),
                     Ok(()) => return Err(unsuitable(defect)),
@@ -92,33 +95,46 @@ impl Store {
         record: &Record,
         expected: Option<&str>,
     ) -> Result<bool, Error> {
+        let mut backoff = BUSY_BACKOFF;
+        for _ in 0..RACE_ATTEMPTS {
+            match self.race(record, expected).await? {
+                [Put::Written, Put::Written] => return Ok(false),
+                [Put::Written, _] | [_, Put::Written] => return Ok(true),
+                [Put::ConditionFailed, Put::ConditionFailed] => {
+                    if !self.switch_quoting(expected).await? {
+                        break;
+                    }
+                }
+                _ => tokio::time::sleep(backoff.pause()).await,
+            }
+        }
+        // A correct store may reject both writers of a conflict.
+        self.write_retrying(record, expected).await?;
+        Ok(true)
+    }
+
+    async fn race(&mut self, record: &Record, expected: Option<&str>) -> Result<[Put; 2], Error> {
         let kept = self.client.take();
+        let expected = self.condition(expected);
         let race = async {
             let client = self.connect(kept, self.endpoint).await?;
             // Readers ignore the extra newline. It keeps the second write from looking like a retry.
             let first = encode(record) + "\n";
             let second = encode(record);
-            let successes = match &client {
+            let outcomes = match &client {
                 Client::Bucket(object) => {
                     object.race(first.into(), second.into(), expected).await?
                 }
-                Client::Etcd(key) => {
-                    let (first, second) = tokio::try_join!(
-                        key.put(first.into(), expected),
-                        key.put(second.into(), expected)
-                    )?;
-                    usize::from(first) + usize::from(second)
+                Client::Etcd(_) => {
+                    tokio::try_join!(client.put(first, expected), client.put(second, expected))?
+                        .into()
                 }
             };
-            Ok((client, successes))
+            Ok((client, outcomes))
         };
-        let (client, successes) = self.bounded(Box::pin(race)).await?;
+        let (client, outcomes) = self.bounded(Box::pin(race)).await?;
         self.client = Some(client);
-        // A correct store may reject both writers of a conflict.
-        if successes == 0 {
-            self.write_once(record, expected).await?;
-        }
-        Ok(successes <= 1)
+        Ok(outcomes)
     }
 
     /// Marks the record of witness `id` as retired, unless it already is. Returns that record.
@@ -170,7 +186,10 @@ fn successor(record: &Record) -> Record {
 fn advise(error: Error) -> String {
     let advice = match error {
         Error::Unavailable(_) => "check the URL, and that member's --witness-credentials-file",
-        Error::Conflict => "check that no other cluster uses this key",
+        Error::Busy(_) => "try again later",
+        Error::Conflict => {
+            "check that no other cluster uses this key, and that the store supports If-Match"
+        }
         _ => "check that both members reach the same store",
     };
     format!("{}; {advice}", error.to_string().trim_end_matches('.'))

@@ -37,6 +37,13 @@ struct Bucket {
     connections: usize,
     /// Connections up to this number get no response.
     dead: usize,
+    is_read_only: bool,
+    /// Returns quoted ETags, but matches only unquoted ones.
+    quotes_etags: bool,
+    /// A whole header line, instead of the version's number.
+    version_header: Option<&'static str>,
+    /// If set, a write within a second of this one gets 429.
+    last_write: Option<Instant>,
 }
 
 fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
@@ -59,15 +66,26 @@ impl Bucket {
             _ if !head.contains(self.access_key) => (403, String::new()),
             (true, Some(object), _) => (200, object),
             (true, None, _) => (404, String::new()),
+            _ if self.is_read_only => (403, String::new()),
+            _ if self
+                .last_write
+                .is_some_and(|at| at.elapsed().as_secs() == 0) =>
+            {
+                (429, String::new())
+            }
             (false, _, Some(status)) => (status, String::new()),
             _ => {
                 (self.object, self.version) = (Some(body), self.version + 1);
+                self.last_write = self.last_write.map(|_| Instant::now());
                 (200, String::new())
             }
         };
         let (tag, length) = (self.version, body.len());
+        let quote = if self.quotes_etags { "\"" } else { "" };
+        let numbered = format!("x-amz-version-id: {tag}\r\n");
+        let id = self.version_header.unwrap_or(&numbered);
         format!(
-            "HTTP/1.1 {status} -\r\netag: {tag}\r\nx-amz-version-id: {tag}\r\n\
+            "HTTP/1.1 {status} -\r\netag: {quote}{tag}{quote}\r\n{id}\
              content-length: {length}\r\n\r\n{body}"
         )
     }
@@ -247,4 +265,70 @@ async fn a_hang_or_a_panic_becomes_an_error() {
     bucket.lock().unwrap().dead = usize::MAX;
     store.timeout = Duration::from_millis(20);
     assert!(matches!(store.read().await, Err(Error::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn a_test_write_changes_nothing_and_finds_a_read_only_store() {
+    let (mut store, bucket, _file) = start().await;
+    let before = store.read().await;
+    assert_eq!(store.test_write().await, Ok(()));
+    bucket.lock().unwrap().is_read_only = true;
+    assert!(
+        store
+            .test_write()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("403")
+    );
+    assert_eq!(store.read().await, before);
+}
+
+#[tokio::test]
+async fn a_test_write_whose_condition_is_ignored_leaves_no_valid_record() {
+    let (mut store, bucket, _file) = start().await;
+    bucket.lock().unwrap().ignored_header = "if-match";
+    assert!(store.test_write().await.is_err());
+    assert!(matches!(store.read().await, Err(Error::Corrupt(_))));
+}
+
+#[tokio::test]
+async fn versioning_is_noticed_but_enabling_it_keeps_the_stamp() {
+    let (mut store, bucket, _file) = start().await;
+    store.read().await.unwrap();
+    assert!(store.keeps_versions());
+    bucket.lock().unwrap().version_header = Some("");
+    let before = store.read().await.unwrap();
+    assert!(!store.keeps_versions());
+    bucket.lock().unwrap().version_header = Some("x-amz-version-id: null\r\n");
+    assert_eq!(store.read().await, Ok(before));
+}
+
+#[tokio::test]
+async fn setup_works_with_one_write_per_second() {
+    let (mut store, bucket, _file) = start().await;
+    bucket.lock().unwrap().last_write = Some(Instant::now());
+    assert_eq!(store.probe(7).await, Ok(1));
+    bucket.lock().unwrap().last_write = Some(Instant::now());
+    assert!(store.retire(7).await.unwrap().is_retired);
+}
+
+#[tokio::test]
+async fn a_store_that_matches_only_unquoted_etags_works_and_is_tested_for_races() {
+    let (store, bucket, _file) = start().await;
+    let open = || Store::open("s3://bucket/shop-17", &store.access).unwrap();
+    bucket.lock().unwrap().quotes_etags = true;
+    assert_eq!(open().probe(7).await, Ok(1));
+    let Stored {
+        record, version, ..
+    } = open().read().await.unwrap();
+    assert_eq!(open().replace(&record, &version).await, Ok(()));
+    assert_eq!(
+        open().replace(&record, &version).await,
+        Err(Error::Conflict)
+    );
+
+    bucket.lock().unwrap().concurrency = Concurrency::ChecksEarly;
+    let why = open().probe(7).await.unwrap_err();
+    assert!(why.contains("same condition (If-Match)"), "{why}");
 }

@@ -72,7 +72,7 @@ pub(super) fn member(
         if let Some(found) = restored.view().members().witness()
             && Some(found) != known
         {
-            witness = recovery.check_witness(found, id)?;
+            witness = recovery.check_witness(found, id, &facts)?;
         }
         if let Some(check) = &witness {
             say!("{}", harmless(&check.losses(restored.at.index)));

@@ -5,54 +5,126 @@
 use std::time::{Duration, Instant};
 
 use config::Config;
-use replica::witness::Record;
+use member::cluster::addresses;
+use member::witness_state::{last_release, save_release};
+use replica::witness::{REFRESH_US, Record, Stored};
 use state::membership::Witness;
-use witness::Store;
+use witness::{Error, SILENCE_MAX, Store};
 
-/// Longer than the interval at which a member that runs alone updates the record.
-const WATCH: Duration = Duration::from_secs(7);
+use super::plan::Facts;
+
 const POLL: Duration = Duration::from_secs(1);
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "a quorum is alive: member {0:x} is serving alone and updating the witness. Reconnect the \
-     members, or run `quorate rejoin` if this one is broken. To replace the cluster anyway, stop \
-     that member first"
-)]
-pub struct PartnerActive(u64);
+/// Evidence in the record against replacing the cluster.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Objection {
+    #[error(
+        "a quorum is alive: member {0:x} is serving alone and updating the witness. Reconnect the \
+         members, or run `quorate rejoin` if this one is broken. To replace the cluster anyway, stop \
+         that member first"
+    )]
+    PartnerActive(u64),
+    #[error(
+        "another process is serving alone as this member and updating the witness, so this data is a \
+         copy. For a drill, run `quorate recover --skip-witness`"
+    )]
+    OriginalActive,
+    #[error(
+        "the witness record has changed, so a quorum may be alive; check `quorate status`, and try again"
+    )]
+    Changed,
+    #[error(
+        "the witness record is retired or belongs to another cluster, so this cluster was probably \
+         recovered already. Rejoin the recovered member, or both will accept writes. If no such member \
+         exists any more, run `quorate recover --skip-witness`"
+    )]
+    Replaced,
+}
 
-/// A witness that showed no activity of another member.
+/// A witness that showed neither activity nor an earlier recovery.
 pub struct WitnessCheck {
     witness: Witness,
     me: u64,
     record: Result<Record, String>,
+    /// The reason to leave the record as it is.
+    kept_because: Option<&'static str>,
 }
 
 impl WitnessCheck {
-    /// Reads the record, and watches it for some seconds if another member than `me` holds it.
+    /// Reads the record. If any member holds it, watches it for as long as a holder can be silent.
     ///
     /// # Errors
-    /// That member is alive. An unusable store is no error, as it may be the reason to recover.
-    pub async fn take(config: &Config, witness: &Witness, me: u64) -> Result<Self, PartnerActive> {
+    /// The objection. An unusable store is no error, as it may be the reason to recover.
+    pub async fn take(config: &Config, witness: &Witness, me: u64) -> Result<Self, Objection> {
+        let first = read(config, witness).await;
         let check = WitnessCheck {
-            record: read(config, witness).await,
+            record: first
+                .map(|(_, stored)| stored.record)
+                .map_err(|why| why.to_string()),
             witness: witness.clone(),
             me,
+            kept_because: None,
         };
-        let is_held = |record: &Record| !record.is_retired && other_holder(record, me).is_some();
-        let deadline = Instant::now() + WATCH;
-        while check.record.as_ref().is_ok_and(is_held) && Instant::now() < deadline {
+        let Ok(record) = &check.record else {
+            return Ok(check);
+        };
+        check.compare(config, record)?;
+        let is_held = !record.is_retired && record.in_sync.len() == 1;
+        let deadline = Instant::now() + Self::watch_time(config);
+        while is_held && Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
-            check.ensure_inactive(config).await?;
+            if let Ok((_, now)) = read(config, witness).await {
+                check.compare(config, &now.record)?;
+            }
         }
         Ok(check)
     }
 
-    async fn ensure_inactive(&self, config: &Config) -> Result<(), PartnerActive> {
-        let now = read(config, &self.witness).await.ok();
-        let changed = now.filter(|now| !now.is_retired && self.record.as_ref() != Ok(now));
-        let holder = changed.and_then(|now| other_holder(&now, self.me));
-        holder.map_or(Ok(()), |holder| Err(PartnerActive(holder)))
+    /// The time for which [`WitnessCheck::take`] watches a held record.
+    pub fn watch_time(config: &Config) -> Duration {
+        let shortest = Duration::from_micros(REFRESH_US) + 2 * POLL;
+        shortest.max(SILENCE_MAX * config.waits.percent / 100)
+    }
+
+    /// Makes [`WitnessCheck::retire`] leave the record alone if `recover` may be running on a copy.
+    #[must_use]
+    pub fn sparing_original(mut self, config: &Config, facts: &Facts) -> Self {
+        // A machine without data has no ID, and may replace any member.
+        let is_listed = facts.members.iter().any(|member| member.id == self.me);
+        let mut candidates = facts
+            .members
+            .iter()
+            .filter(|member| !is_listed || member.id == self.me);
+        self.kept_because = match candidates.find(|own| addresses::is_advertised(config, own)) {
+            None => Some("this member does not advertise its listed peer URLs, and may be a copy"),
+            Some(own)
+                if facts
+                    .survivors()
+                    .any(|(url, _)| own.peer_urls().contains(url)) =>
+            {
+                Some("the original of this member responds")
+            }
+            Some(_) => None,
+        };
+        self
+    }
+
+    /// Compares the current record with the first one.
+    fn compare(&self, config: &Config, now: &Record) -> Result<(), Objection> {
+        if now.witness != self.witness.id {
+            return Err(Objection::Replaced);
+        }
+        if now.is_retired {
+            let is_own = last_release(&crate::member_dir(config)) == Some(now.position());
+            return is_own.then_some(()).ok_or(Objection::Replaced);
+        }
+        match (&self.record, &now.in_sync[..]) {
+            (Ok(first), _) if first == now => Ok(()),
+            (Ok(_), [holder]) if *holder == self.me => Err(Objection::OriginalActive),
+            (Ok(_), [holder]) => Err(Objection::PartnerActive(*holder)),
+            (Ok(_), _) | (Err(_), [_]) => Err(Objection::Changed),
+            (Err(_), _) => Ok(()),
+        }
     }
 
     /// Describes what data that ends at the log index `last` lacks.
@@ -90,20 +162,35 @@ impl WitnessCheck {
     /// Retires the record if the store allows it. Returns the outcome, for the operator.
     ///
     /// # Errors
-    /// The other member has become active since the check.
-    pub async fn retire(&self, config: &Config) -> Result<String, PartnerActive> {
-        self.ensure_inactive(config).await?;
-        let retired = async {
-            let retired = open(config, &self.witness)?.retire(self.witness.id).await;
-            retired.map_err(|why| why.to_string())
+    /// The record has changed since the check.
+    pub async fn retire(&self, config: &Config) -> Result<String, Objection> {
+        if let Some(why) = self.kept_because {
+            return Ok(Self::not_retired(&self.witness, why));
+        }
+        let mut outcome = match read(config, &self.witness).await {
+            Ok((store, stored)) => {
+                self.compare(config, &stored.record)?;
+                write_retired(config, store, stored).await
+            }
+            Err(why) => Err(why),
         };
-        Ok(match retired.await {
-            Ok(_) => format!(
+        // Another writer was first, or only the response was lost.
+        if outcome == Err(Error::Conflict) {
+            let (_, now) = read(config, &self.witness)
+                .await
+                .map_err(|_| Objection::Changed)?;
+            self.compare(config, &now.record)?;
+            if now.record.is_retired {
+                outcome = Ok(());
+            }
+        }
+        Ok(match outcome {
+            Ok(()) => format!(
                 "Retired the witness at {}. Run `quorate witness add` when the cluster has two \
                  members again.",
                 self.witness.url
             ),
-            Err(why) => Self::not_retired(&self.witness, &why),
+            Err(why) => Self::not_retired(&self.witness, &why.to_string()),
         })
     }
 
@@ -125,16 +212,27 @@ fn other_holder(record: &Record, me: u64) -> Option<u64> {
     }
 }
 
-fn open(config: &Config, witness: &Witness) -> Result<Store, String> {
-    Store::open(&witness.url, &crate::witness_access(config)).map_err(|why| why.to_string())
+async fn read(config: &Config, witness: &Witness) -> Result<(Store, Stored), Error> {
+    let mut store = Store::open(&witness.url, &crate::witness_access(config))?;
+    let stored = store.read().await?;
+    Ok((store, stored))
 }
 
-async fn read(config: &Config, witness: &Witness) -> Result<Record, String> {
-    match open(config, witness)?.read().await {
-        Ok(stored) if stored.record.witness == witness.id => Ok(stored.record),
-        Ok(_) => Err(witness::Error::Foreign.to_string()),
-        Err(why) => Err(why.to_string()),
+/// Gives the retired record a random position, and notes it first. An interrupted run thus tells its
+/// own write from that of another recovery.
+async fn write_retired(config: &Config, mut store: Store, stored: Stored) -> Result<(), Error> {
+    if stored.record.is_retired {
+        return Ok(());
     }
+    let step = 1 + (crate::settings::draw() >> 16);
+    let retired = Record {
+        is_retired: true,
+        sequence: stored.record.sequence.saturating_add(step),
+        ..stored.record
+    };
+    // Without the note, as on a machine without data, a repeated run needs `--skip-witness`.
+    let _ = save_release(&crate::member_dir(config), retired.position());
+    store.write(&retired, Some(&stored.version)).await
 }
 
 #[cfg(test)]
@@ -154,6 +252,7 @@ mod tests {
             let check = WitnessCheck {
                 witness: Witness { id, url },
                 me: 1,
+                kept_because: None,
                 record: Ok(Record {
                     in_sync,
                     index,

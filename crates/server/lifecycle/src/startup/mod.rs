@@ -41,7 +41,7 @@ use storage::wal::Identity;
 use tokio::runtime::Runtime;
 use transport::url::Url;
 
-use super::recover::{Local, WitnessCheck};
+use super::recover::{Local, Objection, WitnessCheck};
 use super::repair::Opener;
 use super::settings::boot_params;
 use super::{Control, StartError};
@@ -145,8 +145,15 @@ impl Starter<'_> {
             }
             None => self.begin_empty(&mut facts)?,
         };
-        let (booted, repaired) = self.open_data(&beginning, &mut facts)?;
+        let (mut booted, repaired) = self.open_data(&beginning, &mut facts)?;
         self.check_identity(&booted, beginning.identity)?;
+        if booted.witness.is_some() && !self.is_listed_here(&booted, beginning.identity)? {
+            tracing::warn!(
+                "this member is not at its listed peer URL and may be a copy, so it uses the witness \
+                 only after it has reached the other member, or with --witness-cold-start"
+            );
+            booted.replica.suspect_copy();
+        }
         Fence::remove(config).map_err(StartError::Data)?;
         if is_first {
             marker_files::record_force(config);
@@ -274,8 +281,18 @@ impl Starter<'_> {
                 (Decision::Wait(Question::Witness), Ok(booted)) => {
                     let stored = booted.witness.as_ref().expect("the facts have a witness");
                     let check = WitnessCheck::take(config, stored, me.member_id);
-                    witness = self.control.unless_stopped(self.runtime, check)?.ok();
-                    facts.replies.is_partner_active = Some(witness.is_none());
+                    let outcome = self.control.unless_stopped(self.runtime, check)?;
+                    let is_active = matches!(
+                        outcome,
+                        Err(Objection::PartnerActive(_) | Objection::Changed)
+                    );
+                    facts.replies.is_partner_active = Some(is_active);
+                    witness = match outcome {
+                        Err(why @ Objection::Replaced) if self.is_listed_here(booted, me)? => {
+                            return Err(StartError::Cluster(format!("--force-new-cluster: {why}")));
+                        }
+                        outcome => outcome.inspect_err(|why| tracing::warn!("{why}")).ok(),
+                    };
                 }
                 (Decision::Force, _) => {
                     if let Ok(booted) = &opened {
@@ -328,11 +345,7 @@ impl Starter<'_> {
                 .map(|own| own.last.index);
             tracing::warn!("{}", check.losses(last.unwrap_or(booted.committed.0)));
         }
-        let own = booted.members.iter().find(|own| own.id == me.member_id);
-        let is_in_place = match own {
-            Some(own) => self.is_in_place(me, own)?,
-            None => false,
-        };
+        let is_in_place = self.is_listed_here(booted, me)?;
         let outcome = match check.filter(|_| is_in_place) {
             Some(check) => (self.control)
                 .unless_stopped(self.runtime, check.retire(self.config))?
@@ -341,6 +354,12 @@ impl Starter<'_> {
         };
         tracing::warn!("{outcome}");
         Ok(())
+    }
+
+    /// Whether the stored member list has this member at the address of this process.
+    fn is_listed_here(&self, booted: &Booted, me: Identity) -> Result<bool, StartError> {
+        let own = booted.members.iter().find(|own| own.id == me.member_id);
+        own.map_or(Ok(false), |own| self.is_in_place(me, own))
     }
 
     /// Asks who else runs. The other members may be asking the same.

@@ -23,6 +23,8 @@ const POLL: Duration = Duration::from_millis(50);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const READY_TIMEOUT: Duration = Duration::from_secs(15);
+const VERSIONING_WARNING: &str = " Warning: the bucket has versioning, and a member that runs alone writes \
+    17,280 versions a day. Expire noncurrent versions, or use a bucket without versioning.";
 
 /// Adds a witness unless the cluster already has this one, and waits until both voters are ready.
 /// Do not cancel it: that could leave a record behind.
@@ -42,11 +44,17 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
             "{text}, but the cluster has {voters}; learners count only once they are promoted"
         ))
     })?;
+    let mut warning = "";
     let done = match existing {
         Some(_) => format!("The cluster already has the witness {url}"),
         None => {
             check_support(member).await?;
-            create(member, &partner, url.clone()).await?;
+            if create(member, &partner, url.clone())
+                .await?
+                .keeps_versions()
+            {
+                warning = VERSIONING_WARNING;
+            }
             format!("Added the witness {url}")
         }
     };
@@ -58,7 +66,7 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
         .await
         .map_err(|why| refused(format!("{done}, but it is not ready: {why}")))?;
     Ok(format!(
-        "{done}. Either member can fail without stopping the cluster."
+        "{done}. Either member can fail without stopping the cluster.{warning}"
     ))
 }
 
@@ -150,7 +158,7 @@ async fn check_support(member: &Member) -> Result<(), Error> {
     Ok(())
 }
 
-async fn create(member: &Member, partner: &ClusterMember, url: String) -> Result<(), Error> {
+async fn create(member: &Member, partner: &ClusterMember, url: String) -> Result<Store, Error> {
     let id = RandomState::new().hash_one(member.ids.next()).max(1);
     let witness = Witness { id, url };
     let unusable = |why| refused(format!("cannot use {}: {why}", witness.url));
@@ -160,7 +168,7 @@ async fn create(member: &Member, partner: &ClusterMember, url: String) -> Result
     let failure = match prepare(member, partner, &witness, &mut store, expected).await {
         Err(why) => unusable(why),
         Ok(()) => match propose(member, witness.addition()).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => return Ok(store),
             Err(why) if [WITNESS_EXISTS, WITNESS_NEEDS_TWO].contains(why) => why.into(),
             // The change may still commit, and then needs its record.
             Err(why) => return Err(uncertain(why)),

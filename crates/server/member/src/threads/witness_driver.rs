@@ -5,15 +5,15 @@
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use replica::witness::{Call, Problem, Request, Response};
 use replica::{Input, Status};
 use tokio::sync::{mpsc, watch};
-use witness::{Error, Explanation, Store};
+use witness::{Error, Explanation, SILENCE_MAX, Store};
 
 use crate::Member;
-use crate::witness_state::save_release;
+use crate::witness_state::{reserve_note, save_release};
 
 /// At most this many distinct errors of the store are logged in each [`ERROR_WINDOW`].
 const ERRORS_MAX: usize = 8;
@@ -34,18 +34,21 @@ struct Job {
     member: Arc<Member>,
     call: Box<Call>,
     outcome: Result<Response, Error>,
+    /// Whether `recover` has had the time to retire the record since the previous read.
+    follows_silence: bool,
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
         self.member
             .witness
-            .count_request(self.outcome.as_ref().err());
+            .count_request(&self.call.request, self.outcome.as_ref().err());
         let response = self.outcome.clone().unwrap_or_else(|error| match error {
             Error::Conflict => Response::Conflict,
+            Error::Missing if self.follows_silence => Response::MissingAfterSilence,
             Error::Missing => Response::Missing,
             Error::Corrupt(_) => Response::Corrupt,
-            Error::Foreign | Error::Unavailable(_) => Response::Unavailable,
+            Error::Foreign | Error::Busy(_) | Error::Unavailable(_) => Response::Unavailable,
         });
         self.member
             .report(Input::Witness(self.call.witness.id, Box::new(response)));
@@ -60,6 +63,7 @@ impl WitnessDriver {
             member: member.clone(),
             call,
             outcome,
+            follows_silence: false,
         };
         let running = self.jobs.take().filter(|jobs| !jobs.is_closed());
         match running.map_or_else(|| self.spawn(member), Ok) {
@@ -142,9 +146,15 @@ impl Drop for WitnessDriver {
 async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
     let (mut current, mut last) = (None, Duration::ZERO);
     let mut logged: Vec<(String, Instant)> = Vec::new();
+    // The monotonic clock stops while the machine is suspended.
+    let mut last_read = SystemTime::now();
     while let Some(mut job) = jobs.recv().await {
+        let sent = SystemTime::now();
         let (witness, begun) = (&job.call.witness, Instant::now());
         current.take_if(|(id, _)| *id != witness.id);
+        if current.is_none() {
+            reserve_note(&job.member.settings().member_dir, witness.id);
+        }
         let open = || (witness.id, job.member.witness.open(&witness.url));
         job.outcome = match &mut current.get_or_insert_with(open).1 {
             Ok(store) => {
@@ -154,8 +164,17 @@ async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
             Err(why) => Err(why.clone()),
         };
         last = begun.elapsed();
+        job.follows_silence = last_read
+            .elapsed()
+            .is_ok_and(|silence| silence > SILENCE_MAX);
+        if matches!(
+            job.outcome,
+            Ok(Response::Read(_)) | Err(Error::Missing | Error::Corrupt(_))
+        ) {
+            last_read = sent;
+        }
         logged.retain(|(_, at)| at.elapsed() < ERROR_WINDOW);
-        if let Err(Error::Unavailable(error)) = &job.outcome
+        if let Err(Error::Unavailable(error) | Error::Busy(error)) = &job.outcome
             && logged.len() < ERRORS_MAX
             && logged.iter().all(|(known, _)| known != error)
         {
@@ -171,8 +190,9 @@ async fn perform(member: &Member, store: &mut Store, request: &Request) -> Resul
     }
     match request {
         Request::Read => store.read().await.map(Response::Read),
+        Request::TestWrite => store.test_write().await.map(|()| Response::Conflict),
         Request::Write { record, expected } => {
-            store.write(record, Some(expected)).await?;
+            store.replace(record, expected).await?;
             Ok(Response::Written)
         }
     }

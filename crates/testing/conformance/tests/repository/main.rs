@@ -141,7 +141,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("model-check", &[]),
 ];
 
-const WITNESS: &[&str] = &["archive", "client", "contain", "proto", "replica"];
+const WITNESS: &[&str] = &[
+    "archive", "client", "cluster", "contain", "proto", "replica",
+];
 const MEMBER: &[&str] = &[
     "cluster",
     "witness",

@@ -3,4 +3,5 @@
 mod bad_input;
 mod commands;
 mod histories;
+mod lasting_faults;
 mod operations;

@@ -14,6 +14,8 @@ use crate::services::dig;
 
 const SUITE: &str = "witness operations";
 const FORCE: &[&str] = &["--force-new-cluster"];
+pub(super) const FOREIGN_RECORD: &str = "quorate-witness 1\nwitness 1f\nterm 3\nsequence 7\n\
+    in-sync a1 b2\nindex 42\nretired false\ncrc32c 47f05a53\n";
 
 fn ours() -> Program {
     programs::quorate().expect("the program")
@@ -45,11 +47,51 @@ fn status(pair: &Pair, member: usize, code: i32, kinds: &[&str]) {
 }
 
 /// Kills the follower, and writes the key `alone`. Returns the survivor and the stale member.
-fn lose_follower(pair: &mut Pair) -> (usize, usize) {
+pub(super) fn lose_follower(pair: &mut Pair) -> (usize, usize) {
     let (survivor, stale) = pair.wait_protected();
     pair.cluster.kill(stale);
     pair.put(survivor, "alone");
     (survivor, stale)
+}
+
+/// A pair whose recoveries watch a held record for only one update.
+fn pair_with_short_watch() -> Pair {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    (0..2).for_each(|member| shorten_watch(&mut pair, member));
+    pair
+}
+
+fn shorten_watch(pair: &mut Pair, member: usize) {
+    pair.cluster.members[member]
+        .environment
+        .push(("QUORATE_TEST_WAIT_PERCENT", "20".into()));
+}
+
+/// Restarts the survivor at another peer port, where it is visible only through the witness.
+fn hide(pair: &mut Pair, survivor: usize) {
+    pair.cluster.kill(survivor);
+    let listed = std::mem::replace(
+        &mut pair.cluster.members[survivor].peer,
+        free_ports::<1>()[0],
+    );
+    pair.cluster.start_with(survivor, &["--witness-cold-start"]);
+    pair.cluster.wait_ready(survivor).unwrap();
+    pair.cluster.members[survivor].peer = listed;
+}
+
+/// Adds a machine with a copy of a stopped member's data.
+fn copy_of(pair: &mut Pair, member: usize) -> usize {
+    let copy = pair.cluster.add_unstarted();
+    let paths = [member, copy].map(|member| pair.cluster.data_dir(member));
+    assert!(
+        Command::new("cp")
+            .arg("-aT")
+            .args(paths)
+            .status()
+            .unwrap()
+            .success()
+    );
+    copy
 }
 
 fn is_retired(pair: &Pair) -> bool {
@@ -206,7 +248,7 @@ fn rejoin_keeps_the_witness_and_other_commands_name_the_first_step() {
 
 #[test]
 fn recover_reports_missed_writes_and_fences_the_old_partner() {
-    let mut pair = Pair::start(Store::quorate(), &[]);
+    let mut pair = pair_with_short_watch();
     let (survivor, stale) = lose_follower(&mut pair);
     pair.cluster.kill(survivor);
     let dry_run = offline(&pair, survivor, "recover --dry-run");
@@ -214,10 +256,95 @@ fn recover_reports_missed_writes_and_fences_the_old_partner() {
     assert!(!is_retired(&pair));
 
     says(&offline(&pair, stale, "recover --yes"), 0, "missed writes");
+    // This is the state of a run that was interrupted after it retired the record.
+    let dir = pair.cluster.data_dir(stale);
+    std::fs::remove_dir_all(dir.join("member")).unwrap();
+    std::fs::rename(dir.join("aside.1/member"), dir.join("member")).unwrap();
+    says(
+        &offline(&pair, stale, "recover --yes"),
+        0,
+        "Retired the witness",
+    );
     pair.cluster.start(stale).unwrap();
-    pair.cluster.start(survivor).unwrap();
     assert!(!pair.has(stale, "alone"));
+
+    // From here on, only the record shows the recovery.
+    pair.cluster.kill(stale);
+    pair.cluster.start(survivor).unwrap();
     status(&pair, survivor, 2, &["witness-retired", "no-leader"]);
+    pair.cluster.kill(survivor);
+    for record in [&pair.store.read().unwrap(), FOREIGN_RECORD] {
+        pair.store.write(record);
+        says(
+            &offline(&pair, survivor, "recover --yes"),
+            1,
+            "recovered already",
+        );
+        pair.cluster.start_with(survivor, FORCE);
+        assert_ne!(pair.cluster.wait_end(survivor).unwrap(), 0);
+        assert!(
+            pair.cluster[survivor]
+                .last_log()
+                .contains("recovered already")
+        );
+    }
+    says(
+        &offline(&pair, survivor, "recover --yes --skip-witness"),
+        0,
+        "NOT retired",
+    );
+}
+
+#[test]
+fn a_copy_at_another_address_neither_takes_nor_retires_the_record() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, _) = lose_follower(&mut pair);
+    pair.cluster.kill(survivor);
+    let copy = copy_of(&mut pair, survivor);
+    pair.cluster.start(copy).unwrap();
+    pair.cluster
+        .wait_log(copy, "has not reached the other member");
+    pair.cluster.kill(copy);
+    shorten_watch(&mut pair, copy);
+    says(&offline(&pair, copy, "recover --yes"), 0, "may be a copy");
+    pair.cluster.start(survivor).unwrap();
+    pair.put(survivor, "still");
+}
+
+#[test]
+fn updates_under_its_own_id_expose_a_copy_that_advertises_the_listed_address() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, _) = lose_follower(&mut pair);
+    pair.cluster.kill(survivor);
+    let copy = copy_of(&mut pair, survivor);
+    hide(&mut pair, survivor);
+    // As in a separate network, the original cannot reach the copy at this address.
+    let listed = format!(
+        "--initial-advertise-peer-urls={}",
+        pair.cluster[survivor].peer_url()
+    );
+    pair.cluster.members[copy].flags.push(listed);
+    let recovered = pair.cluster.run_with_options(copy, "recover --yes", &[]);
+    says(&recovered, 1, "this data is a copy");
+    pair.cluster.start_with(copy, FORCE);
+    assert!(pair.has(copy, "alone"));
+    assert!(!is_retired(&pair));
+    pair.put(survivor, "still");
+}
+
+#[test]
+#[ignore = "witness: waits for a slow holder"]
+fn recover_does_not_take_a_slow_holder_for_dead() {
+    let mut pair = Pair::start(Store::quorate(), &[]);
+    let (survivor, stale) = lose_follower(&mut pair);
+    hide(&mut pair, survivor);
+    pair.cluster.pause(survivor).unwrap();
+    std::thread::scope(|scope| {
+        let recovered = scope.spawn(|| offline(&pair, stale, "recover --yes"));
+        std::thread::sleep(std::time::Duration::from_secs(15));
+        pair.cluster.resume(survivor).unwrap();
+        says(&recovered.join().unwrap(), 1, "serving alone");
+    });
 }
 
 #[test]
@@ -226,14 +353,7 @@ fn nothing_replaces_a_cluster_whose_other_member_serves_alone() {
     let (survivor, stale) = lose_follower(&mut pair);
     says(&offline(&pair, stale, "recover --yes"), 1, "has a leader");
 
-    // At another peer port, the survivor is visible only through the witness.
-    pair.cluster.kill(survivor);
-    let listed = std::mem::replace(
-        &mut pair.cluster.members[survivor].peer,
-        free_ports::<1>()[0],
-    );
-    pair.cluster.start_again(survivor).unwrap();
-    pair.cluster.members[survivor].peer = listed;
+    hide(&mut pair, survivor);
     says(&offline(&pair, stale, "recover --yes"), 1, "serving alone");
     pair.cluster.start_with(stale, FORCE);
     pair.cluster.wait_log(stale, "ignoring --force-new-cluster");
@@ -243,7 +363,7 @@ fn nothing_replaces_a_cluster_whose_other_member_serves_alone() {
 
 #[test]
 fn a_forced_start_retires_the_witness_and_recover_says_when_it_cannot() {
-    let mut pair = Pair::start(Store::quorate(), &[]);
+    let mut pair = pair_with_short_watch();
     let (survivor, stale) = lose_follower(&mut pair);
     pair.cluster.kill(survivor);
     pair.cluster.start_with(stale, FORCE);

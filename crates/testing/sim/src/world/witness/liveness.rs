@@ -13,6 +13,8 @@ const FAILOVER_REQUESTS: u64 = 4;
 /// The limit for further writes. Clients may first wait for their timeout.
 const WRITES_US: u64 = 60_000_000;
 const REQUESTS_PER_MINUTE_MAX: u64 = 2;
+/// The limit for both members to report a store that refuses writes: two checks.
+const READ_ONLY_US: u64 = 100_000_000;
 
 impl World {
     pub(in crate::world) fn check_witness_liveness(&mut self) -> Option<()> {
@@ -26,6 +28,7 @@ impl World {
         }
         if self.rng.witness.chance(100) {
             self.check_request_budget(pair);
+            self.check_read_only_store(pair)?;
         }
         let first = self.rng.witness.below(2) as usize;
         let limit_us = FAILOVER_US + FAILOVER_REQUESTS * plan.round_trip_us;
@@ -45,6 +48,17 @@ impl World {
             self.fail(format!("{counts:?} witness requests in a healthy minute"));
         }
         self.links.count("request budget checked");
+    }
+
+    fn check_read_only_store(&mut self, pair: [usize; 2]) -> Option<()> {
+        self.witnesses.store.is_read_only = true;
+        self.require(READ_ONLY_US, "a read-only store is not reported", |world| {
+            let mut statuses = pair.iter().filter_map(|at| world.witness_status(*at));
+            statuses.all(|status| !status.is_ready && status.problem.is_some())
+        })?;
+        self.links.count("read-only store checked");
+        self.witnesses.store.is_read_only = false;
+        self.wait_until_ready().map(drop)
     }
 
     fn check_failover(&mut self, victim: usize, survivor: usize, limit_us: u64) -> Option<()> {

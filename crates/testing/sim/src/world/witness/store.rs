@@ -17,6 +17,7 @@ const FIRST_ID: u64 = 1_000;
 pub(super) struct Store {
     /// Each witness's record, and its version.
     pub records: BTreeMap<u64, (Record, u64)>,
+    pub is_read_only: bool,
 }
 
 impl Store {
@@ -47,11 +48,12 @@ impl Store {
                 version: version.to_string(),
                 modified: version.to_string(),
             }),
+            _ if self.is_read_only => Response::Unavailable,
             Request::Write { record, expected } if *expected == version.to_string() => {
                 (*stored, *version) = (record.clone(), *version + 1);
                 Response::Written
             }
-            Request::Write { .. } => Response::Conflict,
+            Request::Write { .. } | Request::TestWrite => Response::Conflict,
         }
     }
 }
