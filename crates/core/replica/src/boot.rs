@@ -117,7 +117,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     }
     if is_new {
         data_dir.create(params.identity, params.wal.clone(), |wal, _| {
-            found(wal, &params.initial_members)
+            state::bootstrap::write_log(wal, &params.initial_members)
         })?;
     }
     let (mut wal, mut log) = data_dir.open_wal(params.wal.clone(), Some(params.identity))?;
@@ -198,52 +198,6 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         witness: witnesses.into_iter().next(),
         committed,
     })
-}
-
-/// Writes the first entries of a new cluster into a new log.
-pub fn found(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
-    let (hard_state, entries) = bootstrap(members);
-    wal.append(&Batch {
-        hard_state: Some(&hard_state),
-        entries: &entries,
-        sync: true,
-        ..Batch::default()
-    })
-}
-
-/// The first entries of a new cluster: one configuration change per member, by ascending id, in
-/// term 1 and committed. Source: upstream `server/etcdserver/bootstrap.go`, raft
-/// `RawNode.Bootstrap`.
-fn bootstrap(members: &[Member]) -> (raftpb::HardState, Vec<raftpb::Entry>) {
-    let mut members = members.to_vec();
-    members.sort_by_key(|member| member.id);
-    let entries: Vec<_> = members
-        .into_iter()
-        .zip(1..)
-        .map(|(member, index)| bootstrap_entry(member, index))
-        .collect();
-    let hard_state = raftpb::HardState {
-        term: Some(1),
-        vote: Some(0),
-        commit: Some(entries.len() as u64),
-    };
-    (hard_state, entries)
-}
-
-fn bootstrap_entry(member: Member, index: u64) -> raftpb::Entry {
-    let node_id = Some(member.id);
-    let context = ChangeContext {
-        member,
-        is_promote: false,
-    }
-    .to_json();
-    let change = raftpb::ConfChange {
-        r#type: Some(raftpb::ConfChangeType::ConfChangeAddNode as i32),
-        node_id,
-        context: Some(context.into()),
-        ..Default::default()
-    };
-    change_entry(&change, 1, index)
 }
 
 fn change_entry(change: &raftpb::ConfChange, term: u64, index: u64) -> raftpb::Entry {

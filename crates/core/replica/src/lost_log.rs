@@ -115,8 +115,7 @@ pub(crate) fn is_shown(message: &Message, term: u64, vote: u64) -> bool {
     }
 }
 
-/// Term of the entries that every founder writes itself. No leader has it.
-pub const BOOTSTRAP_TERM: u64 = 1;
+pub use state::bootstrap::BOOTSTRAP_TERM;
 
 #[cfg(test)]
 mod tests {

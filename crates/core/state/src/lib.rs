@@ -20,6 +20,7 @@ pub mod alarm;
 mod apply;
 pub mod auth;
 pub mod backup;
+pub mod bootstrap;
 pub mod digest;
 mod events;
 mod footprint;

@@ -296,11 +296,12 @@ impl Importer {
     }
 
     /// Turns the rows of a backup into those of a new cluster. The log of that cluster begins with
-    /// one entry of `term` for each of its `members`, and the state includes these entries.
+    /// one entry for each of its `members`, and the state includes these entries.
     ///
     /// # Errors
     /// The v2 keys are corrupt.
-    pub fn start_new_cluster(&mut self, members: &[Member], term: u64) -> Result<V2Keys, Fault> {
+    pub fn start_new_cluster(&mut self, members: &[Member]) -> Result<V2Keys, Fault> {
+        assert!(!members.is_empty(), "a cluster has a member");
         let mut v2 = v2_of(of(&self.rows, Table::V2))?;
         let keys = match self.v2_applied {
             None => V2Keys::Absent,
@@ -327,7 +328,7 @@ impl Importer {
             members: members.to_vec(),
             ..Default::default()
         });
-        self.applied = (members.len() as u64, term);
+        self.applied = (members.len() as u64, crate::bootstrap::BOOTSTRAP_TERM);
         Ok(keys)
     }
 

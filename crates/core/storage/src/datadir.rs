@@ -19,7 +19,7 @@
 //! A log without `member/` and `member.tmp/` belongs to a member that lost its store, and the start
 //! is refused: a member that starts empty under an old name could vote twice.
 //!
-//! [`conversion`] passes the directory from etcd to Quorate and back.
+//! [`conversion`] passes the directory from etcd to Quorate and back, and [`swap`] replaces its member.
 //!
 //! The raft log names the member that owns the directory ([`crate::wal::Identity`]). This module
 //! never decides which member this should be, and never touches the contents of the store. Start
@@ -28,6 +28,7 @@
 pub mod conversion;
 mod lock;
 pub mod marker_files;
+pub mod swap;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -250,6 +251,18 @@ impl DataDir {
         let store = self.stage()?;
         create_dir(&*self.disk, &self.layout.staging_dir().join(RESTORE_MARK))?;
         Ok(store)
+    }
+
+    /// Writes a marker file that [`DataDir::create`] commits together with the member.
+    ///
+    /// # Errors
+    /// A fault of the disk.
+    pub fn stage_marker(&self, marker: marker_files::MarkerFile, text: &str) -> Result<(), Fault> {
+        self.stage()?;
+        let dir = self.layout.staging_dir();
+        marker
+            .write(&*self.disk, &dir, text)
+            .map_err(|error| Fault::write_failed(marker.path(&dir).display(), &error))
     }
 
     fn stage(&self) -> Result<PathBuf, Fault> {

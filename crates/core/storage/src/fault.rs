@@ -56,6 +56,12 @@ pub enum FaultKind {
     Panic,
 }
 
+impl From<Fault> for String {
+    fn from(fault: Fault) -> String {
+        fault.to_string()
+    }
+}
+
 impl Fault {
     /// A fault with a message written by the caller: the object, the numbers, the next step.
     pub fn new(kind: FaultKind, message: impl Into<String>) -> Fault {

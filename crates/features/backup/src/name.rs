@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cluster::identity;
+use cluster::{identity, restore};
 use proto::raftpb::Entry;
 
 /// The format version, which prefixes each timeline's directory name.
@@ -22,21 +22,14 @@ impl Timeline {
     /// which two restores can differ, so that members with different data refuse each other.
     #[must_use]
     pub fn restored_cluster_id(&self, new_cluster: &[u64]) -> u64 {
-        let bytes: Vec<u8> = new_cluster.iter().flat_map(|n| n.to_be_bytes()).collect();
-        u64::from(self.sum()) << 32 | u64::from(crc32c::crc32c(&bytes))
+        restore::restored_id(self.id_prefix(), new_cluster)
     }
 
     /// The ID of a cluster that `quorate recover` has made to replace this timeline's cluster. It is
     /// a [`Timeline::restored_cluster_id`] that can be distinguished from a trial restore.
     #[must_use]
     pub fn successor(&self, nonce: u8) -> u64 {
-        u64::from(self.sum()) << 32 | identity::RECOVERED << 8 | u64::from(nonce)
-    }
-
-    /// Whether the ID is a [`Timeline::successor`] of any timeline.
-    #[must_use]
-    pub fn is_successor(cluster_id: u64) -> bool {
-        identity::is_recovered(cluster_id)
+        restore::successor_id(self.id_prefix(), nonce)
     }
 
     /// Whether the cluster of `later` was recovered from this timeline's cluster.
@@ -48,10 +41,12 @@ impl Timeline {
     /// Whether this timeline belongs to the cluster, or the cluster was restored from it.
     #[must_use]
     pub fn is_related_to(&self, cluster_id: u64) -> bool {
-        self.cluster_id == cluster_id || cluster_id >> 32 == u64::from(self.sum())
+        self.cluster_id == cluster_id || cluster_id >> 32 == u64::from(self.id_prefix())
     }
 
-    fn sum(&self) -> u32 {
+    /// The upper half of the ID of every cluster that is made from this timeline.
+    #[must_use]
+    pub fn id_prefix(&self) -> u32 {
         identity::id_prefix(self.number, self.cluster_id)
     }
 

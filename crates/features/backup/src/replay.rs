@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster::restore::Origin;
 use proto::raftpb::Entry;
-use state::membership::Member;
 use state::{Importer, Params, ReadView, State};
 use storage::catalog::Catalog;
 use storage::disk::Disk;
@@ -331,14 +331,26 @@ impl Restored {
         self.state.view()
     }
 
-    /// Makes the site's directory the store of a new cluster: see [`State::start_new_cluster`].
+    /// Describes this point of `timeline` to the restore policy.
+    #[must_use]
+    pub fn origin(&self, inventory: &crate::Inventory, timeline: crate::Timeline) -> Origin {
+        Origin {
+            revision: self.at.revision,
+            index: self.at.index,
+            member_ids: self.view().members().members.keys().copied().collect(),
+            id_prefix: timeline.id_prefix(),
+            revision_max: inventory.revision_max(),
+            ..Origin::default()
+        }
+    }
+
+    /// Saves the data, and returns it for the creation of a new cluster's member.
     ///
     /// # Errors
     /// A fault of the site.
-    pub fn found(mut self, members: &[Member], term: u64, bump: u64) -> Result<(), Fault> {
+    pub fn into_rows(mut self) -> Result<(state::Importer, Catalog), Fault> {
         self.save()?;
-        let mut job = self.state.start_new_cluster(members, term, bump)?;
-        job.run(&mut self.catalog).map(drop)
+        Ok((self.state.into_importer(), self.catalog))
     }
 
     pub(crate) fn from_full_backup(

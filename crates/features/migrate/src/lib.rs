@@ -26,7 +26,7 @@ use storage::human;
 
 pub use backup::backup;
 pub use in_place::migrate_in_place;
-pub use new_cluster::start_new_cluster;
+pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, roll_back};
 pub use source::{Size, Source};
 

@@ -1,10 +1,17 @@
 //! `quorate init`: creates a secure cluster with this machine as its first member.
 
+use std::sync::Arc;
+
 use ca::Authority;
 use cli::CommandError;
 use cli::flags::{self, Given as _};
+use cluster::recover::{Local, Stored};
+use cluster::restore::{Kind, Origin, Request};
 use config::Config;
-use lifecycle::recover::Local;
+use lifecycle::data_dir;
+use state::bootstrap::BOOTSTRAP_TERM;
+use state::membership;
+use storage::disk::{Disk, OsDisk};
 
 use crate::setup::{self, Installation, Stage, State};
 use crate::table::{Action, Invocation, Row};
@@ -76,7 +83,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     );
     installation.check_empty(&config, uses_data)?;
     if uses_data {
-        installation.as_user(|| check_sole_member(&config))?;
+        installation.as_user(|| adopt(&config))?;
     }
     let state = State::new(Stage::Begun, None);
     installation.begin(&state)?;
@@ -85,13 +92,53 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     setup::start(installation, config, state, call.allocator)
 }
 
+/// Gives a restored snapshot a cluster ID of its own. Every restore with the default flags has the same.
+fn adopt(config: &Config) -> Result<(), String> {
+    if data_dir::is_prepared(config) {
+        crate::recover::finish(&data_dir::lock(config)?)?;
+    }
+    let Stored {
+        process,
+        members,
+        last,
+        ..
+    } = sole_member(config)?;
+    // A cluster that has run may have backups under its ID.
+    if last.term > BOOTSTRAP_TERM
+        || process.cluster_id != membership::cluster_id(&process.member_ids)
+    {
+        return Ok(());
+    }
+    let request = Request {
+        kind: Kind::Init,
+        members,
+        member_id: process.member_id,
+        bump: None,
+        nonce: crate::recover::random(),
+    };
+    data_dir::migrate_from_etcd(config)?;
+    let swap = data_dir::lock(config)?;
+    swap.prepare(|old, new| {
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+        let (data, revision) =
+            migrate::load_directory(&disk, old, &new.begin_restore()?, state::ReadView::revision)?;
+        let origin = Origin {
+            revision,
+            ancestry: process.ancestry,
+            ..Origin::default()
+        };
+        migrate::create_member(new, data, &origin, &request)
+    })?;
+    crate::recover::finish(&swap)
+}
+
 /// Other members would not trust the new CAs.
-fn check_sole_member(config: &Config) -> Result<(), String> {
-    let why = match Local::read(config, crate::rejoin::steps::inspect(config)?.has_data) {
-        Local::Member(stored) if stored.members.len() == 1 => return Ok(()),
+fn sole_member(config: &Config) -> Result<Stored, String> {
+    let why = match data_dir::inspect(config)?.content(config) {
+        Local::Member(stored) if stored.members.len() == 1 => return Ok(stored),
         Local::Member(_) => "its cluster has other members".to_owned(),
         Local::Empty => "it is empty".to_owned(),
-        Local::Unusable(why) => why,
+        Local::Unusable(why) | Local::Fenced(_, why) => why,
     };
     Err(format!(
         "cannot use {}: {why}. Restore a backup or snapshot there, without --initial-cluster",

@@ -11,15 +11,14 @@ use std::time::{Duration, Instant};
 use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
 use ctl::quorum::Listing;
-use lifecycle::aside::{self, Reserved};
-use lifecycle::recover::Local;
+use lifecycle::data_dir::{self, Found};
 use member::intent::Intent;
 use member::peer::client::survey::urls_of;
 
 use crate::rejoin::cluster::{self, Arguments};
 use crate::rejoin::local::LocalMember;
 use crate::rejoin::plan::own_member;
-use crate::rejoin::steps::{self, Found, Peers};
+use crate::rejoin::steps::Peers;
 use crate::rejoin::{connect_to, dialable, texts};
 use crate::setup;
 use crate::table::{Action, Invocation, Row, Syntax};
@@ -89,11 +88,11 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 /// Removes the member unless it is gone. `None`: it left earlier, and knows no other member.
 fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Remaining>, String> {
     let config = &local_member.config;
-    let found = local_member.as_user(|| steps::inspect(config))?;
-    let local = local_member.as_user(|| Ok(Local::read(config, found.has_data)))?;
+    let found = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
+    let local = local_member.as_user(|| Ok(found.content(config)))?;
     let peers = local_member.as_user(|| Peers::new(config))?;
     let positions = peers.positions(config, local.members())?;
-    let has_left = !found.has_data && aside::count(config) > 0;
+    let has_left = !found.has_data && data_dir::aside_count(config) > 0;
 
     let mut endpoints = arguments.endpoints.clone();
     if endpoints.is_empty() {
@@ -219,7 +218,7 @@ fn retire(local_member: &LocalMember) -> Result<(), String> {
     }
     local_member.as_user(|| {
         let deadline = Instant::now() + EXIT_TIMEOUT;
-        while steps::inspect(config)?.is_in_use {
+        while data_dir::inspect(config)?.is_in_use {
             if Instant::now() > deadline {
                 return Err(
                     "the removed member is still running; stop it, and run this again".into(),
@@ -228,13 +227,13 @@ fn retire(local_member: &LocalMember) -> Result<(), String> {
             std::thread::sleep(PAUSE);
         }
         if config.bootstrap.auto.is_enabled {
-            let _lock = Reserved::new(config)?;
+            let _lock = data_dir::lock(config)?;
             Intent::Leave
                 .store(&config.data_dir)
                 .map_err(|why| why.to_string())?;
         }
-        if steps::inspect(config)?.has_data {
-            for dir in Reserved::new(config)?.set_aside()? {
+        if data_dir::inspect(config)?.has_data {
+            for dir in data_dir::lock(config)?.set_aside()? {
                 say!("Moved its data to {}.", dir.display());
             }
         }

@@ -80,7 +80,7 @@ migration. Quorate's files are kept until you run `quorate migrate clean`.",
     exit_statuses: EXIT_STATUSES,
     action: Action::Run(|call| {
         let target = call.given.get_one("to").expect("the flag is required");
-        watched(|| roll_back(&layout(call.given)?, *target))
+        watched(|| back(&layout(call.given)?, *target))
     }),
     ..Row::DEFAULT
 };
@@ -158,6 +158,20 @@ fn need_member(layout: &Layout) -> Result<(), String> {
         ),
         None => format!("there is no member in {}", dir.display()),
     })
+}
+
+fn back(layout: &Layout, target: Version) -> Result<(), CommandError> {
+    roll_back(layout, target)?;
+    if ca::Dir(layout.data_dir().join(".."))
+        .file(ca::Dir::AUTHORITY)
+        .exists()
+    {
+        say!(
+            "WARNING  etcd does not renew this member's certificates. They expire within their \
+             lifetime, 90 days by default; replace them or return to Quorate before then."
+        );
+    }
+    Ok(())
 }
 
 fn check(layout: &Layout) -> Result<(), CommandError> {

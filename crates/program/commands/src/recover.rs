@@ -1,40 +1,49 @@
-//! `quorate recover`: makes a cluster of one from the newest data after a loss of quorum.
+//! `quorate recover`: makes a cluster of one from the newest data after a loss of quorum, or from
+//! an earlier point in the backups.
 //!
 //! ```text
 //!   assess --> confirm --> stop and lock --> assess again --> build --> swap --> start
 //! ```
 //!
-//! The result has a new cluster ID, so it rejects the former members. `lifecycle::recover` has the
-//! decision and the crash-safe swap.
+//! The result has a new cluster ID, so it rejects the former members. `cluster::recover` has the
+//! decision, and `storage::datadir::swap` the crash-safe swap.
 
 mod backups;
 mod build;
 mod report;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use archive::Identity;
-use backup::Timeline;
+use backup::{RestoreTarget, TargetPoint};
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, repeated, switch, text, unsigned};
 use cli::{CommandError, harmless, say, show};
 use cluster::Survey;
+use cluster::recover::{self, Choice, Facts, Local, Refusal};
+use cluster::restore::{BUMP_MAX, Kind};
 use config::Config;
-use ctl::restore::BOOTSTRAP_TERM;
-use lifecycle::aside::Reserved;
-use lifecycle::recover::plan::{self, Choice, Facts, Refusal};
-use lifecycle::recover::{Local, Swap, WitnessCheck, is_prepared, migrate_from_etcd};
+use lifecycle::data_dir::{self, is_prepared, migrate_from_etcd};
+use lifecycle::recover::WitnessCheck;
+use lifecycle::registration::Registration;
+use member::cluster::addresses::is_advertised;
+use member::intent::Intent;
+use state::bootstrap::BOOTSTRAP_TERM;
 use state::membership::{Member, Witness};
+use storage::datadir::swap::Swap;
 
-use crate::backup::restore::BUMP_MAX;
 use crate::backup::source::{self, is_given};
 use crate::rejoin::local::{LocalMember, dir_flag};
 use crate::rejoin::steps::{self, Peers};
 use crate::rejoin::texts;
+use crate::setup::Installation;
 use crate::table::{Action, Invocation, Row, Syntax};
 use backups::{Backups, Repository};
+use build::Former;
+pub(crate) use build::random;
 
 /// Election timeouts within which a leader without a quorum steps down, and its followers notice.
 const LEADER_TIMEOUTS: u64 = 5;
@@ -50,6 +59,9 @@ may be lost. After confirmation it makes this member a new cluster of one with t
 and prints the command for the other members. The old data is kept in `aside.N`. It refuses while
 a quorum is alive. If the command is interrupted, run it again.
 
+With `--at`, `--revision` or `--index` it returns to that point in the backups. On a member's own
+host this also replaces a cluster that has a quorum, whose other members then stop by themselves.
+
 It reads the member's options as `quorate rejoin` does. It stops and starts `etcd.service` if
 that runs the member; otherwise stop the member first.",
     flags,
@@ -61,6 +73,10 @@ that runs the member; otherwise stop the member first.",
             "quorate recover --dry-run",
         ),
         ("Recover the member of etcd.service", "quorate recover"),
+        (
+            "Return the whole cluster to an earlier time",
+            "quorate recover --at \"2026-12-26 14:03\"",
+        ),
         (
             "Recover from encrypted backups, without a prompt",
             "quorate recover --yes --from-backup --identity key.txt",
@@ -79,7 +95,7 @@ that runs the member; otherwise stop the member first.",
 };
 
 fn flags() -> Vec<Arg> {
-    vec![
+    let own = vec![
         dir_flag(),
         switch("dry-run", "show the plan, and change nothing"),
         switch("yes", "do not ask for confirmation"),
@@ -88,6 +104,7 @@ fn flags() -> Vec<Arg> {
         switch("from-backup", "ignore this member's data, for example if it is corrupt"),
         switch("skip-backups", "do not read the backup repository"),
         switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
+        switch("moved", "this is no drill, despite a new address: take over witness and backups"),
         unsigned("timeline", "backup timeline, as shown by `quorate backup list`").alias("line"),
         repeated("identity", "age secret key for encrypted backups; repeatable").value_name("FILE"),
         unsigned(
@@ -95,7 +112,8 @@ fn flags() -> Vec<Arg> {
             "raise the revision and compact, so that clients refresh their caches; 0 keeps the history",
         )
         .default_value("1000000000"),
-    ]
+    ];
+    [own, crate::backup::point_flags()].concat()
 }
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
@@ -103,6 +121,9 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let identities = read_flags(call.given);
     let identities =
         identities.map_err(|why| CommandError::from(why).with_code(ROW.usage_status))?;
+    let point = crate::backup::check_repeated_flags(call.line)
+        .and_then(|()| source::restore_target(call.given));
+    let point = point.map_err(|why| why.with_code(ROW.usage_status))?;
     let local_member = LocalMember::of(call)?;
     let config = &local_member.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
@@ -110,9 +131,14 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         return Err(why.to_owned().into());
     }
     let is_read = !config.backups.url.is_empty() && !call.given.is_on("skip-backups");
+    if point.target != TargetPoint::Newest && !is_read {
+        let why = "an earlier point needs the backups: set --backup-url, and omit --skip-backups";
+        return Err(why.to_owned().into());
+    }
     let repository = is_read.then(|| local_member.as_user(|| Repository::new(config, identities)));
     let recovery = Recovery {
         given: call.given,
+        point,
         local_member: &local_member,
         peers: local_member.as_user(|| Peers::new(config))?,
         repository: repository.transpose()?,
@@ -140,6 +166,8 @@ struct Recovery<'a> {
     given: &'a ArgMatches,
     local_member: &'a LocalMember,
     peers: Peers,
+    /// Parsed once, because a time may be relative.
+    point: RestoreTarget,
     repository: Option<Repository>,
 }
 
@@ -157,37 +185,48 @@ impl Recovery<'_> {
             return self.resume();
         }
         if is_given(self.given, "if-state") {
-            let has_data = || steps::inspect(config).map(|found| found.has_data);
-            let found =
-                local_member.as_user(|| Ok(state_of(config, &Local::read(config, has_data()?))))?;
+            let local = local_member.as_user(|| Ok(data_dir::inspect(config)?.content(config)))?;
+            let found = state_of(config, &local);
             if found.as_deref() != Some(self.given.text("if-state")) {
                 say!("Nothing was changed: this member does not match --if-state.");
                 return Ok(());
             }
         }
-        let facts = local_member.as_user(|| self.facts(false))?;
-        if is_recovered(&facts) {
+        let facts = local_member.as_user(|| self.facts(None))?;
+        if is_recovered(&facts) && !facts.rewinds {
             return self.resume();
         }
         report::members(config, &facts);
         let first = local_member.as_user(|| self.assess(facts, true))?;
         let stored = first.facts.local.stored();
-        let witness = match stored.and_then(|own| Some((own.witness.as_ref()?, own.identity))) {
+        let witness = match stored.and_then(|own| Some((own.witness.as_ref()?, &own.process))) {
             Some((witness, me)) => {
-                local_member.as_user(|| self.check_witness(witness, me.member_id, &first.facts))?
+                local_member.as_user(|| self.check_witness(&first.facts, witness, me.member_id))?
             }
             None => None,
         };
         let bumps = self.given.unsigned("bump-revision") > 0;
-        report::plan(config, &first, witness.as_ref(), bumps);
+        report::plan(
+            config,
+            &first,
+            witness.as_ref(),
+            bumps,
+            self.is_in_place(&first.facts),
+        );
         if !first.facts.is_running && !local_member.is_service_active() {
             local_member.as_user(|| check_start(config))?;
         }
         let runs_in_pod = first.facts.is_running && !config.bootstrap.auto.statefulset.is_empty();
+        if runs_in_pod && self.rewinds() {
+            return Err(
+                "a running pod cannot return to an earlier point; use `quorate backup undo`".into(),
+            );
+        }
         if runs_in_pod {
             report::steps_in_a_pod(state_of(config, &first.facts.local));
         }
         if self.given.is_on("dry-run") {
+            local_member.as_user(|| build::rehearse(self, &first))?;
             say!("Dry run: nothing was changed.");
             return Ok(());
         }
@@ -199,7 +238,7 @@ impl Recovery<'_> {
         }
         self.confirm()?;
         local_member.systemctl(&["stop"])?;
-        let replaced = local_member.as_user(|| self.replace(first.choice, witness.as_ref()));
+        let replaced = local_member.as_user(|| self.replace(&first, witness.as_ref()));
         if replaced.is_err() && first.facts.is_running && !is_prepared(config) {
             // A recovery on another member needs this one's log position.
             let _ = local_member.systemctl(&["start", "--no-block"]);
@@ -207,34 +246,65 @@ impl Recovery<'_> {
         self.conclude(&replaced?)
     }
 
+    fn rewinds(&self) -> bool {
+        self.point.target != TargetPoint::Newest
+    }
+
+    /// Whether the new member takes the place of an old one. If not, this may be a drill.
+    fn is_in_place(&self, facts: &Facts) -> bool {
+        self.given.is_on("moved") || facts.is_listed() && !self.given.is_on("skip-witness")
+    }
+
     /// Completes a recovery that was confirmed earlier.
     fn resume(&self) -> Result<(), String> {
         let (local_member, config) = (self.local_member, &self.local_member.config);
         say!("An earlier run has already built the recovered member.");
+        if self.rewinds() {
+            say!(
+                "It has the point of that run. For another point, repeat this command afterwards."
+            );
+        }
         if self.given.is_on("dry-run") {
             say!("Dry run: nothing was changed. Run this without --dry-run to finish.");
             return Ok(());
         }
         if is_prepared(config) {
             local_member.systemctl(&["stop"])?;
-            local_member.as_user(|| finish(config, &Reserved::new(config)?))?;
+            local_member.as_user(|| finish(&data_dir::lock(config)?))?;
         }
-        self.conclude(&configured_members(config))
+        self.conclude(&Former {
+            members: configured_members(config),
+            is_in_place: false,
+        })
     }
 
-    /// `is_locked`: this process holds the data directory.
-    fn facts(&self, is_locked: bool) -> Result<Facts, String> {
+    /// `confirmed`: the earlier facts, once this process holds the data directory.
+    fn facts(&self, confirmed: Option<&Facts>) -> Result<Facts, String> {
         let config = &self.local_member.config;
-        let found = steps::inspect(config)?;
-        let local = Local::read(config, found.has_data);
+        let found = data_dir::inspect(config)?;
+        let local = found.content(config);
         let members = match local.members() {
             [] => configured_members(config),
             stored => stored.to_vec(),
         };
+        let mut own_urls = texts(&config.urls.advertise_peer);
+        // The list may have another name for the same address.
+        let own_id = found.identity.map(|own| own.member_id);
+        let own = members
+            .iter()
+            .find(|own| Some(own.id) == own_id && is_advertised(config, own));
+        own_urls.extend(own.into_iter().flat_map(|own| own.peer_urls().to_vec()));
         let mut facts = Facts {
             local,
-            is_running: found.is_in_use && !is_locked,
-            own_urls: texts(&config.urls.advertise_peer),
+            is_running: found.is_in_use && confirmed.is_none(),
+            own_urls,
+            registered: Registration::read(config).and_then(|own| own.member),
+            rewinds: self.rewinds(),
+            // Behind NAT, only the running member shows it.
+            owns_address: match confirmed {
+                Some(facts) => facts.owns_address,
+                None => self.rewinds() && (found.is_in_use || has_address(config)),
+            },
             members,
             positions: Survey::default(),
             ignores_local: self.given.is_on("from-backup"),
@@ -243,7 +313,7 @@ impl Recovery<'_> {
         let begun = Instant::now();
         loop {
             facts.positions = self.peers.positions(config, &facts.members)?;
-            let has_leader = matches!(facts.check_quorum_is_lost(), Err(Refusal::HasLeader(_)));
+            let has_leader = matches!(facts.check(), Err(Refusal::HasLeader(_)));
             if !has_leader || begun.elapsed() > limit {
                 return Ok(facts);
             }
@@ -254,15 +324,19 @@ impl Recovery<'_> {
     fn assess(&self, facts: Facts, prints: bool) -> Result<Assessment, String> {
         let config = &self.local_member.config;
         let explain = |why| report::refusal(self.local_member, &facts, &why);
-        facts.check_quorum_is_lost().map_err(explain)?;
-        let list = |repository| Backups::list(repository, &facts, source::timeline(self.given));
-        let backups = self.repository.as_ref().map(list).transpose()?;
+        facts.check().map_err(explain)?;
+        let list = |repository| Backups::list(repository, &facts, self.point);
+        let mut backups = self.repository.as_ref().map(list).transpose()?;
         if prints {
             report::backups(config, backups.as_ref());
         }
         let newest = backups.as_ref().and_then(Backups::position);
-        let choice = plan::choose(&facts, newest).map_err(explain)?;
-        if let (Choice::Backup, Some(backups)) = (choice, &backups) {
+        let choice = recover::choose(&facts, newest).map_err(explain)?;
+        if let (Choice::Backup, Some(backups)) = (choice, &mut backups) {
+            backups.source.allows_unverified = self.given.is_on("allow-unverified");
+            if facts.rewinds && prints {
+                backups.source.plan(backups.point).map_err(|why| why.text)?;
+            }
             backups.plan()?;
         }
         Ok(Assessment {
@@ -275,9 +349,9 @@ impl Recovery<'_> {
     /// Refuses if a member serves alone, or was recovered. `None` with `--skip-witness`.
     fn check_witness(
         &self,
+        facts: &Facts,
         witness: &Witness,
         me: u64,
-        facts: &Facts,
     ) -> Result<Option<WitnessCheck>, String> {
         if self.given.is_on("skip-witness") {
             say!(
@@ -286,20 +360,32 @@ impl Recovery<'_> {
             );
             return Ok(None);
         }
-        let config = &self.local_member.config;
+        let (config, url) = (&self.local_member.config, harmless(&witness.url));
+        // An isolated clone sees no member, and only the witness shows that its original runs.
+        if facts.may_replace_quorum() && (facts.is_running || facts.survivors().next().is_some()) {
+            say!("  witness: {url}");
+            let check = WitnessCheck::without_watching(config, witness, me);
+            return Ok(Some(transport::runtime()?.block_on(check)));
+        }
         let limit = WitnessCheck::watch_time(config).as_secs();
-        say!(
-            "  witness: {} (checking for up to {limit} s)",
-            harmless(&witness.url)
-        );
-        let checked = transport::runtime()?.block_on(WitnessCheck::take(config, witness, me));
-        let check = checked.map_err(|why| why.to_string())?;
-        Ok(Some(check.sparing_original(config, facts)))
+        say!("  witness: {url} (checking for up to {limit} s)");
+        let check = WitnessCheck::take(config, witness, me);
+        let checked = transport::runtime()?.block_on(check);
+        checked.map(Some).map_err(|why| why.to_string())
     }
 
-    fn retire_witness(&self, check: &WitnessCheck) -> Result<(), String> {
-        let outcome = transport::runtime()?.block_on(check.retire(&self.local_member.config));
-        say!("{}", harmless(&outcome.map_err(|why| why.to_string())?));
+    fn retire_witness(&self, check: &WitnessCheck, facts: &Facts) -> Result<(), String> {
+        let (config, runtime) = (&self.local_member.config, transport::runtime()?);
+        let outcome = if !Kind::Recover.retires_witness(self.is_in_place(facts)) {
+            check.keep("this member may be a copy")
+        } else if facts.may_replace_quorum() {
+            runtime.block_on(check.retire_now(config))
+        } else {
+            runtime
+                .block_on(check.retire(config))
+                .map_err(|why| why.to_string())?
+        };
+        say!("{}", harmless(&outcome));
         Ok(())
     }
 
@@ -319,48 +405,83 @@ impl Recovery<'_> {
         }
     }
 
-    /// Replaces the stopped member. Returns the other members of the old cluster.
+    /// Replaces the stopped member.
     fn replace(
         &self,
-        confirmed: Choice,
+        first: &Assessment,
         witness: Option<&WitnessCheck>,
-    ) -> Result<Vec<Member>, String> {
+    ) -> Result<Former, String> {
         let config = &self.local_member.config;
         check_start(config)?;
-        if confirmed == Choice::Local {
+        if first.choice == Choice::Local {
             migrate_from_etcd(config).map_err(|fault| fault.to_string())?;
         }
-        let lock = Reserved::new(config)?;
+        let lock = data_dir::lock(config)?;
         // Members may have returned while the prompt was open.
-        let now = self.assess(self.facts(true)?, false)?;
-        if now.choice != confirmed || is_prepared(config) {
+        let now = self.assess(self.facts(Some(&first.facts))?, false)?;
+        if now.choice != first.choice || is_prepared(config) {
             return Err("the newest data is somewhere else now; run this command again".into());
         }
         say!("Building the new member.");
-        let others = Swap::new(config).prepare(|old, new| {
-            let others = build::member(self, &now, old, new)?;
-            // Last, so that a failed build leaves the old cluster its witness.
-            witness.map_or(Ok(()), |check| self.retire_witness(check))?;
-            Ok(others)
-        })?;
-        finish(config, &lock)?;
-        Ok(others)
+        let former = lock.prepare(|old, new| build::member(self, &now, witness, old, new))?;
+        finish(&lock)?;
+        Ok(former)
     }
 
-    fn conclude(&self, former: &[Member]) -> Result<(), String> {
+    /// Removes `--read-replica` from the file that `quorate join` has written. Returns whether it did.
+    fn configure_as_voter(&self) -> bool {
+        let Some(dir) = &self.local_member.config.managed_dir else {
+            return false;
+        };
+        let dir = (!self.local_member.has_service()).then(|| dir.to_string_lossy().into_owned());
+        let without = |text: &str| -> String {
+            text.split_inclusive('\n')
+                .filter(|line| !line.trim_start().starts_with("ETCD_READ_REPLICA="))
+                .collect()
+        };
+        Installation::open(dir.as_ref()).is_ok_and(|own| own.edit(&without).is_ok())
+    }
+
+    fn conclude(&self, former: &Former) -> Result<(), String> {
+        let config = &self.local_member.config;
+        self.local_member.as_user(|| {
+            for intent in [Intent::Join, Intent::Leave, Intent::Move] {
+                intent.clear(&config.data_dir);
+            }
+            Ok(())
+        })?;
+        if config.raft.read_replica {
+            match self.configure_as_voter() {
+                true => say!("Removed ETCD_READ_REPLICA from the options: this member votes now."),
+                false => say!(
+                    "This member votes now. Remove --read-replica from its options, or a later `quorate rejoin` demotes it."
+                ),
+            }
+        }
         say!("Recovered: this member is now a cluster of one, which tolerates no failure.");
         let started = self.local_member.systemctl(&["start"]);
         match started {
             Ok(true) => say!("Started etcd.service."),
             _ => say!("{}", self.local_member.how_to_start()),
         }
-        report::next_steps(self.local_member, former, is_given(self.given, "dir"));
+        report::next_steps(
+            self.local_member,
+            former,
+            is_given(self.given, "dir"),
+            self.rewinds(),
+        );
         started.map(drop)
     }
 }
 
-fn finish(config: &Config, lock: &Reserved) -> Result<(), String> {
-    for dir in Swap::new(config).finish(|| lock.set_aside())? {
+/// Whether an advertised peer URL has an address of this machine.
+fn has_address(config: &Config) -> bool {
+    let mut urls = config.urls.advertise_peer.iter();
+    urls.any(|url| url.is_socket() || TcpListener::bind((url.hostname(), 0)).is_ok())
+}
+
+pub(crate) fn finish(swap: &Swap) -> Result<(), String> {
+    for dir in swap.finish()? {
         say!("Moved the old data to {}.", dir.display());
     }
     Ok(())
@@ -371,7 +492,7 @@ fn finish(config: &Config, lock: &Reserved) -> Result<(), String> {
 /// An empty member has none, because it would match again after the next lost volume.
 fn state_of(config: &Config, local: &Local) -> Option<String> {
     let stored = local.stored()?;
-    let (cluster, index) = (stored.identity.cluster_id, stored.last.index);
+    let (cluster, index) = (stored.process.cluster_id, stored.last.index);
     Some(format!("{}/{cluster:x}/{index}", config.name))
 }
 
@@ -379,7 +500,10 @@ fn state_of(config: &Config, local: &Local) -> Option<String> {
 fn is_recovered(facts: &Facts) -> bool {
     let stored = facts.local.stored().filter(|_| !facts.is_running);
     stored.is_some_and(|stored| {
-        Timeline::is_successor(stored.identity.cluster_id) && stored.last.term == BOOTSTRAP_TERM
+        let own = &stored.process;
+        let is_successor =
+            cluster::identity::is_recovered(own.cluster_id) || !own.ancestry.replaced.is_empty();
+        is_successor && stored.last.term == BOOTSTRAP_TERM
     })
 }
 

@@ -28,7 +28,7 @@ use cli::{CommandError, say};
 use client::{TlsOptions, Url};
 use config::Config;
 use ctl::quorum::Listing;
-use lifecycle::aside::Reserved;
+use lifecycle::data_dir::{self, Found};
 use member::intent::Intent;
 use proto::etcdserverpb::Member;
 
@@ -36,7 +36,7 @@ use crate::table::{Action, Invocation, Row, Syntax};
 use cluster::{Arguments, Cluster, NoListing, members_of};
 use local::LocalMember;
 use plan::Step;
-use steps::{Found, Peers};
+use steps::Peers;
 use target::Surroundings;
 
 /// The member has caught up, and is still a learner.
@@ -102,7 +102,7 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
         let why = "these options start a proxy or have --force-new-cluster; correct them first";
         return Err(why.to_owned());
     }
-    let found = local_member.as_user(|| steps::inspect(config))?;
+    let found = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
     let peers = local_member.as_user(|| Peers::new(config))?;
     let surroundings = local_member.as_user(|| Surroundings::survey(config, &found, &peers))?;
     let (cluster, listing) = connect(arguments, config, &surroundings)?;
@@ -318,8 +318,8 @@ impl Work<'_> {
     ) -> Result<(u64, Listing), String> {
         let (local_member, config) = (self.local_member, &self.local_member.config);
         self.check_start(old, listing)?;
-        let reserved = local_member.as_user(|| Reserved::new(config))?;
-        let now = local_member.as_user(|| steps::inspect(config))?;
+        let reserved = local_member.as_user(|| Ok(data_dir::lock(config)?))?;
+        let now = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
         if (now.has_data, now.identity) != (found.has_data, found.identity) {
             return Err("another process has changed the data directory; run this again".into());
         }
@@ -338,7 +338,7 @@ impl Work<'_> {
         }
         // Only now: as long as the cluster counts on this data, a start must find it.
         if found.has_data {
-            for dir in local_member.as_user(|| reserved.set_aside())? {
+            for dir in local_member.as_user(|| Ok(reserved.set_aside()?))? {
                 say!("Moved its data to {}.", dir.display());
             }
         }

@@ -11,12 +11,12 @@
 
 #![warn(unreachable_pub)]
 
-pub mod aside;
 mod backups;
 mod certificates;
 mod checks;
 mod conflicts;
 mod control;
+pub mod data_dir;
 mod dir_monitor;
 mod dry_run_disk;
 mod leadership;

@@ -123,16 +123,11 @@ impl Opener<'_> {
         }
     }
 
-    /// The peer URLs of the other members, by the catalog or else by the configuration.
+    /// The peer URLs of the other members, by the catalog or else by the registration and the options.
     fn other_urls(&self) -> Vec<String> {
         let known = repair::known_members(&*self.disk, &self.params);
         if known.is_empty() {
-            let others = self.config.bootstrap.initial_cluster.iter();
-            let others = others.filter(|(name, _)| **name != self.config.name);
-            return others
-                .flat_map(|(_, urls)| urls)
-                .map(ToString::to_string)
-                .collect();
+            return crate::registration::known_urls(self.config);
         }
         let others = known
             .iter()

@@ -19,7 +19,7 @@ const SUFFIX: &str = ".etcd";
 
 /// Fails if the start would found a cluster although a neighbour of the data directory has a member.
 pub(super) fn check(config: &Config) -> Result<(), String> {
-    crate::recover::refuse_unfinished(config)?;
+    crate::data_dir::refuse_unfinished(config)?;
     let layout = Layout::new(&config.data_dir, None);
     // --auto-restore repeats an interrupted restore.
     if !config.bootstrap.auto.restores && layout.is_half_restored(&OsDisk).unwrap_or(false) {

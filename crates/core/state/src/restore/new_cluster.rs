@@ -4,12 +4,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use storage::catalog::Table;
-use storage::checkpoint::CheckpointJob;
 use storage::fault::{Fault, FaultKind};
 use storage::segments::Revision;
 
 use super::Importer;
-use crate::membership::Member;
 use crate::mvcc::hash::revision_key;
 use crate::mvcc::load::Loader;
 use crate::tables::meta;
@@ -41,20 +39,24 @@ pub fn bump_rows(revision: i64, bump: u64) -> Result<Vec<(&'static str, Bytes, B
     ])
 }
 
-impl State {
-    /// Returns the checkpoint after which this state's directory is as [`Importer::start_new_cluster`] makes it,
-    /// but without alarms. A `bump` above 0 is added to the revision, and all before that is compacted.
+impl Importer {
+    /// Adds the [`bump_rows`], after all other rows.
     ///
     /// # Errors
     /// The bump is too large.
-    pub fn start_new_cluster(
-        self,
-        members: &[Member],
-        term: u64,
-        bump: u64,
-    ) -> Result<CheckpointJob, Fault> {
+    pub fn bump(&mut self, revision: i64, bump: u64) -> Result<(), Fault> {
+        for (bucket, key, value) in bump_rows(revision, bump)? {
+            self.take(bucket, &key, value)?;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Returns this state's rows without the alarms, for [`Importer::start_new_cluster`].
+    #[must_use]
+    pub fn into_importer(self) -> Importer {
         assert!(self.fault.is_none(), "an entry may be applied in part");
-        assert!(!members.is_empty(), "a cluster has a member");
         let mut rows = (*self.tables.rows()).clone();
         rows.retain(|(table, _), _| *table != Table::Alarm);
         let _ = self.leases.as_view().rows(|key, value| {
@@ -74,11 +76,7 @@ impl State {
             v2_before: v2::View::default(),
             v2_applied: Some(self.applied),
         };
-        for (bucket, key, value) in bump_rows(self.store.revision, bump)? {
-            importer.take(bucket, &key, value)?;
-        }
         importer.set_v2(&self.v2);
-        importer.start_new_cluster(members, term)?;
-        Ok(importer.finish()?.1)
+        importer
     }
 }

@@ -1,12 +1,11 @@
 //! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/backup.md` is the manual.
 
-pub(crate) mod bump;
 mod changes;
 mod copies;
 mod list;
 mod new_cluster;
-pub(crate) mod restore;
-mod scratch;
+mod restore;
+pub(crate) mod scratch;
 mod snapshot;
 pub(crate) mod source;
 pub(crate) mod times;
@@ -78,7 +77,7 @@ fn source_flags() -> Vec<Arg> {
     ]
 }
 
-fn point_flags() -> Vec<Arg> {
+pub(crate) fn point_flags() -> Vec<Arg> {
     vec![
         text(
             "at",
@@ -101,7 +100,7 @@ fn point_flags() -> Vec<Arg> {
 }
 
 /// Reports each single-valued flag that has several different values.
-fn check_repeated_flags(line: &CommandLine) -> Result<(), CommandError> {
+pub(crate) fn check_repeated_flags(line: &CommandLine) -> Result<(), CommandError> {
     let flags = line.command().get_arguments();
     for flag in flags.filter(|flag| !matches!(flag.get_action(), ArgAction::Append)) {
         let name = flag.get_id().as_str();

@@ -8,22 +8,19 @@ use backup::{Plan, TargetPoint};
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch, text, unsigned};
 use cli::{CommandError, say};
+use cluster::restore::{BUMP_MAX, Kind, Request};
 use ctl::initial_cluster;
-use ctl::restore::{BOOTSTRAP_TERM, fill_log, refuse_used};
+use ctl::restore::refuse_used;
 use state::membership::{Member, id_to_hex};
 use storage::datadir::{DataDir, Layout, Permissions, State};
 use storage::disk::OsDisk;
-use storage::wal::{self, Identity};
 
-use super::bump::Bump;
-use super::new_cluster::{NewCluster, flags};
+use super::new_cluster::{flags, refuse_late, say_bump};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::table::{Action, Connection, Row};
 
 const PEER_URL: &str = "http://localhost:2380";
-/// Leaves room for more restores, and for all writes.
-pub(crate) const BUMP_MAX: u64 = 1 << 50;
 
 pub(super) const ROW: Row = Row {
     name: "restore",
@@ -159,20 +156,18 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let mut source = Source::open_for(given, restore_target)?;
     source.allows_unverified = given.is_on("allow-unverified");
     let plan = source.plan(restore_target)?;
-    let bump = match is_given(given, "bump-revision") {
-        true => Bump::Exactly(bump),
-        false => Bump::Beyond(source.inventory.revision_max(), bump),
+    let request = Request {
+        kind: Kind::Backup,
+        members,
+        member_id: own,
+        bump: source::requested_bump(given),
+        nonce: 0,
     };
     let tried = backup::try_key(&source.archive, &plan);
     tried.map_err(|failure| source.explain(&failure))?;
     match (layout, file) {
-        (Some(layout), _) if !is_dry => Ok(create(
-            &source,
-            &plan,
-            layout,
-            &NewCluster { members, own, bump },
-        )?),
-        (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, bump)?),
+        (Some(layout), _) if !is_dry => Ok(create(&source, &plan, layout, &request)?),
+        (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, &request)?),
         _ => {
             let word = if restore_target.target == TargetPoint::Newest {
                 "point:  "
@@ -186,12 +181,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
 }
 
-fn create(
-    source: &Source,
-    plan: &Plan,
-    layout: Layout,
-    new_cluster: &NewCluster,
-) -> Result<(), String> {
+fn create(source: &Source, plan: &Plan, layout: Layout, request: &Request) -> Result<(), String> {
     let dir = layout.data_dir().to_owned();
     let data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn);
     let mut data_dir = data_dir.map_err(|fault| fault.to_string())?;
@@ -201,12 +191,12 @@ fn create(
     for warning in data_dir.warnings() {
         eprintln!("warning: {warning}");
     }
-    let filled = fill(source, plan, &mut data_dir, new_cluster);
+    let filled = fill(source, plan, &mut data_dir, request);
     let (flags, cluster_id) = filled.map_err(|why| match data_dir.abandon() {
         Ok(()) => format!("{why}\nNothing was written to {}.", dir.display()),
         Err(left) => format!("{why}\nand it could not be cleaned up: {left}"),
     })?;
-    advise(&dir, new_cluster, cluster_id, &flags);
+    advise(&dir, request, cluster_id, &flags);
     Ok(())
 }
 
@@ -215,34 +205,31 @@ fn fill(
     source: &Source,
     plan: &Plan,
     data_dir: &mut DataDir,
-    new_cluster: &NewCluster,
+    request: &Request,
 ) -> Result<(String, u64), String> {
-    let NewCluster { members, own, bump } = new_cluster;
     let store = data_dir.begin_restore().map_err(|fault| local(&fault))?;
-    let restored = source.restore(plan, Arc::new(OsDisk), &store, *own as u32)?;
-    let (at, bump) = (restored.at, bump.at(restored.at.revision));
-    new_cluster.refuse_late(&source.inventory, plan.timeline, &restored)?;
+    let restored = source.restore(plan, Arc::new(OsDisk), &store, request.member_id as u32)?;
+    let (at, origin) = (
+        restored.at,
+        restored.origin(&source.inventory, plan.timeline),
+    );
+    refuse_late(request, &source.inventory, plan.timeline, &restored)?;
     if restored.view().members().witness().is_some() {
         eprintln!("warning: {}", ctl::restore::WITNESS_DROPPED);
     }
-    let identity = Identity {
-        cluster_id: new_cluster.cluster_id(plan.timeline, at, bump),
-        member_id: *own,
-    };
-    let created = data_dir.create(identity, wal::Options::default(), |wal, _| {
-        restored.found(members, BOOTSTRAP_TERM, bump)?;
-        fill_log(wal, members)
-    });
-    created.map_err(|fault| local(&fault))?;
-    super::bump::say(at.revision, bump);
-    Ok((flags(plan.timeline, at, bump), identity.cluster_id))
+    let created = restored
+        .into_rows()
+        .and_then(|data| migrate::create_member(data_dir, data, &origin, request));
+    let (new, _) = created.map_err(|fault| local(&fault))?;
+    say_bump(at.revision, new.bump);
+    Ok((flags(plan.timeline, at, new.bump), new.id))
 }
 
-fn advise(dir: &Path, new_cluster: &NewCluster, cluster_id: u64, flags: &str) {
-    let own = new_cluster
+fn advise(dir: &Path, request: &Request, cluster_id: u64, flags: &str) {
+    let own = request
         .members
         .iter()
-        .find(|member| member.id == new_cluster.own);
+        .find(|member| member.id == request.member_id);
     let (own, dir) = (own.expect("it is one of them"), dir.display());
     say!(
         "Restored {dir}: member {} ({}) of the new cluster {}. Start it with this name and directory.",
@@ -250,7 +237,7 @@ fn advise(dir: &Path, new_cluster: &NewCluster, cluster_id: u64, flags: &str) {
         own.peer_urls().join(","),
         id_to_hex(cluster_id)
     );
-    if new_cluster.members.len() > 1 {
+    if request.members.len() > 1 {
         say!("The other members need the same point: restore them with {flags}.");
     }
     if rustix::process::geteuid().is_root() {

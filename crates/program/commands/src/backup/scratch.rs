@@ -10,13 +10,13 @@ use signal_hook::iterator::Signals;
 
 const PREFIX: &str = ".quorate-backup-";
 
-pub(super) struct Scratch {
-    pub(super) dir: PathBuf,
+pub(crate) struct Scratch {
+    pub(crate) dir: PathBuf,
     _lock: File,
 }
 
 impl Scratch {
-    pub(super) fn new(parent: &Path) -> Result<Scratch, String> {
+    pub(crate) fn new(parent: &Path) -> Result<Scratch, String> {
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
@@ -52,7 +52,7 @@ impl Scratch {
     }
 
     /// In `$TMPDIR`, or else in `/var/tmp`: `/tmp` is often memory.
-    pub(super) fn temporary() -> Result<Scratch, String> {
+    pub(crate) fn temporary() -> Result<Scratch, String> {
         match std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()) {
             Some(dir) => Scratch::new(Path::new(&dir)),
             None => {

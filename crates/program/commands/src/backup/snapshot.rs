@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use backup::Plan;
 use cli::{Progress, say};
+use cluster::restore::Request;
 use ctl::backend::{self, Visit};
 use sha2::{Digest as _, Sha256};
 use state::ReadView;
@@ -15,7 +16,6 @@ use storage::bolt::Planner;
 use storage::disk::{OsDiskUnsynced, parent_of};
 use storage::fault::Fault;
 
-use super::bump::Bump;
 use super::scratch::Scratch;
 use super::source::{Source, local, share};
 
@@ -29,10 +29,16 @@ pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
     }
 }
 
-pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Result<(), String> {
+pub(super) fn write(
+    source: &Source,
+    plan: &Plan,
+    file: &Path,
+    request: &Request,
+) -> Result<(), String> {
     let scratch = Scratch::new(parent_of(file))?;
     let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
-    let (new, bump) = (scratch.dir.join("snapshot"), bump.at(restored.at.revision));
+    let new = scratch.dir.join("snapshot");
+    let bump = request.bump(&restored.origin(&source.inventory, plan.timeline));
     write_rows(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
     refuse_used(file)?;
     let finish = || {
@@ -47,7 +53,7 @@ pub(super) fn write(source: &Source, plan: &Plan, file: &Path, bump: Bump) -> Re
         File::open(parent_of(file))?.sync_all()
     };
     finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
-    super::bump::say(restored.at.revision, bump);
+    super::new_cluster::say_bump(restored.at.revision, bump);
     say!(
         "Wrote {}. Use `etcdutl snapshot restore` to create a data directory from it.",
         file.display()

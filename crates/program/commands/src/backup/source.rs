@@ -32,7 +32,7 @@ pub(crate) struct Source {
     pub(super) copies: Vec<(Archive, Result<Inventory, String>)>,
     has_identity: bool,
     /// See the flag `--allow-unverified`.
-    pub(super) allows_unverified: bool,
+    pub(crate) allows_unverified: bool,
 }
 
 pub(crate) fn is_given(given: &ArgMatches, flag: &str) -> bool {
@@ -50,9 +50,22 @@ fn repeated<'g>(given: &'g ArgMatches, flag: &str) -> impl Iterator<Item = &'g S
     given.get_many(flag).into_iter().flatten()
 }
 
+/// The options of the member in `--dir`, if the command has that flag. They replace the variables.
+fn member_config(given: &ArgMatches) -> Option<config::Config> {
+    let dir = given.try_get_one::<String>("dir").ok()??;
+    let conf = Path::new(dir).join("etcd.conf");
+    crate::setup::read_config(&conf, &config::Env::without_variables()).ok()
+}
+
+pub(crate) fn requested_bump(given: &ArgMatches) -> Option<u64> {
+    is_given(given, "bump-revision").then(|| given.unsigned("bump-revision"))
+}
+
 pub(super) fn urls(given: &ArgMatches) -> Vec<String> {
     let mut urls: Vec<String> = repeated(given, "from").cloned().collect();
-    urls.extend(variable("ETCD_BACKUP_URL").filter(|_| urls.is_empty()));
+    let configured = member_config(given).map(|config| config.backups.url);
+    let default = configured.or_else(|| variable("ETCD_BACKUP_URL"));
+    urls.extend(default.filter(|url| urls.is_empty() && !url.is_empty()));
     urls
 }
 
@@ -62,7 +75,7 @@ pub(crate) fn timeline(given: &ArgMatches) -> Option<u32> {
 }
 
 /// The point that the flags name.
-pub(super) fn restore_target(given: &ArgMatches) -> Result<RestoreTarget, CommandError> {
+pub(crate) fn restore_target(given: &ArgMatches) -> Result<RestoreTarget, CommandError> {
     let named = ["at", "revision", "index"].map(|flag| is_given(given, flag));
     let target = match named {
         [false, false, false] => TargetPoint::Newest,
@@ -189,11 +202,19 @@ impl Source {
             true => given.is_on("use-metadata"),
             false => variable("ETCD_BACKUP_USE_METADATA").and_then(go::read_bool) == Some(true),
         };
-        let access = Access {
+        let mut access = Access {
             variables: config::Env::of_this_process().env,
             file: file.map(Into::into),
             uses_metadata,
         };
+        if let Some(own) = member_config(given).map(|config| config.backups) {
+            access
+                .variables
+                .retain(|(name, _)| own.variables.iter().all(|(set, _)| set != name));
+            access.variables.extend(own.variables);
+            access.file = access.file.or(own.credentials_file);
+            access.uses_metadata |= own.uses_metadata && !is_given(given, "use-metadata");
+        }
         let has_identity = !identities.is_empty();
         let archive = Archive::reader(copies, &access, identities)?;
         let listing = archive.listing(scope)?;
@@ -252,7 +273,7 @@ impl Source {
     }
 
     /// Plans the way to a point, and prints it.
-    pub(super) fn plan(&self, restore_target: RestoreTarget) -> Result<Plan, CommandError> {
+    pub(crate) fn plan(&self, restore_target: RestoreTarget) -> Result<Plan, CommandError> {
         let plan = backup::plan(&self.inventory, restore_target).map_err(|why| match why {
             Refusal::Outside(..) if self.inventory.timelines.len() > 1 => {
                 why.text(&show)

@@ -13,7 +13,6 @@ use backup::{Inventory, Point, RestoreTarget, Restored, Store as _, TargetPoint}
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, harmless, say};
-use ctl::session::Session;
 use proto::error;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
@@ -75,6 +74,7 @@ for confirmation. It skips any key that changes in the meantime.
 
 fn flags() -> Vec<Arg> {
     let own = [
+        crate::admin::dir_flag(),
         switch(
             "only-deleted",
             "restore deleted keys, and change no existing key",
@@ -107,7 +107,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
-    let session = Session::new(given)?.without_send_limit();
+    let session = crate::admin::session(given)?.without_send_limit();
     let channel = runtime.block_on(session.channel())?;
     let cluster = Cluster { session, channel };
     let (header, revision) = runtime.block_on(probe(&cluster, given, restore_target, &range))?;

@@ -2,9 +2,9 @@
 
 use archive::{Access, Archive, Identity, Location};
 use backup::{History, Inventory, Plan, Point, Refusal, RestoreTarget, TargetPoint, Timeline};
+use cluster::Position;
+use cluster::recover::Facts;
 use config::Config;
-use lifecycle::recover::Position;
-use lifecycle::recover::plan::Facts;
 
 use crate::backup::source::Source;
 use crate::backup::times::show;
@@ -13,6 +13,8 @@ pub(super) struct Backups {
     pub(super) source: Source,
     /// `None`: the repository has no timeline of this cluster.
     pub(super) timeline: Option<Timeline>,
+    /// The operator's point, in that timeline.
+    pub(super) point: RestoreTarget,
 }
 
 /// The repository in the member's options.
@@ -44,19 +46,26 @@ fn unreadable(why: String) -> String {
 }
 
 impl Backups {
-    /// `number` is the value of `--timeline`.
     pub(super) fn list(
         repository: &Repository,
         facts: &Facts,
-        number: Option<u32>,
+        mut point: RestoreTarget,
     ) -> Result<Backups, String> {
         let source = Source::list(repository.archive.clone(), repository.has_identity);
         let source = source.map_err(unreadable)?;
-        let timeline = match number {
+        let mut timeline = match point.timeline {
             Some(number) => Some(numbered(&source.inventory, number, facts)?),
             None => current(&source.inventory, facts.cluster_id())?,
         };
-        Ok(Backups { source, timeline })
+        if facts.rewinds && point.timeline.is_none() {
+            timeline = Some(containing(&source.inventory, point, facts)?);
+        }
+        point.timeline = timeline.map(|timeline| timeline.number);
+        Ok(Backups {
+            source,
+            timeline,
+            point,
+        })
     }
 
     pub(super) fn history(&self) -> Option<&History> {
@@ -73,20 +82,41 @@ impl Backups {
         Some(Position { term, index })
     }
 
-    /// Plans the restore of [`Backups::newest`], and checks that it can be decrypted.
+    /// Plans the restore of the point, or else of [`Backups::newest`], and checks that it can be decrypted.
     pub(super) fn plan(&self) -> Result<Plan, String> {
-        let restore_target = RestoreTarget {
-            target: self
-                .newest()
-                .map_or(TargetPoint::Newest, |end| TargetPoint::Index(end.index)),
-            timeline: self.timeline.map(|timeline| timeline.number),
-            occurrence: None,
-        };
+        let mut restore_target = self.point;
+        if let (TargetPoint::Newest, Some(end)) = (self.point.target, self.newest()) {
+            restore_target.target = TargetPoint::Index(end.index);
+        }
         let plan =
             backup::plan(&self.source.inventory, restore_target).map_err(|why| why.text(&show))?;
         backup::try_key(&self.source.archive, &plan).map_err(|why| self.source.explain(&why))?;
         Ok(plan)
     }
+}
+
+/// Whether the timeline is that of this cluster or of an ancestor, and not that of a drill.
+fn is_in_history(timeline: Timeline, facts: &Facts) -> bool {
+    let ancestors = facts.ancestry().replaced;
+    facts
+        .cluster_id()
+        .is_none_or(|id| timeline.is_related_to(id))
+        || ancestors
+            .iter()
+            .any(|fork| timeline.is_related_to(fork.cluster_id))
+}
+
+/// The timeline in this cluster's history that has the point.
+fn containing(
+    inventory: &Inventory,
+    point: RestoreTarget,
+    facts: &Facts,
+) -> Result<Timeline, String> {
+    let mut own = inventory.clone();
+    own.timelines
+        .retain(|timeline, _| is_in_history(*timeline, facts));
+    let plan = backup::plan(&own, point).map_err(|why| why.text(&show))?;
+    Ok(plan.timeline)
 }
 
 fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Timeline, String> {
@@ -95,8 +125,9 @@ fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Timelin
         .keys()
         .find(|timeline| timeline.number == number);
     let timeline = *timeline.ok_or_else(|| Refusal::NoTimeline(number).text(&show))?;
+    let is_allowed = facts.ignores_local || facts.rewinds && is_in_history(timeline, facts);
     match facts.cluster_id() {
-        Some(own) if own != timeline.cluster_id && !facts.ignores_local => Err(format!(
+        Some(own) if own != timeline.cluster_id && !is_allowed => Err(format!(
             "timeline {number} belongs to cluster {:x}, not to {own:x}. To restore it anyway, add \
              --from-backup",
             timeline.cluster_id

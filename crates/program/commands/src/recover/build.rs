@@ -1,130 +1,187 @@
 //! Creates the only member of the recovered cluster, from the local data or from the backups.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use backup::{Inventory, Timeline};
-use cli::flags::Given as _;
+use backup::{Inventory, Restored, Timeline};
 use cli::{harmless, say};
-use ctl::restore::{BOOTSTRAP_TERM, fill_log};
-use lifecycle::recover::plan::{self, Choice, Facts};
+use cluster::recover::{self, Choice, Facts};
+use cluster::restore::{Kind, Origin, Request};
+use lifecycle::recover::WitnessCheck;
+use member::peer::client::survey::urls_of;
 use state::membership::Member;
 use storage::datadir::{DataDir, Layout};
-use storage::disk::{Disk, OsDisk};
+use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
-use storage::wal::{self, Identity};
 
+use super::backups::Backups;
 use super::{Assessment, Recovery, report};
-use crate::backup::bump::Bump;
-use crate::backup::source::is_given;
+use crate::backup::scratch::Scratch;
+use crate::backup::source::requested_bump;
+use crate::rejoin::texts;
 
-/// Fills `new`. Returns the other members of the old cluster.
+/// The cluster that a recovery has replaced.
+pub(super) struct Former {
+    /// Without this member.
+    pub(super) members: Vec<Member>,
+    /// See [`Origin::is_in_place`].
+    pub(super) is_in_place: bool,
+}
+
+/// Fills `new`. `witness` is the one that the local data names.
 pub(super) fn member(
     recovery: &Recovery<'_>,
     assessment: &Assessment,
+    witness: Option<&WitnessCheck>,
     old: &Layout,
     new: &mut DataDir,
-) -> Result<Vec<Member>, String> {
+) -> Result<Former, String> {
     let Assessment {
         facts,
         backups,
         choice,
     } = assessment;
     let (config, disk): (_, Arc<dyn Disk>) = (&recovery.local_member.config, Arc::new(OsDisk));
-    let id = (facts.local.stored()).map_or_else(random, |stored| stored.identity.member_id);
+    let id = (facts.local.stored()).map_or_else(random, |stored| stored.process.member_id);
     let listed = facts.members.iter().find(|member| member.id == id);
-    let own = [Member {
+    let own = Member {
         id,
         name: config.name.clone(),
         peer_urls: match listed {
             Some(listed) if !config.names_peer_urls() => listed.peer_urls.clone(),
-            _ => Some(facts.own_urls.clone()),
+            _ => Some(texts(&config.urls.advertise_peer)),
         },
         ..Member::default()
-    }];
-    let none = Inventory::default();
-    let inventory = backups
-        .as_ref()
-        .map_or(&none, |backups| &backups.source.inventory);
-    let bump = match recovery.given.unsigned("bump-revision") {
-        exact if is_given(recovery.given, "bump-revision") => Bump::Exactly(exact),
-        step => Bump::Beyond(inventory.revision_max(), step),
     };
-    // A sole member at revision 1 counts as wiped, and stops when a former member calls.
-    let bump = |revision| bump.at(revision).max(u64::from(revision <= 1));
+    let request = Request {
+        kind: Kind::Recover,
+        members: vec![own],
+        member_id: id,
+        bump: requested_bump(recovery.given),
+        nonce: random(),
+    };
 
     let store = new.begin_restore().map_err(explain)?;
-    let mut former;
-    let mut witness = None;
-    if let (Choice::Backup, Some(backups)) = (choice, backups) {
+    let (mut facts, mut other_witness) = (facts.clone(), None);
+    let (data, (revision, mut members)) = if let (Choice::Backup, Some(backups)) = (choice, backups)
+    {
         let restored = (backups.source).restore(&backups.plan()?, disk, &store, id as u32)?;
-        // The backup may list members that neither the options nor the directory know.
-        former = restored.view().members().list();
-        let facts = Facts {
-            positions: recovery.peers.positions(config, &former)?,
-            members: former.clone(),
-            ..facts.clone()
-        };
-        let chosen = plan::choose(&facts, backups.position());
-        chosen.map_err(|why| report::refusal(recovery.local_member, &facts, &why))?;
-        // The caller handles the witness that the local data names.
-        let known = facts.local.stored().and_then(|own| own.witness.as_ref());
-        if let Some(found) = restored.view().members().witness()
-            && Some(found) != known
-        {
-            witness = recovery.check_witness(found, id, &facts)?;
-        }
-        if let Some(check) = &witness {
-            say!("{}", harmless(&check.losses(restored.at.index)));
-        }
-        let bump = bump(restored.at.revision);
-        restored
-            .found(&own, BOOTSTRAP_TERM, bump)
-            .map_err(explain)?;
+        other_witness = check_backup(recovery, &mut facts, backups, &restored, id)?;
+        let revision = restored.at.revision;
+        let members = facts.lists().next().unwrap_or_default().to_vec();
+        (restored.into_rows().map_err(explain)?, (revision, members))
     } else {
-        former = migrate::start_new_cluster(&disk, old, &store, &own[0], BOOTSTRAP_TERM, bump)
-            .map_err(explain)?;
+        migrate::load_directory(&disk, old, &store, |view| {
+            (view.revision(), view.members().list())
+        })
+        .map_err(explain)?
+    };
+    let is_in_place = recovery.is_in_place(&facts);
+    let urls = urls_of(facts.lists().flatten().chain(&members));
+    let origin = Origin {
+        revision,
+        is_in_place,
+        peer_urls: BTreeSet::from_iter(urls).into_iter().collect(),
+        ..origin(&facts, backups.as_ref())
+    };
+    migrate::create_member(new, data, &origin, &request).map_err(explain)?;
+    // Last, so that a failed build leaves the old cluster its witness.
+    for check in other_witness.iter().chain(witness) {
+        recovery.retire_witness(check, &facts)?;
     }
-    let timeline = backups.as_ref().and_then(|backups| backups.timeline);
-    let identity = Identity {
-        cluster_id: cluster_id(inventory, timeline, facts.cluster_id().unwrap_or_default())?,
-        member_id: id,
-    };
-    let created = new.create(identity, wal::Options::default(), |wal, _| {
-        fill_log(wal, &own)
-    });
-    created.map_err(explain)?;
-    witness.map_or(Ok(()), |check| recovery.retire_witness(&check))?;
-    former.retain(|member| member.id != id);
-    Ok(former)
-}
-
-/// An unused ID that lets the new cluster continue in the backup repository of the cluster `old`.
-fn cluster_id(inventory: &Inventory, timeline: Option<Timeline>, old: u64) -> Result<u64, String> {
-    let ancestor = || {
-        inventory
-            .timelines
-            .keys()
-            .copied()
-            .rfind(|timeline| timeline.is_related_to(old))
-    };
-    let timeline = timeline.or_else(ancestor).unwrap_or(Timeline {
-        number: 1,
-        cluster_id: old,
-    });
-    let start = random() as u8;
-    let mut ids = (0..=u8::MAX).map(|nonce| timeline.successor(start.wrapping_add(nonce)));
-    ids.find(|id| {
-        *id != old
-            && inventory
-                .timelines
-                .keys()
-                .all(|timeline| timeline.cluster_id != *id)
+    members.retain(|member| member.id != id);
+    Ok(Former {
+        members,
+        is_in_place,
     })
-    .ok_or_else(|| "this timeline was recovered too often; use `quorate backup restore`".into())
 }
 
-fn random() -> u64 {
+/// Makes the checks of [`member`] in a dry run, if only the backup can name the other members.
+pub(super) fn rehearse(recovery: &Recovery<'_>, assessment: &Assessment) -> Result<(), String> {
+    let mut facts = assessment.facts.clone();
+    let (false, Some(backups)) = (facts.knows_members(), &assessment.backups) else {
+        return Ok(());
+    };
+    let Ok(scratch) = Scratch::temporary() else {
+        say!(
+            "The members that the backup lists were not checked; set TMPDIR to a writable directory."
+        );
+        return Ok(());
+    };
+    let restored =
+        (backups.source).restore(&backups.plan()?, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
+    check_backup(recovery, &mut facts, backups, &restored, 0).map(drop)
+}
+
+/// The backup may have members and a witness that neither the options nor the directory know.
+fn check_backup(
+    recovery: &Recovery<'_>,
+    facts: &mut Facts,
+    backups: &Backups,
+    restored: &Restored,
+    id: u64,
+) -> Result<Option<WitnessCheck>, String> {
+    let (view, knew_members) = (restored.view(), facts.knows_members());
+    let listed = view.members().list();
+    let config = &recovery.local_member.config;
+    facts.positions = recovery
+        .peers
+        .positions(config, &[&listed[..], &facts.members].concat())?;
+    // The list at an earlier point may be outdated.
+    if !facts.rewinds || facts.local.members().is_empty() {
+        facts.members = listed;
+    }
+    recover::choose(facts, backups.position())
+        .map_err(|why| report::refusal(recovery.local_member, facts, &why))?;
+    if !knew_members && !recovery.is_in_place(facts) {
+        report::elsewhere();
+    }
+    let known = facts.local.stored().and_then(|own| own.witness.as_ref());
+    let Some(found) = view
+        .members()
+        .witness()
+        .filter(|found| Some(*found) != known)
+    else {
+        return Ok(None);
+    };
+    let check = recovery.check_witness(facts, found, id)?;
+    if let Some(check) = &check {
+        say!("{}", harmless(&check.losses(restored.at.index)));
+    }
+    Ok(check)
+}
+
+/// The old cluster, and the timeline that lets the new one continue in its backup repository.
+fn origin(facts: &Facts, backups: Option<&Backups>) -> Origin {
+    let none = Inventory::default();
+    let inventory = backups.map_or(&none, |backups| &backups.source.inventory);
+    let timelines = || inventory.timelines.keys().copied();
+    let old = facts.cluster_id().unwrap_or_default();
+    let source = backups.and_then(|backups| backups.timeline);
+    // An earlier point may be in an ancestor's timeline, but it is the current one that must end.
+    let timeline = timelines()
+        .rfind(|timeline| facts.rewinds && timeline.cluster_id == old)
+        .max(source)
+        .or_else(|| timelines().rfind(|timeline| timeline.is_related_to(old)))
+        .unwrap_or(Timeline {
+            number: 1,
+            cluster_id: old,
+        });
+    let mut cluster_ids = Vec::from_iter(facts.cluster_id());
+    cluster_ids.extend(source.map(|timeline| timeline.cluster_id));
+    cluster_ids.dedup();
+    Origin {
+        id_prefix: timeline.id_prefix(),
+        revision_max: inventory.revision_max(),
+        used_ids: timelines().map(|timeline| timeline.cluster_id).collect(),
+        cluster_ids,
+        ancestry: facts.ancestry(),
+        ..Origin::default()
+    }
+}
+
+pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(0).max(1)
 }
 

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use backup::TargetPoint;
 use cli::{harmless, say};
 use cluster::PeerStatus;
+use cluster::recover::{Choice, Facts, Local, Refusal};
 use config::Config;
-use lifecycle::recover::plan::{Choice, Facts, Refusal};
-use lifecycle::recover::{Local, WitnessCheck};
+use lifecycle::recover::WitnessCheck;
 use state::membership::Member;
 
 use super::Assessment;
 use super::backups::Backups;
+use super::build::Former;
 use crate::backup::times::show;
 use crate::rejoin::local::LocalMember;
 use crate::rejoin::{dialable, texts};
@@ -34,7 +36,7 @@ fn label(facts: &Facts, url: &String) -> String {
 pub(super) fn members(config: &Config, facts: &Facts) {
     let state = match &facts.local {
         Local::Empty => "no data".to_owned(),
-        Local::Unusable(why) => format!("unusable data: {why}"),
+        Local::Unusable(why) | Local::Fenced(_, why) => format!("unusable data: {}", harmless(why)),
         Local::Member(stored) => format!("log ends at {}", stored.last),
     };
     say!(
@@ -87,6 +89,7 @@ pub(super) fn plan(
     assessment: &Assessment,
     witness: Option<&WitnessCheck>,
     bumps: bool,
+    is_in_place: bool,
 ) {
     let Assessment {
         facts,
@@ -114,7 +117,10 @@ pub(super) fn plan(
     if bumps {
         say!("  Raise the revision and compact the history, so that clients refresh their caches.");
     }
-    if witness.is_some() {
+    if facts.knows_members() && !is_in_place {
+        elsewhere();
+    }
+    if witness.is_some() && is_in_place {
         say!("  Retire the witness, so that the other member cannot continue alone.");
     }
     if facts.local != Local::Empty {
@@ -125,6 +131,9 @@ pub(super) fn plan(
     }
 
     say!("\nWhat may be lost:");
+    if let Some(backups) = backups.filter(|_| facts.rewinds) {
+        return losses_after_point(facts, backups);
+    }
     let point = backups.and_then(Backups::newest).unwrap_or_default();
     let end = used.map_or(point.index, |stored| stored.last.index);
     match used {
@@ -164,10 +173,50 @@ pub(super) fn plan(
     );
 }
 
+pub(super) fn elsewhere() {
+    say!(
+        "  Leave the old cluster its witness and its backups, because this may be a drill. If the \
+         member only has a new address, add --moved."
+    );
+}
+
+fn losses_after_point(facts: &Facts, backups: &Backups) {
+    let point = match backups.point.target {
+        TargetPoint::Time(time) => show(time),
+        TargetPoint::Revision(revision) => format!("revision {revision}"),
+        TargetPoint::Index(index) => format!("index {index}"),
+        TargetPoint::Newest => "the last backup".to_owned(),
+    };
+    say!("  All writes after {point}, including changes to users and leases.");
+    if facts.check_quorum_is_lost().is_err() {
+        say!(
+            "  The cluster is running. Writes that it accepts until this member starts are lost too."
+        );
+    }
+    for (url, reply) in facts.survivors() {
+        if reply.process().incarnation == 0 {
+            say!(
+                "  {} runs etcd or an earlier release, and keeps serving until you stop it.",
+                label(facts, url)
+            );
+        }
+    }
+    say!("Members that cannot reach this one keep serving until you stop them.\n");
+}
+
 pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) -> String {
     const ANYWAY: &str = "To replace the cluster anyway, stop the other members first";
     let dir = local_member.config.data_dir.display();
     match why {
+        Refusal::Copy(url) => format!(
+            "this member is running at {}, so {dir} is a copy or the wrong directory. For a drill, \
+             use `quorate backup restore`. To recover here, stop the original first",
+            harmless(url)
+        ),
+        Refusal::NotInPlace => format!(
+            "a quorum is alive, and this machine does not have the address of a member. Run this on \
+             a member's host. For a drill, use `quorate backup restore`. {ANYWAY}"
+        ),
         Refusal::QuorumAlive => format!(
             "a quorum is alive: a majority of the voters is running. Check it with `quorate \
              status`. If only this member is broken, run `quorate rejoin`. {ANYWAY}"
@@ -237,7 +286,12 @@ pub(super) fn steps_in_a_pod(state: Option<String>) {
     }
 }
 
-pub(super) fn next_steps(local_member: &LocalMember, former: &[Member], uses_dir: bool) {
+pub(super) fn next_steps(
+    local_member: &LocalMember,
+    former: &Former,
+    uses_dir: bool,
+    rewinds: bool,
+) {
     let config = &local_member.config;
     if config.bootstrap.auto.is_enabled {
         say!(
@@ -247,13 +301,26 @@ pub(super) fn next_steps(local_member: &LocalMember, former: &[Member], uses_dir
         return;
     }
     let own_urls = texts(&config.urls.advertise_peer);
-    let command = rejoin_command(&dialable(&texts(&config.urls.advertise_client), &own_urls));
-    let others = former.iter().filter(|member| member.name != config.name);
+    // `join` takes no endpoints, and finds this member at its listed address.
+    let joins = rewinds && former.is_in_place && config.managed_dir.is_some();
+    let command = match joins {
+        true => "quorate join --set-aside".to_owned(),
+        false => rejoin_command(&dialable(&texts(&config.urls.advertise_client), &own_urls)),
+    };
+    let others = former
+        .members
+        .iter()
+        .filter(|member| member.name != config.name);
     let mut names: BTreeSet<_> = others.map(name).collect();
     if names.is_empty() {
         names.insert("each other member".into());
     }
-    say!("\nNext, stop all other members. Then add them again, one at a time:");
+    match rewinds && former.is_in_place {
+        true => {
+            say!("\nThe other members stop once this one runs. Then add them again, one at a time:")
+        }
+        false => say!("\nNext, stop all other members. Then add them again, one at a time:"),
+    }
     for name in names {
         say!("  on {name}: {command}");
     }
@@ -262,8 +329,10 @@ pub(super) fn next_steps(local_member: &LocalMember, former: &[Member], uses_dir
         () if !local_member.has_service() => say!("Add that member's flags or configuration file."),
         () => {}
     }
-    say!("Start each member when its command says so.");
+    if !joins {
+        say!("Start each member when its command says so.");
+    }
     if config.managed_dir.is_none() {
-        say!("The first one needs the command twice.");
+        say!("With authentication, the first one needs the command twice.");
     }
 }

@@ -6,7 +6,7 @@ use config::Config;
 use ctl::quorum::Listing;
 use proto::etcdserverpb::Member;
 
-use super::steps::Found;
+use lifecycle::data_dir::Found;
 
 /// Where a run begins.
 #[derive(Debug, PartialEq, Eq)]

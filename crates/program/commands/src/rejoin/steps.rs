@@ -1,71 +1,19 @@
 //! The steps of `quorate rejoin` that need the member's directories or its certificates.
-//!
-//! Start with [`inspect`].
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use cluster::Survey;
 use config::{Config, Report};
-use lifecycle::DryRunDisk;
-use lifecycle::aside::ASIDE;
 use lifecycle::registration::known_urls;
 use member::cluster::bootstrap::old_etcd_among;
 use member::peer::client::PeerClient;
 use member::peer::client::survey::{Query, urls_of};
 use member::peer::dial;
 use state::membership::Member;
-use storage::datadir::{DataDir, Layout, Permissions, State};
-use storage::disk::{Disk as _, OsDisk};
-use storage::etcd;
-use storage::fault::FaultKind;
-use storage::wal::Identity;
-use storage::wal::Wal;
+use storage::datadir::Layout;
+use storage::datadir::swap::ASIDE;
 use transport::tls::Setup;
-
-/// The content of a member's directories.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Found {
-    /// Whether a process holds them.
-    pub(crate) is_in_use: bool,
-    /// Whether there is anything that keeps a new member from being created.
-    pub(crate) has_data: bool,
-    /// The owner of the log, if that can be read.
-    pub(crate) identity: Option<Identity>,
-}
-
-fn layout(config: &Config) -> Layout {
-    Layout::new(&config.data_dir, config.wal_dir.clone())
-}
-
-/// Looks into the directories, and changes nothing.
-///
-/// # Errors
-/// This user can't make or write them.
-pub(crate) fn inspect(config: &Config) -> Result<Found, String> {
-    let (layout, disk) = (layout(config), Arc::new(DryRunDisk::new(&[])));
-    let has_data = match DataDir::acquire(disk.clone(), layout.clone(), Permissions::Warn) {
-        Ok(dir) => dir.state() == State::Member,
-        Err(fault) if matches!(fault.kind(), FaultKind::Permission | FaultKind::ReadOnly) => {
-            return Err(fault.to_string());
-        }
-        Err(_) => true,
-    };
-    let mut is_in_use = disk.is_in_use();
-    let mut identity = Wal::identity_of(&OsDisk, &layout.wal_dir()).ok();
-    if layout.is_etcds(&OsDisk).unwrap_or(false) {
-        let _ = disk.lock(&etcd::backend_path(&layout.etcds_dir()));
-        is_in_use |= disk.is_in_use();
-        let log = etcd::log::Log::read(&OsDisk, &layout.wal_dir());
-        identity = log.ok().flatten().map(|log| log.identity);
-    }
-    Ok(Found {
-        is_in_use,
-        has_data,
-        identity: identity.filter(|_| has_data),
-    })
-}
 
 /// The reasons why a member with `config` would not start once its directories are empty.
 pub(crate) fn obstacles(config: &Config) -> Vec<String> {
@@ -81,7 +29,7 @@ pub(crate) fn obstacles(config: &Config) -> Vec<String> {
 
 /// Size of the store's files. Those of a snapshot count while they arrive.
 pub(crate) fn store_bytes(config: &Config) -> u64 {
-    let files = std::fs::read_dir(layout(config).store_dir());
+    let files = std::fs::read_dir(Layout::new(&config.data_dir, None).store_dir());
     let files = files.into_iter().flatten().flatten();
     files
         .filter_map(|file| Some(file.metadata().ok()?.len()))

@@ -4,11 +4,11 @@ use cli::say;
 use cluster::identity::{Process, Relation, relate};
 use cluster::{RemoteCluster, Survey};
 use config::Config;
-use lifecycle::recover::Local;
+use lifecycle::data_dir::Found;
 use lifecycle::registration::Registration;
 use member::neighbors::stored_ancestry;
 
-use super::steps::{Found, Peers};
+use super::steps::Peers;
 
 pub(crate) fn discard_flag() -> clap::Arg {
     cli::flags::switch(
@@ -29,7 +29,7 @@ impl Surroundings {
         found: &Found,
         peers: &Peers,
     ) -> Result<Surroundings, String> {
-        let mut members = Local::read(config, found.has_data).members().to_vec();
+        let mut members = found.content(config).members().to_vec();
         let stored = found.identity.map(|stored| Process {
             cluster_id: stored.cluster_id,
             member_id: stored.member_id,

@@ -9,20 +9,20 @@ use cli::flags::Given as _;
 use cli::say;
 use cluster::Voters;
 use config::{Config, Env};
-use lifecycle::aside::Reserved;
+use lifecycle::data_dir;
 use lifecycle::registration::Registration;
 use member::intent::Intent;
 use member::peer::client::survey::urls_of;
 
 use super::{Address, Installation, read_config};
-use crate::rejoin::steps::{self, Peers};
+use crate::rejoin::steps::Peers;
 use crate::rejoin::target::Surroundings;
 use crate::rejoin::texts;
 use crate::unit::systemctl;
 
 /// Surveys the cluster, and refuses on a copy of a running member.
 fn survey(config: &Config) -> Result<Surroundings, String> {
-    let found = steps::inspect(config)?;
+    let found = data_dir::inspect(config)?;
     let surroundings = Surroundings::survey(config, &found, &Peers::new(config)?)?;
     let original = surroundings.survey.clusters().find(|(_, other)| {
         surroundings
@@ -78,7 +78,7 @@ pub(crate) fn set_aside(
     surroundings.check(&target.process(), given.is_on("discard-recovery"))?;
     stop_service(installation)?;
     installation.as_user(|| {
-        let lock = Reserved::new(config)?;
+        let lock = data_dir::lock(config)?;
         Registration::new(surroundings.own.clone(), urls_of(&target.members))
             .store(&installation.dir.0)?;
         Intent::Join
@@ -128,7 +128,7 @@ pub(crate) fn change_address(
     }
     stop_service(installation)?;
     installation.as_user(|| {
-        let _lock = Reserved::new(config)?;
+        let _lock = data_dir::lock(config)?;
         Intent::Move
             .store(&config.data_dir)
             .map_err(|why| why.to_string())

@@ -197,7 +197,7 @@ impl Installation {
 
     pub(crate) fn has_data(&self, config: &Config) -> Result<bool, String> {
         Ok(self
-            .as_user(|| crate::rejoin::steps::inspect(config))?
+            .as_user(|| Ok(lifecycle::data_dir::inspect(config)?))?
             .has_data)
     }
 
@@ -257,7 +257,7 @@ impl Installation {
     }
 
     /// Edits `etcd.conf` and the defaults that were generated for `etcdctl`.
-    pub(super) fn edit(&self, change: &(dyn Fn(&str) -> String + Sync)) -> Result<(), String> {
+    pub(crate) fn edit(&self, change: &(dyn Fn(&str) -> String + Sync)) -> Result<(), String> {
         let edit = |path: &Path| match read(path)? {
             Some(bytes) => Ok(write_file(
                 path,

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cli::CommandError;
-use prost::Message;
-use proto::raftpb;
-use state::membership::{self, ChangeContext, Member};
+use cluster::restore::{Kind, NewCluster, Origin, Request};
+use migrate::OldData;
+use state::membership::{self, Member};
 use state::{Importer, Params, V2Keys, backup};
 use storage::bolt::Reader;
 use storage::catalog::Catalog;
@@ -24,14 +24,10 @@ use storage::datadir::{DataDir, Layout, Permissions};
 use storage::disk::OsDisk;
 use storage::fault::Fault;
 use storage::segments::SegmentsOptions;
-use storage::wal::{self, Batch, Identity, Wal};
 
 use super::etcdutl::Restore;
 use super::initial_cluster;
 use super::snapshot_file::{SnapshotFile, Stop, feed};
-
-/// Term of the entries a cluster is founded with.
-pub const BOOTSTRAP_TERM: u64 = 1;
 
 pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
     let [path] = flags.file.as_slice() else {
@@ -70,19 +66,17 @@ pub(crate) fn run(flags: &Restore) -> Result<(), CommandError> {
         file.check_hash()?;
     }
     let reader = file.reader()?;
-    let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-    let new_cluster = NewCluster {
-        identity: Identity {
-            cluster_id: membership::cluster_id(&ids),
-            member_id: own,
-        },
+    let request = Request {
+        kind: Kind::Snapshot,
         members,
-        bump: flags.bump_revision,
+        member_id: own,
+        bump: Some(flags.bump_revision),
+        nonce: 0,
     };
-    let v2_keys = create(layout.clone(), &new_cluster, &reader)?;
+    let (new_cluster, v2_keys) = create(layout.clone(), &request, &reader)?;
     say_v2(v2_keys, reader.is_own());
-    for member in &new_cluster.members {
-        say_added(member, new_cluster.identity.cluster_id);
+    for member in &request.members {
+        say_added(member, new_cluster.id);
     }
     say("restored snapshot");
     Ok(())
@@ -121,63 +115,41 @@ fn say_added(member: &Member, cluster_id: u64) {
     );
 }
 
-/// The parts of a restored member's initial state that do not come from the snapshot file.
-struct NewCluster {
-    identity: Identity,
-    members: Vec<Member>,
-    /// Number to add to the newest revision; all revisions up to there are then compacted. 0
-    /// changes nothing.
-    bump: u64,
-}
-
 fn create(
     layout: Layout,
-    new_cluster: &NewCluster,
+    request: &Request,
     reader: &Reader,
-) -> Result<V2Keys, CommandError> {
+) -> Result<(NewCluster, V2Keys), CommandError> {
     let mut data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn)?;
     for warning in data_dir.warnings() {
         eprintln!("warn\t{warning}");
     }
-    let mut v2_keys = V2Keys::Absent;
-    let created = data_dir.begin_restore().and_then(|_| {
-        data_dir.create(
-            new_cluster.identity,
-            wal::Options::default(),
-            |wal, store| {
-                v2_keys = fill_store(store, new_cluster, reader)?;
-                fill_log(wal, &new_cluster.members)
-            },
-        )
+    let created = data_dir.begin_restore().and_then(|store| {
+        let (data, origin) = load(&store, request.member_id, reader)?;
+        migrate::create_member(&mut data_dir, data, &origin, request)
     });
-    if let Err(fault) = created {
+    created.map_err(|fault| {
         let cleared = data_dir.abandon();
         let left = cleared.map_or_else(
             |left| format!("\nand it could not be cleaned up: {left}"),
             |()| String::new(),
         );
-        return Err(format!("{fault}{left}").into());
-    }
-    Ok(v2_keys)
+        format!("{fault}{left}").into()
+    })
 }
 
-/// Writes the store and its only checkpoint.
-fn fill_store(store: &Path, new_cluster: &NewCluster, reader: &Reader) -> Result<V2Keys, Fault> {
-    let NewCluster {
-        identity,
-        members,
-        bump,
-    } = new_cluster;
+/// Copies the rows of the file into `store`.
+fn load(store: &Path, member_id: u64, reader: &Reader) -> Result<(OldData, Origin), Fault> {
     let options = SegmentsOptions {
-        salt: identity.member_id as u32,
+        salt: member_id as u32,
         ..SegmentsOptions::default()
     };
     let disk = Arc::new(OsDisk);
     // The catalog must exist before the first segment. A directory with segments and without a
     // catalog counts as corrupt.
-    let (mut catalog, _) = Catalog::open(disk.clone(), store)?;
+    let (catalog, _) = Catalog::open(disk.clone(), store)?;
     let mut importer = Importer::new(Params::default(), disk, store, options)?;
-    let mut newest = 0;
+    let mut origin = Origin::default();
     feed(reader, |bucket, key, value| {
         if bucket == backup::BUCKET {
             return importer.backup_row(key, &value).map_err(Stop);
@@ -189,57 +161,17 @@ fn fill_store(store: &Path, new_cluster: &NewCluster, reader: &Reader) -> Result
             eprintln!("warn\t{WITNESS_DROPPED}");
         }
         if let ("key", Some(main)) = (bucket, key.first_chunk()) {
-            newest = i64::from_be_bytes(*main);
+            origin.revision = i64::from_be_bytes(*main);
+        }
+        if bucket == "members" {
+            origin
+                .member_ids
+                .extend(membership::id_from_hex(&String::from_utf8_lossy(key)));
         }
         importer.row(bucket, key, value).map_err(Stop)
     })
     .map_err(|Stop(fault)| fault)?;
-    for (bucket, key, value) in state::bump_rows(newest, *bump)? {
-        importer.row(bucket, &key, value)?;
-    }
-    let v2_keys = importer.start_new_cluster(members, BOOTSTRAP_TERM)?;
-    let (_, mut job) = importer.finish()?;
-    job.run(&mut catalog)?;
-    Ok(v2_keys)
-}
-
-/// Writes the entries that found a cluster, as committed.
-pub fn fill_log(wal: &mut Wal, members: &[Member]) -> Result<(), Fault> {
-    let entries: Vec<_> = members
-        .iter()
-        .zip(1..)
-        .map(|(member, index)| bootstrap_entry(member, index))
-        .collect();
-    let hard_state = raftpb::HardState {
-        term: Some(BOOTSTRAP_TERM),
-        vote: Some(0),
-        commit: Some(entries.len() as u64),
-    };
-    wal.append(&Batch {
-        hard_state: Some(&hard_state),
-        entries: &entries,
-        sync: true,
-        ..Batch::default()
-    })
-}
-
-fn bootstrap_entry(member: &Member, index: u64) -> raftpb::Entry {
-    let context = ChangeContext {
-        member: member.clone(),
-        is_promote: false,
-    };
-    let change = raftpb::ConfChange {
-        r#type: Some(raftpb::ConfChangeType::ConfChangeAddNode as i32),
-        node_id: Some(member.id),
-        context: Some(context.to_json().into()),
-        ..Default::default()
-    };
-    raftpb::Entry {
-        r#type: Some(raftpb::EntryType::EntryConfChange as i32),
-        term: Some(BOOTSTRAP_TERM),
-        index: Some(index),
-        data: Some(change.encode_to_vec().into()),
-    }
+    Ok(((importer, catalog), origin))
 }
 
 /// Rejects a directory that is in use. It may be new or empty, or hold only the leftovers of a

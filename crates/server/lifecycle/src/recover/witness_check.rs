@@ -5,13 +5,10 @@
 use std::time::{Duration, Instant};
 
 use config::Config;
-use member::cluster::addresses;
 use member::witness_state::{last_release, save_release};
 use replica::witness::{REFRESH_US, Record, Stored};
 use state::membership::Witness;
 use witness::{Error, SILENCE_MAX, Store};
-
-use super::plan::Facts;
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -46,8 +43,6 @@ pub struct WitnessCheck {
     witness: Witness,
     me: u64,
     record: Result<Record, String>,
-    /// The reason to leave the record as it is.
-    kept_because: Option<&'static str>,
 }
 
 impl WitnessCheck {
@@ -56,15 +51,7 @@ impl WitnessCheck {
     /// # Errors
     /// The objection. An unusable store is no error, as it may be the reason to recover.
     pub async fn take(config: &Config, witness: &Witness, me: u64) -> Result<Self, Objection> {
-        let first = read(config, witness).await;
-        let check = WitnessCheck {
-            record: first
-                .map(|(_, stored)| stored.record)
-                .map_err(|why| why.to_string()),
-            witness: witness.clone(),
-            me,
-            kept_because: None,
-        };
+        let check = Self::without_watching(config, witness, me).await;
         let Ok(record) = &check.record else {
             return Ok(check);
         };
@@ -84,29 +71,6 @@ impl WitnessCheck {
     pub fn watch_time(config: &Config) -> Duration {
         let shortest = Duration::from_micros(REFRESH_US) + 2 * POLL;
         shortest.max(SILENCE_MAX * config.waits.percent / 100)
-    }
-
-    /// Makes [`WitnessCheck::retire`] leave the record alone if `recover` may be running on a copy.
-    #[must_use]
-    pub fn sparing_original(mut self, config: &Config, facts: &Facts) -> Self {
-        // A machine without data has no ID, and may replace any member.
-        let is_listed = facts.members.iter().any(|member| member.id == self.me);
-        let mut candidates = facts
-            .members
-            .iter()
-            .filter(|member| !is_listed || member.id == self.me);
-        self.kept_because = match candidates.find(|own| addresses::is_advertised(config, own)) {
-            None => Some("this member does not advertise its listed peer URLs, and may be a copy"),
-            Some(own)
-                if facts
-                    .survivors()
-                    .any(|(url, _)| own.peer_urls().contains(url)) =>
-            {
-                Some("the original of this member responds")
-            }
-            Some(_) => None,
-        };
-        self
     }
 
     /// Compares the current record with the first one.
@@ -164,9 +128,6 @@ impl WitnessCheck {
     /// # Errors
     /// The record has changed since the check.
     pub async fn retire(&self, config: &Config) -> Result<String, Objection> {
-        if let Some(why) = self.kept_because {
-            return Ok(Self::not_retired(&self.witness, why));
-        }
         let mut outcome = match read(config, &self.witness).await {
             Ok((store, stored)) => {
                 self.compare(config, &stored.record)?;
@@ -192,6 +153,35 @@ impl WitnessCheck {
             ),
             Err(why) => Self::not_retired(&self.witness, &why.to_string()),
         })
+    }
+
+    /// Reads the record, and raises no objection.
+    pub async fn without_watching(config: &Config, witness: &Witness, me: u64) -> Self {
+        WitnessCheck {
+            record: read(config, witness)
+                .await
+                .map(|(_, stored)| stored.record)
+                .map_err(|why| why.to_string()),
+            witness: witness.clone(),
+            me,
+        }
+    }
+
+    /// Retires the record even if another member keeps updating it. Returns the outcome.
+    pub async fn retire_now(&self, config: &Config) -> String {
+        const ATTEMPTS: usize = 5;
+        for _ in 0..ATTEMPTS {
+            let now = Self::without_watching(config, &self.witness, self.me).await;
+            if let Ok(outcome) = now.retire(config).await {
+                return outcome;
+            }
+        }
+        self.keep("another process has changed it")
+    }
+
+    /// Leaves the record as it is, and returns the warning.
+    pub fn keep(&self, why: &str) -> String {
+        Self::not_retired(&self.witness, why)
     }
 
     /// The warning for a record that stays as it is.
@@ -252,7 +242,6 @@ mod tests {
             let check = WitnessCheck {
                 witness: Witness { id, url },
                 me: 1,
-                kept_because: None,
                 record: Ok(Record {
                     in_sync,
                     index,

@@ -18,6 +18,7 @@ mod peer_probe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::restore::Kind;
 use cluster::startup::{
     Decision, Directory, Facts, Force, Options, Presence, Question, Refusal, Replies, Stored,
     Waits, decide,
@@ -41,7 +42,7 @@ use storage::wal::Identity;
 use tokio::runtime::Runtime;
 use transport::url::Url;
 
-use super::recover::{Local, Objection, WitnessCheck};
+use super::recover::{Objection, WitnessCheck};
 use super::repair::Opener;
 use super::settings::boot_params;
 use super::{Control, StartError};
@@ -340,13 +341,13 @@ impl Starter<'_> {
             return Ok(());
         };
         if let Some(check) = check {
-            let last = Local::read(self.config, true)
+            let last = crate::data_dir::content(self.config)
                 .stored()
                 .map(|own| own.last.index);
             tracing::warn!("{}", check.losses(last.unwrap_or(booted.committed.0)));
         }
-        let is_in_place = self.is_listed_here(booted, me)?;
-        let outcome = match check.filter(|_| is_in_place) {
+        let retires = Kind::Force.retires_witness(self.is_listed_here(booted, me)?);
+        let outcome = match check.filter(|_| retires) {
             Some(check) => (self.control)
                 .unless_stopped(self.runtime, check.retire(self.config))?
                 .map_err(|why| StartError::Cluster(format!("--force-new-cluster: {why}")))?,

@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("state", &["go", "proto", "storage"]),
     ("cluster", &["state"]),
     ("replica", &["cluster", "proto", "storage", "state"]),
-    ("migrate", &["proto", "storage", "state"]),
+    ("migrate", &["cluster", "proto", "storage", "state"]),
     ("backup", &["cluster", "proto", "storage", "state"]),
     ("archive", &["backup", "contain", "machine", "transport"]),
     ("witness", WITNESS),
@@ -86,6 +86,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "ctl",
         &[
+            "cluster",
             "health",
             "cli",
             "client",

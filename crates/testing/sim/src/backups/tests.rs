@@ -549,7 +549,11 @@ fn a_founded_store_opens_with_the_same_keys() {
         let restored =
             restore(&cluster, restore_target(TargetPoint::Newest), disk.clone()).unwrap();
         let before = restored.view();
-        restored.found(&members, 1, bump).unwrap();
+        let last = restored.at.revision;
+        let (mut rows, mut catalog) = restored.into_rows().unwrap();
+        rows.bump(last, bump).unwrap();
+        rows.start_new_cluster(&members).unwrap();
+        rows.finish().unwrap().1.run(&mut catalog).unwrap();
         let (_, stored) = Catalog::open(disk.clone(), "restored").unwrap();
         let state = State::open(
             Params::default(),

@@ -5,19 +5,14 @@ use std::time::Duration;
 
 use archive::{Archive, Identity as SecretKey};
 use backup::{Failure, Inventory, RestoreContext, RestoreTarget, Scope, TargetPoint};
+use cluster::restore::{Kind, Request};
 use config::Config;
-use replica::boot;
-use replica::lost_log::BOOTSTRAP_TERM;
 use services::OptionError;
 use state::membership::Member;
 use storage::datadir::{DataDir, Permissions, State};
 use storage::fault::{Fault, FaultKind};
-use storage::wal::{self, Identity};
 
 use super::Starter;
-
-/// Added to the highest revision in the backups, because clients may have seen later ones.
-const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// Validates the options of `--auto-restore`, and reads its secret keys.
 pub(crate) fn secret_keys(config: &Config) -> Result<Vec<SecretKey>, OptionError> {
@@ -82,17 +77,19 @@ pub(super) fn restore(
     if dir.state() != State::Fresh {
         return Err("another process has filled the data directory".to_owned());
     }
-    let identity = Identity {
-        cluster_id: plan.timeline.restored_cluster_id(&[own.id]),
+    let request = Request {
+        kind: Kind::Automatic,
         member_id: own.id,
+        members: vec![own],
+        bump: None,
+        nonce: 0,
     };
-    let members = [own];
     let mut fill = || -> Result<(), Failure> {
         let stopped = |why: crate::StartError| Fault::new(FaultKind::Reopen, why.to_string());
         let mut context = RestoreContext {
             disk: Arc::clone(&starter.disk),
             dir: &dir.begin_restore()?,
-            salt: identity.member_id as u32,
+            salt: request.member_id as u32,
             progress: &mut |_| starter.control.check().map_err(stopped),
         };
         let restored = backup::restore(&reader, &plan, &mut context)?;
@@ -103,11 +100,8 @@ pub(super) fn restore(
             );
         }
         let point = restored.at.text(&show_time);
-        let bump = inventory.revision_max().abs_diff(restored.at.revision) + REVISION_BUMP;
-        dir.create(identity, wal::Options::default(), |wal, _| {
-            restored.found(&members, BOOTSTRAP_TERM, bump)?;
-            boot::found(wal, &members)
-        })?;
+        let origin = restored.origin(inventory, plan.timeline);
+        migrate::create_member(&mut dir, restored.into_rows()?, &origin, &request)?;
         tracing::warn!(
             timeline = plan.timeline.number,
             point,

@@ -17,11 +17,12 @@ use member::peer::client::survey::Query;
 use replica::lost_log::PriorMembership;
 use state::membership::{Member, id_to_hex};
 use storage::catalog::Catalog;
+use storage::datadir::swap::Swap;
 use storage::wal::{Identity, Wal};
 
 use super::{Auto, Outcome, Starter, restore};
 use crate::StartError;
-use crate::aside::{self, Reserved};
+use crate::data_dir;
 use crate::registration::{Registration, known_urls};
 use crate::settings::draw;
 use crate::startup::Fence;
@@ -52,7 +53,7 @@ pub(super) struct Rounds<'a> {
     /// The owner of the WAL, if there is one.
     stored: Option<Identity>,
     /// Held while there is no member to open.
-    lock: Option<Reserved>,
+    lock: Option<Swap>,
     begun: Instant,
     log: WaitLog,
     backoff: Backoff,
@@ -239,7 +240,7 @@ impl<'a> Rounds<'a> {
     fn announce(&mut self) -> Result<Option<String>, StartError> {
         let (config, roster) = (self.starter.config, self.auto.roster);
         if self.lock.is_none() {
-            self.lock = Some(Reserved::new(config).map_err(StartError::Data)?);
+            self.lock = Some(data_dir::lock(config)?);
         }
         let refreshed = roster
             .statefulset
@@ -249,7 +250,7 @@ impl<'a> Rounds<'a> {
         self.me.founders = roster.declared().unwrap_or_default().to_vec();
         let has_old_data = self.auto.managed.is_some()
             || self.stored.is_some()
-            || aside::count(config) > 0
+            || data_dir::aside_count(config) > 0
             || Fence::read(config).is_some();
         let caller = self.undeclared_callers().pop_first();
         // That member stops calling when it is recovered, and a restart must not forget it.
@@ -302,7 +303,7 @@ impl<'a> Rounds<'a> {
         candidates: &[(&String, &RemoteCluster)],
     ) -> Result<Outcome, Setback> {
         let config = self.starter.config;
-        if self.stored.is_some() && aside::count(config) >= ASIDE_MAX {
+        if self.stored.is_some() && data_dir::aside_count(config) >= ASIDE_MAX {
             return Err(Setback::Wait(format!(
                 "{} already holds the data of {ASIDE_MAX} former members; delete an aside.N \
                  directory there, or replace the volume",
@@ -388,7 +389,7 @@ impl<'a> Rounds<'a> {
 
     fn set_aside(&self) -> Result<(), StartError> {
         if let (Some(lock), Some(_)) = (&self.lock, self.stored) {
-            for dir in lock.set_aside().map_err(StartError::Data)? {
+            for dir in lock.set_aside()? {
                 tracing::warn!(path = %dir.display(), "moved the data of a former member aside");
             }
         }

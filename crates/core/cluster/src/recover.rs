@@ -1,10 +1,55 @@
 //! Selects the data to recover from: a pure function of the directory, the peers and the backups.
 
-use backup::Timeline;
-use cluster::{PeerStatus, RemoteCluster, Survey, Voters};
-use state::membership::Member;
+use state::membership::{Member, Witness};
 
-use super::{Local, Position};
+use crate::identity::{Ancestry, Process, Relation, relate};
+use crate::{PeerStatus, Position, RemoteCluster, Survey, Voters};
+
+/// The content of this member's directories.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Local {
+    Empty,
+    /// There is data, which can't be used for this reason.
+    Unusable(String),
+    /// The data is readable, but the member must not run, for this reason.
+    Fenced(Stored, String),
+    Member(Stored),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Stored {
+    pub process: Process,
+    pub members: Vec<Member>,
+    /// The witness that the other member may use, whatever became of uncommitted changes.
+    pub witness: Option<Witness>,
+    pub last: Position,
+    /// The last index known to be committed.
+    pub committed: u64,
+    /// Another member had different data, and no majority has decided which is right.
+    pub is_disputed: bool,
+}
+
+impl Local {
+    /// The data, if it is usable.
+    pub fn stored(&self) -> Option<&Stored> {
+        match self {
+            Local::Member(stored) => Some(stored),
+            _ => None,
+        }
+    }
+
+    fn readable(&self) -> Option<&Stored> {
+        match self {
+            Local::Member(stored) | Local::Fenced(stored, _) => Some(stored),
+            _ => None,
+        }
+    }
+
+    /// The stored member list, which may be empty.
+    pub fn members(&self) -> &[Member] {
+        self.readable().map_or(&[], |stored| &stored.members)
+    }
+}
 
 /// Everything that the choice depends on, apart from the backups.
 #[derive(Clone, Debug)]
@@ -18,6 +63,12 @@ pub struct Facts {
     pub positions: Survey,
     /// `--from-backup`.
     pub ignores_local: bool,
+    /// The member that this machine was, according to a record outside the data directory.
+    pub registered: Option<Process>,
+    /// The operator has chosen an earlier point in the backups.
+    pub rewinds: bool,
+    /// Whether `own_urls` lead to this machine. A copy may have its original's options.
+    pub owns_address: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +80,10 @@ pub enum Choice {
 /// A text is the peer URL of the member in question.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
+    /// The member runs there, so this directory is a copy.
+    Copy(String),
+    /// The cluster works, and would not find its successor at this address.
+    NotInPlace,
     /// A majority of the voters responds.
     QuorumAlive,
     /// A majority runs if those count that have rejected the request.
@@ -47,18 +102,78 @@ pub enum Refusal {
 }
 
 impl Facts {
-    /// The cluster of the local data, or else that of a survivor.
+    /// A member of the cluster to recover: the local one, or else a survivor, or the registered one.
+    fn process(&self) -> Option<Process> {
+        if let Some(own) = self.local.readable() {
+            return Some(own.process.clone());
+        }
+        let is_current = |other: &Process| {
+            self.registered.as_ref().is_none_or(|own| {
+                own.cluster_id == other.cluster_id || relate(own, other).is_newer()
+            })
+        };
+        let mut others = self.positions.clusters().map(|(_, reply)| reply.process());
+        others.find(is_current).or_else(|| self.registered.clone())
+    }
+
     pub fn cluster_id(&self) -> Option<u64> {
-        let stored = self.local.stored().map(|own| own.identity.cluster_id);
-        stored.or_else(|| Some(self.positions.clusters().next()?.1.id))
+        self.process().map(|own| own.cluster_id)
+    }
+
+    /// The cluster's ancestry. A member that has just joined may lack it.
+    pub fn ancestry(&self) -> Ancestry {
+        let replies = self.replies().map(|(_, reply)| reply.process());
+        let mut all = self
+            .process()
+            .into_iter()
+            .chain(replies)
+            .chain(self.registered.clone());
+        let found =
+            all.find(|own| Some(own.cluster_id) == self.cluster_id() && !own.ancestry.is_empty());
+        found.unwrap_or_default().ancestry
+    }
+
+    /// The members according to the cluster itself. Those in the options have no IDs.
+    fn listed(&self) -> impl Iterator<Item = &Member> {
+        self.lists().flatten().filter(|member| member.id != 0)
+    }
+
+    pub fn knows_members(&self) -> bool {
+        self.listed().next().is_some()
+    }
+
+    fn has_own_url(&self, member: &Member) -> bool {
+        member
+            .peer_urls()
+            .iter()
+            .any(|url| self.own_urls.contains(url))
+    }
+
+    /// Whether the cluster lists this member's address.
+    pub fn is_listed(&self) -> bool {
+        self.listed().any(|member| self.has_own_url(member))
+    }
+
+    /// Whether this recovery may replace a cluster that works. Each survivor must look for its
+    /// successor at this address.
+    pub fn may_replace_quorum(&self) -> bool {
+        let mut lists = self.survivors().map(|(_, reply)| reply);
+        self.rewinds
+            && self.owns_address
+            && self.is_listed()
+            && lists.all(|list| list.member_at(&self.own_urls).is_some())
     }
 
     /// Whether a reply comes from the process that uses this data directory.
     pub fn is_own(&self, url: &String, reply: &RemoteCluster) -> bool {
-        let has_own_id = (reply.log.zip(self.local.stored())).is_some_and(|(log, own)| {
-            (reply.id, log.member_id) == (own.identity.cluster_id, own.identity.member_id)
+        self.is_running && self.is_same_member(url, reply)
+    }
+
+    fn is_same_member(&self, url: &String, reply: &RemoteCluster) -> bool {
+        let has_own_id = (reply.log.zip(self.local.readable())).is_some_and(|(log, own)| {
+            (reply.id, log.member_id) == (own.process.cluster_id, own.process.member_id)
         });
-        self.is_running && (has_own_id || self.own_urls.contains(url))
+        has_own_id || self.own_urls.contains(url)
     }
 
     fn replies(&self) -> impl Iterator<Item = (&String, &RemoteCluster)> + Clone {
@@ -89,10 +204,22 @@ impl Facts {
         self.responds(member) || reports.any(|log| log.member_id == member.id)
     }
 
-    /// Refuses if the cluster works, or if its successor does.
-    ///
-    /// # Errors
-    /// The reason.
+    /// Refuses on a copy, beside a newer cluster, and unless this cluster may be replaced.
+    pub fn check(&self) -> Result<(), Refusal> {
+        let original = self
+            .replies()
+            .find(|(url, reply)| self.is_same_member(url, reply));
+        if let (Some((url, _)), false) = (original, self.is_running) {
+            return Err(Refusal::Copy(url.clone()));
+        }
+        match self.check_quorum_is_lost() {
+            Err(why) if !self.rewinds => Err(why),
+            Err(_) if !self.may_replace_quorum() => Err(Refusal::NotInPlace),
+            _ => self.check_other_clusters(),
+        }
+    }
+
+    /// Refuses if the cluster works.
     pub fn check_quorum_is_lost(&self) -> Result<(), Refusal> {
         let has_quorum = |is_up: &dyn Fn(&Member) -> bool| {
             self.lists()
@@ -109,24 +236,37 @@ impl Facts {
         if has_quorum(&|member| self.responds(member) || rejects(member)) {
             return Err(Refusal::QuorumPossible);
         }
+        match self
+            .replies()
+            .find(|(_, reply)| reply.log.is_some_and(|log| log.has_leader))
+        {
+            Some((url, _)) => Err(Refusal::HasLeader(url.clone())),
+            None => Ok(()),
+        }
+    }
+
+    fn check_other_clusters(&self) -> Result<(), Refusal> {
+        let me = self.process().unwrap_or_default();
+        let is_known = |new: &Member| {
+            let mut old = self.lists().flatten();
+            old.any(|old| old.id == new.id || old.name == new.name)
+        };
         for (url, reply) in self.positions.clusters() {
-            let has_leader = reply.log.is_some_and(|log| log.has_leader);
-            if Some(reply.id) == self.cluster_id() {
-                if has_leader {
-                    return Err(Refusal::HasLeader(url.clone()));
-                }
-                continue;
-            }
-            // An unrelated cluster may have been given the address of a lost machine.
-            let is_known = |new: &Member| {
-                let mut old = self.lists().flatten();
-                old.any(|old| old.id == new.id || old.name == new.name)
-            };
             let responds = |member: &Member| self.positions.responds(reply.id, member.peer_urls());
-            let works = has_leader || Voters::of(&reply.members, responds).has_quorum();
-            let is_predecessor = self.cluster_id().is_some_and(Timeline::is_successor)
-                && !Timeline::is_successor(reply.id);
-            if works && !is_predecessor && reply.members.iter().any(is_known) {
+            let works = reply.log.is_some_and(|log| log.has_leader)
+                || Voters::of(&reply.members, responds).has_quorum();
+            let is_replacement = match relate(&me, &reply.process()) {
+                Relation::Successor if !works => return Err(Refusal::RunThere(url.clone())),
+                Relation::Successor | Relation::Restored | Relation::Rival => true,
+                // The snapshot restores of etcd and of earlier releases record no ancestry.
+                Relation::Unrelated => {
+                    reply.ancestry.is_empty() && reply.members.iter().any(is_known)
+                }
+                Relation::Same | Relation::Duplicate | Relation::Predecessor | Relation::Source => {
+                    false
+                }
+            };
+            if works && is_replacement {
                 return Err(Refusal::Replaced(url.clone()));
             }
         }
@@ -136,10 +276,8 @@ impl Facts {
     /// Whether the voters of `list` could elect a leader if the member `own` ran. Two members
     /// that both have new addresses can't reach each other, so only one of those counts.
     fn start_suffices(&self, list: &[Member], own: u64) -> bool {
-        let is_in_place = |member: &Member| {
-            let has_own_url = (member.peer_urls().iter()).any(|url| self.own_urls.contains(url));
-            self.responds(member) || member.id == own && has_own_url
-        };
+        let is_in_place =
+            |member: &Member| self.responds(member) || member.id == own && self.has_own_url(member);
         let has_moved = |m: &Member| !is_in_place(m) && (m.id == own || self.runs(m));
         let moved = Voters::of(list, has_moved).available.min(1);
         self.is_quorum(Voters::of(list, is_in_place), moved)
@@ -160,7 +298,10 @@ impl Facts {
 /// # Errors
 /// The reason to change nothing.
 pub fn choose(facts: &Facts, backup: Option<Position>) -> Result<Choice, Refusal> {
-    facts.check_quorum_is_lost()?;
+    facts.check()?;
+    if facts.rewinds {
+        return backup.map(|_| Choice::Backup).ok_or(Refusal::NoData);
+    }
     let stored = facts.local.stored().filter(|_| !facts.ignores_local);
     // Backups have only committed entries, so a shorter log lacks some, whatever its term.
     let is_current =
@@ -180,7 +321,7 @@ pub fn choose(facts: &Facts, backup: Option<Position>) -> Result<Choice, Refusal
         let mut lists = facts
             .lists()
             .filter(|list| !is_outdated || has_others(list));
-        if lists.any(|list| facts.start_suffices(list, stored.identity.member_id)) {
+        if lists.any(|list| facts.start_suffices(list, stored.process.member_id)) {
             return Err(Refusal::StartSuffices);
         }
     }
@@ -190,19 +331,20 @@ pub fn choose(facts: &Facts, backup: Option<Position>) -> Result<Choice, Refusal
         _ if local.is_some() => Ok(Choice::Local),
         // A member's log is usually ahead of the backups.
         (_, Some((url, _)), _) => Err(Refusal::RunThere(url.clone())),
-        (.., Local::Unusable(_)) if !facts.ignores_local => Err(Refusal::LocalUnusable),
+        (.., Local::Unusable(_) | Local::Fenced(..)) if !facts.ignores_local => {
+            Err(Refusal::LocalUnusable)
+        }
         _ => backup.map(|_| Choice::Backup).ok_or(Refusal::NoData),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use state::membership::Witness;
-    use storage::wal::Identity;
-
     use super::Refusal::*;
     use super::*;
-    use crate::recover::{LogReport, Stored};
+    use crate::LogReport;
+    use crate::identity::id_prefix;
+    use crate::restore::successor_id;
 
     fn members(ids: impl IntoIterator<Item = u64>) -> Vec<Member> {
         let member = |id| Member {
@@ -227,6 +369,7 @@ mod tests {
         let (cluster, members) = match () {
             () if has("recovered") => (8, members([id])),
             () if has("unrelated") => (8, members([77])),
+            () if has("successor") => (successor_id(id_prefix(1, 7), 0), members([77])),
             () if has("grown") => (7, members(1..=5)),
             () => (7, list.to_vec()),
         };
@@ -243,6 +386,7 @@ mod tests {
                 id: cluster,
                 members,
                 log,
+                ancestry: Ancestry::after_restore(Vec::from_iter(has("foreign").then_some(88))),
                 ..RemoteCluster::default()
             }),
         };
@@ -257,9 +401,10 @@ mod tests {
         let members = members((1..=voters).chain([9]));
         let local = match own.split(' ').find_map(position) {
             Some(last) => Local::Member(Stored {
-                identity: Identity {
+                process: Process {
                     cluster_id: 7,
                     member_id: 1,
+                    ..Process::default()
                 },
                 members: members.clone(),
                 last,
@@ -273,6 +418,10 @@ mod tests {
             None if own.contains("broken") => Local::Unusable(String::new()),
             None => Local::Empty,
         };
+        let local = match local {
+            Local::Member(stored) if own.contains("fenced") => Local::Fenced(stored, String::new()),
+            local => local,
+        };
         let replies = peers
             .split_terminator(", ")
             .map(|peer| reply(peer, &members));
@@ -283,6 +432,12 @@ mod tests {
             positions: Survey(replies.collect()),
             members,
             ignores_local: own.contains("ignored"),
+            registered: own.contains("registered").then(|| Process {
+                cluster_id: 7,
+                ..Process::default()
+            }),
+            rewinds: own.contains("rewinds"),
+            owns_address: !own.contains("remote"),
         }
     }
 
@@ -290,11 +445,7 @@ mod tests {
     fn a_recovered_member_is_not_sent_back_to_the_cluster_that_it_replaced() {
         let mut facts = facts(3, "2/9", "2 5/50 led, 3 5/50 led");
         if let Local::Member(stored) = &mut facts.local {
-            stored.identity.cluster_id = Timeline {
-                number: 1,
-                cluster_id: 7,
-            }
-            .successor(0);
+            stored.process.cluster_id = successor_id(id_prefix(1, 7), 0);
         }
         assert_eq!(choose(&facts, None), Ok(Choice::Local));
     }
@@ -348,6 +499,24 @@ mod tests {
             ),
             (2, "2/9 witness", "2 3/20", "", Err(StartSuffices)),
             (2, "2/9 witness", "", "3/20", backup()),
+            (3, "2/9 moved", "1 2/9", "", Err(Copy("u1".into()))),
+            (3, "rewinds", "1 2/9, 2 2/9", "2/5", Err(Copy("u1".into()))),
+            (3, "2/9 rewinds", "2 2/9 led, 3 2/9", "2/5", backup()),
+            (1, "2/9 rewinds runs", "1 2/9 led", "2/5", backup()),
+            (3, "2/9 rewinds moved", "", "2/5", backup()),
+            (3, "2/9 rewinds moved", "2 2/9 led", "2/5", Err(NotInPlace)),
+            (3, "2/9 rewinds remote", "2 2/9 led", "2/5", Err(NotInPlace)),
+            (
+                3,
+                "2/9 rewinds",
+                "2 2/3 successor led",
+                "2/5",
+                Err(Replaced("u2".into())),
+            ),
+            (3, "2/9", "2 2/3 successor", "", there("u2")),
+            (3, "2/9", "2 2/3 recovered foreign", "", local()),
+            (3, "registered", "2 5/99 unrelated led", "2/9", backup()),
+            (3, "2/9 fenced", "", "2/9", Err(LocalUnusable)),
             (1, "2/9 witness", "", "", local()),
             (1, "2/9 witness runs", "1 2/9", "", local()),
         ];

@@ -1,0 +1,210 @@
+//! Inspects the data directory of a member that may be running, and locks that of a stopped one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::Position;
+use cluster::identity::Process;
+use cluster::recover::{Local, Stored};
+use config::Config;
+use member::neighbors::stored_ancestry;
+use migrate::Source;
+use replica::boot::{members_with, witnesses_with};
+use state::membership::Member;
+use storage::catalog::Catalog;
+use storage::datadir::conversion::{self, Conversion, Owner};
+use storage::datadir::marker_files::MarkerFile;
+use storage::datadir::swap::{ASIDE, Stage, Swap};
+use storage::datadir::{DataDir, Layout, Permissions, State, need_log};
+use storage::disk::{Disk, OsDisk};
+use storage::etcd;
+use storage::fault::{Fault, FaultKind};
+use storage::wal::{self, Identity, Wal};
+
+use crate::DryRunDisk;
+use crate::startup::Fence;
+
+/// A running member removes and replaces files while they are read.
+const ATTEMPTS: usize = 5;
+
+/// The content of a member's directories.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Whether a process holds them.
+    pub is_in_use: bool,
+    /// Whether there is anything that keeps a new member from being created.
+    pub has_data: bool,
+    /// The owner of the log, if that can be read.
+    pub identity: Option<Identity>,
+}
+
+fn layout(config: &Config) -> Layout {
+    Layout::new(&config.data_dir, config.wal_dir.clone())
+}
+
+/// Looks into the directories, and changes nothing.
+///
+/// # Errors
+/// This user can't make or write them.
+pub fn inspect(config: &Config) -> Result<Found, Fault> {
+    let (layout, disk) = (layout(config), Arc::new(DryRunDisk::new(&[])));
+    let has_data = match DataDir::acquire(disk.clone(), layout.clone(), Permissions::Warn) {
+        Ok(dir) => dir.state() == State::Member,
+        Err(fault) if matches!(fault.kind(), FaultKind::Permission | FaultKind::ReadOnly) => {
+            return Err(fault);
+        }
+        Err(_) => true,
+    };
+    let mut is_in_use = disk.is_in_use();
+    let mut identity = Wal::identity_of(&OsDisk, &layout.wal_dir()).ok();
+    if layout.is_etcds(&OsDisk).unwrap_or(false) {
+        let _ = disk.lock(&etcd::backend_path(&layout.etcds_dir()));
+        is_in_use |= disk.is_in_use();
+        let log = etcd::log::Log::read(&OsDisk, &layout.wal_dir());
+        identity = log.ok().flatten().map(|log| log.identity);
+    }
+    Ok(Found {
+        is_in_use,
+        has_data,
+        identity: identity.filter(|_| has_data),
+    })
+}
+
+impl Found {
+    /// Reads the whole log. Completes an interrupted migration, as any start does.
+    pub fn content(&self, config: &Config) -> Local {
+        match self.has_data {
+            true => content(config),
+            false => Local::Empty,
+        }
+    }
+}
+
+pub(crate) fn content(config: &Config) -> Local {
+    let layout = layout(config);
+    let mut stored = read(&layout);
+    for _ in 1..ATTEMPTS {
+        stored = stored.or_else(|_| read(&layout));
+    }
+    match (stored, Fence::read(config)) {
+        (Err(fault), _) => Local::Unusable(fault.finding().to_owned()),
+        (Ok(Some(stored)), Some(fence)) if fence.holds_for(stored.process.member_id) => {
+            Local::Fenced(stored, fence.refusal)
+        }
+        (Ok(Some(stored)), _) if stored.last.index > 0 => Local::Member(stored),
+        (Ok(_), _) => Local::Empty,
+    }
+}
+
+/// See [`Swap::lock`].
+pub fn lock(config: &Config) -> Result<Swap, Fault> {
+    Swap::lock(Arc::new(OsDisk), layout(config))
+}
+
+/// The number of members that [`Swap::set_aside`] has left in the data directory.
+pub fn aside_count(config: &Config) -> usize {
+    let names = OsDisk.list(&config.data_dir).unwrap_or_default();
+    names.iter().filter(|name| name.starts_with(ASIDE)).count()
+}
+
+/// Whether an earlier run has built a new member, so that only [`Swap::finish`] is left.
+pub fn is_prepared(config: &Config) -> bool {
+    Stage::of(&OsDisk, &config.data_dir) == Stage::Prepared
+}
+
+/// Keeps a start from using half-replaced data, or from bootstrapping an empty cluster instead.
+pub(crate) fn refuse_unfinished(config: &Config) -> Result<(), String> {
+    let would_bootstrap =
+        !config.bootstrap.existing && !layout(config).has_member(&OsDisk).unwrap_or(true);
+    match Stage::of(&OsDisk, &config.data_dir) {
+        Stage::Idle => Ok(()),
+        Stage::Building if !would_bootstrap => Ok(()),
+        _ => Err(format!(
+            "data directory {}: a recovery has not finished; run `quorate recover` again",
+            config.data_dir.display()
+        )),
+    }
+}
+
+fn process(layout: &Layout, own: Identity, members: &BTreeMap<u64, Member>) -> Process {
+    Process {
+        cluster_id: own.cluster_id,
+        member_id: own.member_id,
+        incarnation: 0,
+        member_ids: members.keys().copied().collect(),
+        ancestry: stored_ancestry(&layout.member_dir()),
+    }
+}
+
+fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
+    if conversion::is_interrupted(&OsDisk, layout)? {
+        Conversion::lock(Arc::new(OsDisk), layout.clone())?;
+    }
+    if layout.is_etcds(&OsDisk).unwrap_or(false) {
+        return Ok(Source::read(&OsDisk, layout)?.map(|source| Stored {
+            process: process(
+                layout,
+                source.identity(),
+                &source.committed.members().members,
+            ),
+            members: source.committed.members().list(),
+            last: Position {
+                term: source.last_term(),
+                index: source.last_index(),
+            },
+            committed: source.committed.applied().0,
+            is_disputed: false,
+            witness: None,
+        }));
+    }
+    need_log(&OsDisk, layout)?;
+    let store = Catalog::inspect(&OsDisk, &layout.store_dir())?;
+    let log = wal::read(&OsDisk, &layout.wal_dir())?;
+    let (applied, membership) = match store {
+        Some(store) => (store.applied, state::members_in(&store.tables)?),
+        None => Default::default(),
+    };
+    let committed = log.hard_state.commit().max(applied.0);
+    let count = (log.entries).partition_point(|entry| entry.index() <= committed);
+    // A `member remove` that was tried without a quorum is in the log, and has no effect.
+    let mut members = members_with(&membership, applied.0, &log.entries[..count]);
+    let voters = members.values().filter(|member| !member.is_learner);
+    if voters.map(|voter| voter.id).eq([log.identity.member_id]) {
+        // A sole voter commits its whole log when it starts.
+        members = members_with(&membership, applied.0, &log.entries);
+    }
+    let witness = |entries| {
+        witnesses_with(&membership, applied.0, entries)
+            .into_iter()
+            .next()
+    };
+    let logged = log.entries.last().map(|last| (last.term(), last.index()));
+    let (term, index) = logged.unwrap_or_default().max((applied.1, applied.0));
+    Ok(Some(Stored {
+        process: process(layout, log.identity, &members),
+        members: members.into_values().collect(),
+        witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),
+        last: Position { term, index },
+        committed,
+        is_disputed: MarkerFile::Disputed.path(&layout.member_dir()).exists(),
+    }))
+}
+
+/// Migrates the directory in place if it is etcd's, as a start does. etcd's files are kept.
+///
+/// # Errors
+/// Another process uses the directory, or the migration fails.
+pub fn migrate_from_etcd(config: &Config) -> Result<(), Fault> {
+    let (disk, layout): (Arc<dyn Disk>, _) = (Arc::new(OsDisk), layout(config));
+    if !layout.is_etcds(&*disk).unwrap_or(false) {
+        return Ok(());
+    }
+    let mut conversion = Conversion::lock(disk.clone(), layout.clone())?;
+    if conversion.owner()? == Some(Owner::Etcd)
+        && let Some(source) = Source::read(&*disk, &layout)?
+    {
+        let (options, progress) = (wal::Options::default(), &mut |_, _| Ok(()));
+        migrate::migrate_in_place(&disk, &layout, &mut conversion, &source, options, progress)?;
+    }
+    Ok(())
+}
