@@ -1,5 +1,9 @@
 //! `quorate recover` and `quorate leave`. The suite `operator` runs both with TLS and users.
 
+mod drills;
+mod managed;
+mod point_in_time;
+
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -76,6 +80,11 @@ impl Scene {
 
     fn kill(&mut self, members: &[usize]) {
         members.iter().for_each(|member| self.cluster.kill(*member));
+    }
+
+    fn wait_replaced(&mut self, member: usize) {
+        assert_eq!(self.cluster.wait_end(member), Ok(1));
+        self.cluster.wait_log(member, "was replaced by cluster");
     }
 
     fn has(&self, member: usize, key: &str) {
@@ -159,13 +168,21 @@ impl Scene {
     }
 }
 
+/// The arguments of the command that `recover` has printed for another member.
+fn printed_command<'a>(said: &'a str, name: &str) -> &'a str {
+    let prefix = format!("  on {name}: quorate ");
+    said.lines()
+        .find_map(|line| line.strip_prefix(&prefix))
+        .expect(said)
+}
+
 const BACKUPS: [&str; 2] = [
     "--backup-url=SHARED/backups",
     "--backup-upload-interval=100ms",
 ];
 
 #[test]
-fn a_survivor_is_recovered_and_a_returning_majority_disturbs_nothing() {
+fn a_survivor_is_recovered_and_a_returning_majority_stops() {
     let ours = need!(SUITE, programs::quorate());
     let mut scene = Scene::new(&ours, &ours, 3, &BACKUPS);
     scene.await_backup(0);
@@ -209,22 +226,22 @@ fn a_survivor_is_recovered_and_a_returning_majority_disturbs_nothing() {
     scene.kill(&[0]);
     scene.run(1, "recover --yes", 1, "already recovered");
 
-    (0..3).for_each(|member| scene.start(member));
+    // While the recovered member is down, only the repository knows of it.
+    (1..3).for_each(|member| scene.start(member));
     scene.cluster.etcdctl(1, "put stale write");
     wait::until(
         TIMEOUT,
         "the old cluster is refused by the repository",
         || (1..3).any(|member| scene.cluster.log(member).contains("backups of cluster")),
     );
+    scene.start(0);
+    (1..3).for_each(|member| scene.wait_replaced(member));
+    scene.run(1, "recover --yes", 1, "was replaced by cluster");
     scene.cluster.etcdctl(0, "put after recovery");
     scene.await_backup(0);
 
     for (member, code) in [(1, 3), (2, 0)] {
-        let prefix = format!("  on m{member}: quorate ");
-        let line = said
-            .lines()
-            .find_map(|line| line.strip_prefix(&prefix))
-            .expect("a command");
+        let line = printed_command(&said, &format!("m{member}"));
         scene.kill(&[member]);
         scene.run(member, line, code, "Start it");
         scene.start(member);
@@ -300,6 +317,7 @@ fn newer_backups_replace_outdated_missing_or_corrupt_data() {
     // This member is empty, and only the backups list the others.
     let empty = scene.cluster.add_unstarted();
     scene.flags.remove(0);
+    scene.run(empty, "recover --dry-run", 1, "a quorum is alive");
     scene.run(empty, "recover --yes", 1, "a quorum is alive");
     scene.kill(&[1, 2]);
     scene.run(empty, "recover --yes --skip-backups", 1, "no data");
@@ -434,13 +452,24 @@ fn a_killed_recovery_is_completed_by_the_next_run() {
 }
 
 #[test]
-fn a_cluster_of_etcd_is_recovered() {
+fn a_cluster_of_etcd_is_recovered_and_rolled_back() {
     let ours = need!(SUITE, programs::quorate());
-    let mut scene = Scene::new(&ours, &need!(SUITE, programs::etcd("etcd-3.5.1")), 4, &[]);
+    let etcd = need!(SUITE, programs::etcd("etcd-3.5.1"));
+    let mut scene = Scene::new(&ours, &etcd, 4, &[]);
     scene.run(0, "recover --yes", 1, "a quorum is alive");
     scene.kill(&[0, 2, 3]);
     scene.run(0, "recover --yes", 0, "may have newer data");
     scene.cluster.switch_to(0, &ours);
+    scene.flags.push("--version-for-peers=3.5".into());
+    scene.start(0);
+    scene.has(0, "before");
+
+    scene.cluster.stop(0).expect("it stops");
+    scene.flags.pop();
+    let dir = scene.cluster.data_dir(0);
+    assert!(dir.join("member/ancestry").exists());
+    conformance::process::ok(scene.tool("migrate back --to=3.5 --data-dir").arg(dir));
+    scene.cluster.switch_to(0, &etcd);
     scene.start(0);
     scene.has(0, "before");
 }

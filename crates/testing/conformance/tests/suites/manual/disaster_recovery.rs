@@ -78,10 +78,10 @@ fn with_name(text: &str, machine: &Machine) -> String {
 }
 
 fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
-    let [variables, replace, rest @ ..] = blocks::<13>("disaster-recovery.md");
+    let [variables, replace, rest @ ..] = blocks::<14>("disaster-recovery.md");
     let [compare, recover, stop, rejoin_second, rest @ ..] = rest;
     let [move_aside, restore, start, rest @ ..] = rest;
-    let [list, restore_at, restore_snapshot, verify] = rest;
+    let [list, recover_at, restore_at, restore_snapshot, verify] = rest;
     let script = |machine: &Machine, block: &str| {
         let script = format!("set -e\n{}{block}", with_name(&variables, machine));
         (substitutions.iter()).fold(script, |script, (from, to)| script.replace(from, to))
@@ -136,6 +136,16 @@ fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
         &restore_at.replace(EXAMPLE_TIME, time.trim()),
         &start,
     ]);
+    assert_recovered("before-mistake");
+
+    one.wait_for(&is_backed_up(BACKUP_URL, put(one, "second-mistake")));
+    run(two, &stop);
+    run(two, &recover_at.replace(EXAMPLE_TIME, time.trim()));
+    run(two, "systemctl start etcd");
+    run(one, &stop);
+    run(three, &stop);
+    run(three, &rejoin_second);
+    run(one, &replace);
     assert_recovered("before-mistake");
 
     run_everywhere(&[

@@ -107,7 +107,10 @@ fn etcd_runs_with_the_same_configuration_and_certificates_after_a_rollback() {
     });
     nodes.iter_mut().for_each(Member::kill);
     for node in &mut nodes {
-        node.ok("migrate back --data-dir m/data --to 3.5");
+        assert_has(
+            &node.ok("migrate back --data-dir m/data --to 3.5"),
+            "does not renew",
+        );
         let mut shell = node.wrapped("", "sh".as_ref(), "-ac");
         shell.arg(r#". m/etcd.conf; exec "$0""#).arg(&etcd.path);
         node.spawn_command(&mut shell).expect("etcd starts");

@@ -1,0 +1,121 @@
+//! Recoveries and restores in clusters that `quorate init` has created.
+
+use conformance::cluster::Member;
+use conformance::process::run;
+
+use super::*;
+
+fn header(node: &Member, field: &str) -> u64 {
+    let reply: serde_json::Value = node.ctl("get a -w json").parse().expect("JSON");
+    reply["header"][field].as_u64().expect(field)
+}
+
+#[test]
+fn one_command_on_each_host_returns_the_cluster_to_an_earlier_time() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(Member::at);
+    let repository = one.path("backups").display().to_string();
+    let set = format!("--set ETCD_BACKUP_URL={repository} --set ETCD_BACKUP_UPLOAD_INTERVAL=100ms");
+    one.start(&format!("init {set}"));
+    two.start(&format!("join {} --name two {set}", one.token()));
+    three.start(&format!("join {} --name three {set}", one.token()));
+    let put = |value: &str| {
+        one.ctl(&format!("put a {value}"));
+        let line = format!(
+            "backup restore --dry-run --from {repository} --revision {}",
+            header(&one, "revision")
+        );
+        wait::until(TIMEOUT, &line, || run(&mut one.quorate(&line)).code == 0);
+    };
+    put("good");
+    let time = run(Command::new("date").args(["-u", "+%FT%T.%NZ"])).out;
+    let at = format!("--at {} --yes --dir m", time.trim());
+    put("undone");
+    one.ok(&format!("backup undo --all-keys {at}"));
+    assert_eq!(one.ctl("get a"), "a\ngood\n");
+    put("bad");
+
+    one.kill();
+    let said = one.ok(&format!("recover {at}"));
+    one.restart();
+    for (node, name) in [(&mut two, "two"), (&mut three, "three")] {
+        assert_eq!(node.until_exit(), 1);
+        assert_eq!(printed_command(&said, name), "join --set-aside");
+        node.start("join --set-aside");
+        assert_eq!(node.ctl("get a"), "a\ngood\n");
+    }
+    assert_eq!(one.member_count(), 3);
+    one.until_healthy();
+}
+
+#[test]
+fn the_founder_finds_its_peers_without_a_stored_member_list() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(Member::at);
+    one.start("init");
+    two.join(&one);
+    three.join(&one);
+    one.ctl("put a b");
+    wait::until(TIMEOUT, "the registration", || {
+        std::fs::read_to_string(one.path("m/cluster.json"))
+            .is_ok_and(|text| text.contains(&three.peer_url()))
+    });
+    one.kill();
+    for file in one
+        .path("m/data/member/store")
+        .read_dir()
+        .expect("a store")
+        .flatten()
+    {
+        if file.file_name().to_string_lossy().contains("catalog") {
+            std::fs::write(file.path(), [7; 8192]).expect("written");
+        }
+    }
+    one.restart();
+    assert!(
+        one.log().contains("requesting a copy of the store"),
+        "{}",
+        one.log()
+    );
+    assert_eq!(one.ctl("get a"), "a\nb\n");
+    one.kill();
+    one.delete("m/data");
+    one.fails("recover --dry-run --dir m", "a quorum is alive");
+}
+
+#[test]
+fn a_recovered_read_replica_stays_a_voter() {
+    let [mut one, mut two] = [1, 2].map(Member::at);
+    one.start("init");
+    two.start(&format!("join {} --read-replica", one.token()));
+    one.kill();
+    two.kill();
+    two.ok("recover --yes --dir m");
+    let said = two.start("join");
+    assert!(
+        said.contains("1 voter") && !said.contains("does not vote"),
+        "{said}"
+    );
+}
+
+#[test]
+fn clusters_from_one_snapshot_have_different_ids_and_know_their_source() {
+    let [mut one, two, three] = [1, 2, 3].map(Member::at);
+    one.start("init");
+    one.ctl("put a b");
+    let file = one.path("snapshot.db").display().to_string();
+    one.ctl(&format!("snapshot save {file}"));
+    let ids = [two, three].map(|mut node| {
+        node.ok(&format!(
+            "etcdutl snapshot restore {file} --data-dir m/data"
+        ));
+        node.start("init --use-existing-data");
+        assert_eq!(node.ctl("get a"), "a\nb\n");
+        let ancestry =
+            std::fs::read_to_string(node.path("m/data/member/ancestry")).expect("a marker");
+        assert!(
+            ancestry.contains(&header(&one, "member_id").to_string()),
+            "{ancestry}"
+        );
+        header(&node, "cluster_id")
+    });
+    assert_ne!(ids[0], ids[1]);
+}
