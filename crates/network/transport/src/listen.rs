@@ -4,6 +4,8 @@
 //! when the listener is dropped. A file left by an ended process is replaced. If the file is not a
 //! socket, or a process still listens on it, binding fails; etcd would remove the file.
 
+mod parked;
+
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
@@ -47,6 +49,7 @@ pub struct SocketOptions {
 pub struct Listener {
     socket: Socket,
     security: Security,
+    parked: parked::Parked,
 }
 
 #[derive(Debug)]
@@ -157,6 +160,7 @@ impl Listener {
         Ok(Listener {
             socket: socket?,
             security: Security::Plain,
+            parked: parked::Parked::default(),
         })
     }
 
@@ -172,11 +176,7 @@ impl Listener {
     /// # Errors
     /// The connection ended before it was accepted, or no file descriptor is left.
     pub async fn accept(&self) -> io::Result<Accepted> {
-        loop {
-            if let Some(accepted) = self.accept_one().await? {
-                return Ok(accepted);
-            }
-        }
+        self.accept_marked(None).await
     }
 
     /// As [`Listener::accept`], but logs a failure and tries again. If too many files are open,
@@ -193,14 +193,24 @@ impl Listener {
         }
     }
 
-    async fn accept_one(&self) -> io::Result<Option<Accepted>> {
+    /// As [`Listener::accept`], but a `marker` selects the TCP connections whose first bytes contain it.
+    /// The others stay unread for a later call, so their clients see a server that does not accept yet.
+    pub async fn accept_marked(&self, marker: Option<&str>) -> io::Result<Accepted> {
+        loop {
+            if let Some(accepted) = self.accept_one(marker).await? {
+                return Ok(accepted);
+            }
+        }
+    }
+
+    async fn accept_one(&self, marker: Option<&str>) -> io::Result<Option<Accepted>> {
         let acceptor = self.security.acceptor();
         if let Some(acceptor) = acceptor {
             acceptor.room().await;
         }
         let (socket, from) = match &self.socket {
             Socket::Tcp(listener) => {
-                let (stream, from) = listener.accept().await?;
+                let (stream, from) = self.parked.accept(listener, marker).await?;
                 // Fails on macOS if the client has already reset the connection.
                 let _ = stream.set_nodelay(true);
                 // An old kernel does not know the option, and keeps more.
@@ -209,6 +219,7 @@ impl Listener {
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 (AcceptedSocket::Tcp(stream.into_std()?), Some(from))
             }
+            Socket::Unix(..) if marker.is_some() => std::future::pending().await,
             Socket::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
                 (AcceptedSocket::Unix(stream.into_std()?), None)
