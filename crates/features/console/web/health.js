@@ -17,7 +17,8 @@
  * @typedef {{ severity: 'critical' | 'warning' | 'advice', kind: string, message: string,
  *   remedy: string, advice: string, commands: string[], values: string[] }} Finding
  * @typedef {{ health: 'healthy' | 'degraded' | 'unavailable', leader: string | null,
- *   failuresTolerated: number | null, findings: Finding[], self?: string, members: Member[],
+ *   failuresTolerated: number | null, failuresToleratedWithout?: Record<string, number>,
+ *   findings: Finding[], self?: string, members: Member[],
  *   alarms: { member: string, kind: string }[], hour?: Sample[],
  *   slow?: { time: number, method: string, seconds: number, cause: string | null }[] }} Overview
  */

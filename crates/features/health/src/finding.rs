@@ -8,7 +8,7 @@ use crate::{Id, Member};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The cluster cannot write, or cannot be inspected.
+    /// The cluster cannot write, cannot be inspected, or conflicts with another.
     Critical,
     /// The cluster is degraded.
     Warning,
@@ -40,12 +40,26 @@ templates! {
     LoginUnavailable => "Logging in timed out, so the member list is unknown.",
     MembersUnknown => "{0} did not return the member list.",
     DifferentClusters => "{0} belongs to another cluster ({1}).",
-    LimitedReport => "Some backup, disk and certificate checks were skipped.",
+    LimitedReport => "Some backup, network and certificate checks were skipped, so the \
+        failure tolerance may be lower.",
     NoQuorum => "No quorum: {0} of {1} voting members reachable, {2} required.",
     NoLeader => "The cluster has no leader.",
     NospaceAlarm => "The NOSPACE alarm is active, so new data is rejected.",
     CorruptAlarm => "The CORRUPT alarm is active, so writes are rejected.",
     MemberUnreachable => "{0} is unreachable.",
+    NewerCluster => "Cluster {1} at {0} was recovered or restored from this cluster's data.",
+    OlderCluster => "This cluster was recovered or restored from cluster {1}, which still runs \
+        at {0}.",
+    RivalCluster => "Cluster {1} at {0} has the same origin as this one, but a separate \
+        history.",
+    AddressTaken => "The unrelated cluster {1} runs at {0}, which is a member's address.",
+    DuplicateMember => "A second process of a member runs at {0}.",
+    MemberWaiting => "{0} does not serve clients yet: {1}",
+    MemberFenced => "{0} refuses to start: {1}",
+    PeerUrlOutdated => "The cluster lists {0} at {1}, but it has moved to {2}.",
+    PeerUrlUnreachable => "{0} is running, but another member cannot reach it at {1}.",
+    DiskStalled => "The disk of {0} is stalled, so it acknowledges no writes.",
+    MemberNotice => "{0} reports: {1}",
     MemberUnstarted => "{0} was added but has not started.",
     MemberIsolated => "{0} is running but has no leader.",
     ClientUrlUnreachable => "{0} is connected to its peers but unreachable from here.",
@@ -82,6 +96,7 @@ templates! {
     BackupsDisabled => "Backups are disabled.",
     BackupsInconsistent => "The members have different backup settings.",
     BackupsFailing => "Backups are failing on {0}: {1}",
+    BackupsConflict => "{0} has found a conflicting timeline in the backup repository.",
     BackupsBehind => "Backups from {0} are {1} seconds behind.",
     BackupsCorrupt => "{0} has found corruption in the backups: {1}",
 }
@@ -90,12 +105,12 @@ templates! {
     /// The recommended action.
     Remedy:
     CheckConnection => "Check that the member is running, and check --endpoints and the TLS \
-        flags. A member that was restarted without a quorum may not respond: see \
+        flags. etcd does not respond after a restart without a quorum: see \
         docs/disaster-recovery.md.",
     CheckEndpoints => "Correct --endpoints, here and in your clients.",
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
         releases require the root role.",
-    CheckQuorum => "Logging in requires a quorum. Start any stopped members and check the \
+    CheckQuorum => "Writes and logins need a quorum. Start any stopped members and check the \
         network. If a majority is permanently lost, run quorate recover on a surviving member.",
     AskVoter => "Add a voting member to --endpoints.",
     EnableConsole => "They need the console API. Run this command on a member's host against \
@@ -105,6 +120,43 @@ templates! {
         and asks for confirmation. See docs/disaster-recovery.md.",
     RestoreBackup => "Bring the unreachable members back if you can. If they are permanently \
         lost, restore a backup: see docs/disaster-recovery.md.",
+    JoinNewer => "Keep the data of cluster {1}. If it replaces this cluster, point the clients \
+        at it, and stop and rejoin the members of this one: see docs/disaster-recovery.md. If it \
+        is a drill, give it addresses that no member or client uses.",
+    StopOlder => "Keep this cluster's data. Unless this is a drill, stop the members of \
+        cluster {1}, and add them to this one: see docs/disaster-recovery.md.",
+    CompareClusters => "Each may have writes that the other lacks. Stop the clients, and save \
+        a snapshot of both before you choose one: see docs/disaster-recovery.md.",
+    FreeAddress => "Give that cluster other addresses and start the member, or replace the \
+        member. Do not change the data at that address.",
+    StopCopy => "Stop that process: it runs on a copy of the data directory.",
+    ResolveConflictFirst => "Resolve the conflict with the other cluster first.",
+    AwaitStart => "It continues by itself when the cause is gone. Its log has the details.",
+    AwaitQuorum => "It continues by itself when the cause is gone. Start any stopped members. \
+        Only if a majority is permanently lost, run \"quorate recover\" on a member that has \
+        data.",
+    UpdatePeerUrl => "Update the member list. Until then, it does not count toward the failure \
+        tolerance.",
+    RestoreAddress => "Start any stopped members, or give {0} its listed address again. If \
+        neither restores the quorum, run \"quorate recover\" on one member.",
+    CheckPeerUrl => "Check the firewall, the certificates and its --listen-peer-urls. Until \
+        then, it does not count toward the failure tolerance.",
+    CheckClock => "A certificate was rejected. Check the clocks of both hosts, then the \
+        certificates and the TLS flags.",
+    RestartOrReplace => "Check the network, or restart {0} on its own host; without its data, \
+        it rejoins by itself. If its address has changed, run \"quorate join --move --address \
+        ADDRESS\" there. If the machine or its keys are lost, run \"quorate token create\" on a \
+        member, and \"quorate join TOKEN --replace {0}\" on the new machine. Add --dir where a \
+        member uses it.",
+    RestartOrEmpty => "Check the network, or restart {0}. If its disk is lost, start it with \
+        an empty one: it rejoins by itself.",
+    ReplaceVolume => "Delete its volume and its pod. The new pod copies the data of the \
+        others.",
+    RecoverPod => "Bring the unreachable pods back if you can. Only if their volumes are lost, \
+        preview the recovery of {3}, which has the latest data, and continue as in docs/helm.md.",
+    SeparateRepository => "Uploads do not resume by themselves. Give each cluster its own \
+        ETCD_BACKUP_URL, unless a recovery has replaced this one: then stop its members.",
+    SeeLog => "The member's log has the details.",
     RestoreQuorumFirst => "Restore the quorum first.",
     CheckPeerNetwork => "An election takes a few seconds. If this persists, check the network and \
         the certificates between the peer URLs.",
@@ -121,7 +173,7 @@ templates! {
     AddMember => "Add a member to get an odd number: see docs/clusters.md.",
     AddWitness => "If you have no third machine, run \"quorate witness add URL\": see \
         docs/witness.md.",
-    RestoreSecondCopy => "Bring the other member back, or replace it with \"quorate rejoin\". \
+    RestoreSecondCopy => "Bring the other member back, or replace it. \
         Until it has caught up, losing the disk of {0} loses these writes.",
     AddSecondVoter => "Add a second member as a learner and promote it. To stay with one member, \
         run \"quorate witness remove\".",
@@ -130,11 +182,12 @@ templates! {
     ReplaceWitness => "With all members running, run \"quorate witness remove\", then \"quorate \
         witness add URL\". Never restore or share the record.",
     StartPartnerThenReplace => "Start the other member, then remove the witness and add it again. \
-        If that member is permanently lost, run \"quorate recover\" on {0}.",
+        If that member is permanently lost, run \"quorate recover\" on {2}.",
     StartPartner => "Start or reconnect the other member, which may still be serving. Only if it \
-        is permanently lost, run \"quorate recover\" on {0}: it shows what is lost.",
+        is permanently lost, run \"quorate recover\" on {2}: it shows what is lost.",
     AllowColdStart => "Start the other member. Or, if neither this disk nor the witness record \
-        was restored from a copy, restart {0} with --witness-cold-start. The last resort is \
+        was restored from a copy, restart {0} with --witness-cold-start \
+        (ETCD_WITNESS_COLD_START=true), and remove the option afterwards. The last resort is \
         \"quorate recover\".",
     RestoreLatestDisk => "Stop {0} and put its latest data directory back. If that is lost, stop \
         both members, and run \"quorate recover\" on the one whose dry run shows the longer log.",
@@ -184,6 +237,15 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// Whether two related clusters may both acknowledge writes.
+    pub fn is_split_brain(&self) -> bool {
+        self.severity == Severity::Critical
+            && matches!(
+                self.kind,
+                Kind::NewerCluster | Kind::OlderCluster | Kind::RivalCluster
+            )
+    }
+
     pub(crate) fn new(
         (severity, kind, remedy): (Severity, Kind, Remedy),
         member: Option<&Member>,

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod finding;
+mod installation;
 mod legacy_keys;
 mod metrics;
 mod overview;
@@ -20,7 +21,11 @@ mod rules;
 mod tests;
 
 pub use finding::{Finding, Kind, Remedy, Severity, shell_quote};
+pub use installation::{Installation, Setup};
 pub use metrics::Metrics;
-pub use overview::{Alarm, Backups, Id, Member, Overview, Report, Sample, SlowRequest, Witness};
-pub use probes::{Diagnosis, Failure, Probe, Read, diagnose};
+pub use overview::{
+    Alarm, Backups, Id, Member, Neighbor, Notice, Overview, Relation, Report, Sample, SlowRequest,
+    Waiting, Witness,
+};
+pub use probes::{Diagnosis, Failure, Local, MARKER, Probe, Read, diagnose};
 pub use rules::{Assessed, Assessment, Health, assess};

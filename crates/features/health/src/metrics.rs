@@ -61,6 +61,8 @@ impl Metrics {
             report.memory = self.value("quorate_memory_used_bytes");
             report.memory_limit = self.value("quorate_memory_limit_bytes");
             report.is_memory_short = self.is_set("quorate_memory_short");
+            report.is_disk_full = self.is_set("quorate_disk_full");
+            report.is_disk_stalled = self.is_set("quorate_disk_stalled");
             report.is_read_replica = self.is_set("quorate_read_replica");
             report.corrupt_files = self.value("quorate_damaged_files_total").unwrap_or(0);
             report.repaired_files = self.value("quorate_repaired_files_total").unwrap_or(0);
@@ -80,12 +82,11 @@ impl Metrics {
         })
     }
 
-    /// The report of a member that has no leader and cannot get the witness's vote.
-    pub(crate) fn blocked_report(&self) -> Option<Report> {
+    /// The report of a member that has no leader.
+    pub(crate) fn leaderless_report(&self) -> Option<Report> {
         let mut report = Report::default();
         self.complete(&mut report);
-        let is_blocked = report.is_leaderless() && report.witness.as_ref()?.problem.is_some();
-        is_blocked.then_some(report)
+        report.is_leaderless().then_some(report)
     }
 
     fn backups(&self) -> Option<Backups> {

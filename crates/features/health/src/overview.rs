@@ -5,8 +5,11 @@
 
 use std::fmt;
 
+use cluster::identity;
 use proto::etcdserverpb as pb;
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::Installation;
 
 /// A member or cluster ID. It is a hexadecimal string in JSON, whose numbers have only 53 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,6 +42,14 @@ pub struct Overview {
     /// The member that collected the overview. `hour` and `slow` describe this member.
     #[serde(rename = "self", skip_serializing_if = "Option::is_none")]
     pub collector: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<Id>,
+    /// See [`identity::Ancestry::encode`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ancestry: Option<String>,
+    /// Other clusters that were found while collecting, in addition to those in the reports.
+    #[serde(skip)]
+    pub neighbors: Vec<Neighbor>,
     pub members: Vec<Member>,
     pub alarms: Vec<Alarm>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,6 +77,15 @@ pub struct Member {
     /// Whether the member served a linearizable read, if one was attempted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serves_reads: Option<bool>,
+    /// Whether the other members reach it at its listed peer URLs, if they have tried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serves_peers: Option<bool>,
+    /// The reason that the process at its address has no report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
+    /// Set for a stopped member on the machine of `quorate status`.
+    #[serde(skip)]
+    pub local: Option<crate::Local>,
 }
 
 impl Member {
@@ -131,6 +151,12 @@ pub struct Report {
     pub memory_limit: Option<u64>,
     pub is_memory_short: bool,
     pub is_disk_full: bool,
+    /// A WAL write or sync has been pending for several election timeouts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_stalled: bool,
+    /// The member has not begun to serve clients.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_read_replica: bool,
     pub is_quarantined: bool,
@@ -156,6 +182,15 @@ pub struct Report {
     /// `None` without a witness, and on a learner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<Witness>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub installation: Option<Installation>,
+    /// Empty unless they differ from the listed ones.
+    #[serde(rename = "advertisedPeerURLs", skip_serializing_if = "Vec::is_empty")]
+    pub advertised_peer_urls: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub neighbors: Vec<Neighbor>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<Notice>,
 }
 
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>, D::Error> {
@@ -205,6 +240,9 @@ pub struct Backups {
     pub verified_seconds: Option<f64>,
     pub error: Option<String>,
     pub corruption: Option<String>,
+    /// The repository has a timeline with data that this cluster lacks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_conflicts: bool,
 }
 
 /// A member's view of the witness, as of its last request to the store.
@@ -221,6 +259,61 @@ pub struct Witness {
     pub problem: Option<String>,
     /// The store's last error.
     pub error: Option<String>,
+}
+
+/// A process that is not an ordinary member of this cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Neighbor {
+    pub url: String,
+    pub cluster: Id,
+    pub relation: Relation,
+    /// The member that should run at the URL.
+    pub listed: Option<Id>,
+    /// The user has named it as an endpoint of this cluster.
+    #[serde(skip)]
+    pub is_endpoint: bool,
+}
+
+/// The cases of [`identity::Relation`] that need different advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Relation {
+    Newer,
+    Older,
+    Rival,
+    Duplicate,
+    #[serde(other)]
+    Unrelated,
+}
+
+impl From<identity::Relation> for Relation {
+    fn from(relation: identity::Relation) -> Relation {
+        use identity::Relation::*;
+        match relation {
+            Successor | Restored => Relation::Newer,
+            Predecessor | Source => Relation::Older,
+            // A separate cluster with the same ID.
+            Rival | Same => Relation::Rival,
+            Duplicate => Relation::Duplicate,
+            Unrelated => Relation::Unrelated,
+        }
+    }
+}
+
+/// A logged problem that needs an operator.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Notice {
+    pub topic: String,
+    pub text: String,
+    /// It does not degrade the cluster.
+    pub is_advice: bool,
+}
+
+/// The body of status 503, from a process that cannot provide an overview yet.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Waiting {
+    pub waiting: String,
 }
 
 /// An active alarm.

@@ -3,16 +3,31 @@
 //! Any part of a probe may be missing. Responses are matched to members by ID and never by URL,
 //! because several members may advertise the same one.
 
+use cluster::identity::{Ancestry, Process, relate};
 use proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
-use crate::rules::witness;
+use crate::rules::{is_certificate_error, witness};
 use crate::{
-    Alarm, Assessed, Assessment, Finding, Health, Id, Member, Metrics, Overview, Report, assess,
+    Alarm, Assessed, Assessment, Finding, Health, Id, Installation, Member, Metrics, Neighbor,
+    Overview, Report, Severity, assess,
 };
+
+/// An ALPN protocol and a header name. A starting member accepts only connections that begin with it.
+pub const MARKER: &str = "x-quorate-status";
+
+/// A member on this machine, as its files describe it.
+#[derive(Clone, Debug, Default)]
+pub struct Local {
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub installation: Installation,
+    /// The reason that it must not start.
+    pub fence: Option<String>,
+}
 
 /// The responses of one endpoint.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +44,10 @@ pub struct Probe {
     pub read: Option<Read>,
     /// Unix time at which the server's certificate from the TLS handshake expires.
     pub certificate_end: Option<i64>,
+    /// See [`crate::Waiting`].
+    pub waiting: Option<String>,
+    /// Set if the endpoint is this machine's member, and does not serve.
+    pub local: Option<Local>,
 }
 
 /// The cause of an incomplete probe.
@@ -72,22 +91,127 @@ pub struct Diagnosis {
 impl Probe {
     /// The member that responded.
     pub fn member(&self) -> Option<Id> {
-        Some(Id(self.status.as_ref()?.header?.member_id))
+        match &self.status {
+            Some(status) => Some(Id(status.header?.member_id)),
+            None => self.overview.as_ref()?.collector,
+        }
+    }
+
+    /// Whether the process has said that it serves no clients yet.
+    pub fn is_starting(&self) -> bool {
+        self.waiting.is_some() || self.own_report().is_some_and(|report| report.is_starting)
     }
 
     fn cluster(&self) -> Option<Id> {
-        Some(Id(self.status.as_ref()?.header?.cluster_id))
+        match &self.status {
+            Some(status) => Some(Id(status.header?.cluster_id)),
+            None => self.overview.as_ref()?.cluster,
+        }
+    }
+
+    fn process(&self) -> Process {
+        let ancestry = self
+            .overview
+            .as_ref()
+            .and_then(|overview| overview.ancestry.as_deref());
+        Process {
+            cluster_id: self.cluster().unwrap_or_default().0,
+            member_ids: self.members.iter().map(|member| member.id.0).collect(),
+            ancestry: ancestry.and_then(Ancestry::decode).unwrap_or_default(),
+            ..Process::default()
+        }
+    }
+
+    /// Whether both have a quorum, and this one does not list the other's leader. The cluster IDs may
+    /// be equal, because a bootstrap derives them from the options.
+    fn excludes(&self, other: &Probe) -> bool {
+        let leader = |probe: &Probe| {
+            let has_quorum = probe.read == Some(Read::Served) && !probe.members.is_empty();
+            probe
+                .status
+                .as_ref()
+                .filter(|status| has_quorum && status.leader != 0)
+                .map(|status| Id(status.leader))
+        };
+        leader(self)
+            .zip(leader(other))
+            .is_some_and(|(own, theirs)| {
+                own != theirs && self.members.iter().all(|member| member.id != theirs)
+            })
     }
 
     /// Ranks the members' views of the cluster: an isolated or lagging member's may be stale.
     fn freshness(&self) -> Option<(bool, u64)> {
-        let status = self.status.as_ref()?;
-        Some((status.leader != 0, status.raft_applied_index))
+        match &self.status {
+            Some(status) => Some((status.leader != 0, status.raft_applied_index)),
+            None => self
+                .own_report()
+                .and_then(|own| Some((!own.is_leaderless(), own.applied?))),
+        }
+    }
+
+    fn has_leader(&self) -> bool {
+        self.freshness().is_some_and(|(has_leader, _)| has_leader)
+            && self.read != Some(Read::Failed)
+    }
+
+    fn own_report(&self) -> Option<&Report> {
+        self.report_on(self.member()?)
+    }
+
+    /// Whether the endpoint is an address of this member, whatever runs there.
+    fn is_at(&self, member: &Member) -> bool {
+        self.advertiser == Some(member.id)
+            || !self.endpoint.is_empty()
+                && member
+                    .client_urls
+                    .iter()
+                    .any(|url| url.ends_with(&self.endpoint))
+            || self
+                .local
+                .as_ref()
+                .is_some_and(|local| local.peer_urls == member.peer_urls)
+    }
+
+    /// Explains a waiting or local process that no member list includes.
+    fn unlisted_finding(&self, severity: Severity, has_quorum: bool) -> Option<Finding> {
+        let name = self
+            .local
+            .as_ref()
+            .map_or(&self.endpoint, |local| &local.name);
+        if let Some(reason) = &self.waiting {
+            let remedy = if has_quorum { AwaitStart } else { AwaitQuorum };
+            return Some(Finding::new(
+                (severity, MemberWaiting, remedy),
+                None,
+                &[name, reason],
+            ));
+        }
+        let local = self.local.as_ref()?;
+        let error = self.failure.text();
+        let (kind, remedy, cause) = match local.fence.as_deref() {
+            Some(fence) if has_quorum => (MemberFenced, Rejoin, fence),
+            Some(fence) => (MemberFenced, RestoreQuorumFirst, fence),
+            None if is_certificate_error(error) => (Unreachable, CheckClock, error),
+            None => (Unreachable, Restart, error),
+        };
+        let remedy = local.installation.adapt(remedy);
+        Some(Finding {
+            commands: local.installation.commands(remedy, name),
+            ..Finding::new((severity, kind, remedy), None, &[name, &cause])
+        })
+    }
+
+    fn row(&self, id: Id) -> Option<&Member> {
+        self.overview
+            .as_ref()?
+            .members
+            .iter()
+            .find(|member| member.id == id)
     }
 
     fn report_on(&self, id: Id) -> Option<&Report> {
-        let mut members = self.overview.as_ref()?.members.iter();
-        members.find(|member| member.id == id)?.report.as_ref()
+        self.row(id)?.report.as_ref()
     }
 
     /// The responding member's report, built without an overview.
@@ -122,17 +246,21 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
     let mut responses: Vec<_> = probes.iter().filter(in_cluster).collect();
     responses
         .sort_by_key(|probe| std::cmp::Reverse((!probe.members.is_empty(), probe.freshness())));
-    let members = responses[0].members.iter();
+    let best = responses[0];
+    let is_separate = |probe: &Probe| {
+        probe.cluster() != Some(cluster) || probe.excludes(best) || best.excludes(probe)
+    };
+    responses.retain(|probe| !is_separate(probe));
+    let members = best.members.iter();
     let overviews = || responses.iter().flat_map(|probe| &probe.overview);
     let mut overview = Overview {
         members: members
             .map(|member| merge(member, &responses, probes))
             .collect(),
-        alarms: responses[0]
-            .status
-            .iter()
-            .flat_map(Alarm::in_status)
-            .collect(),
+        alarms: match (&best.status, &best.overview) {
+            (None, Some(overview)) => overview.alarms.clone(),
+            (status, _) => status.iter().flat_map(Alarm::in_status).collect(),
+        },
         ..Overview::default()
     };
     for alarm in overview
@@ -144,34 +272,66 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
         alarm.is_quarantine = detailed.any(|it| it.member == alarm.member && it.is_quarantine);
     }
 
+    for probe in probes.iter().filter(|probe| is_separate(probe)) {
+        // A member that its peers reach may advertise a URL that means another host here.
+        let mut missing = overview
+            .members
+            .iter()
+            .filter(|member| member.report.is_none());
+        let listed = missing
+            .find(|member| probe.is_at(member))
+            .map(|member| member.id);
+        overview
+            .neighbors
+            .extend(probe.cluster().map(|cluster| Neighbor {
+                url: probe.endpoint.clone(),
+                cluster,
+                relation: relate(&best.process(), &probe.process()).into(),
+                listed,
+                is_endpoint: probe.advertiser.is_none(),
+            }));
+    }
+
     let mut state = assess(overview, now);
-    let mut add = |rule, values: &[&dyn ToString]| {
-        state.assessment.add(Finding::new(rule, None, values));
-    };
+    let assessment = &mut state.assessment;
     for probe in probes.iter().filter(|probe| probe.advertiser.is_none()) {
-        let endpoint = &probe.endpoint;
-        let mut urls = (state.overview.members.iter()).flat_map(|member| &member.client_urls);
-        match probe.cluster() {
-            Some(other) if other != cluster => {
-                add(
-                    (Warning, DifferentClusters, CheckEndpoints),
-                    &[endpoint, &other],
-                );
-            }
-            // An unreachable member has a finding already.
-            None if !urls.any(|url| url.ends_with(endpoint)) => {
-                add(
+        // An unreachable member has a finding already.
+        if probe.cluster().is_none()
+            && !state
+                .overview
+                .members
+                .iter()
+                .any(|member| probe.is_at(member))
+        {
+            let finding = probe.unlisted_finding(Warning, assessment.leader.is_some());
+            assessment.add(finding.unwrap_or_else(|| {
+                Finding::new(
                     (Advice, Unreachable, CheckEndpoints),
-                    &[endpoint, &probe.failure.text()],
-                );
-            }
-            _ => {}
+                    None,
+                    &[&probe.endpoint, &probe.failure.text()],
+                )
+            }));
         }
     }
     if overviews().next().is_none() && responses.iter().any(|probe| probe.metrics.is_quorate()) {
-        add((Advice, LimitedReport, EnableConsole), &[]);
+        assessment.add(Finding::new(
+            (Advice, LimitedReport, EnableConsole),
+            None,
+            &[],
+        ));
     }
     state
+}
+
+/// Whether every other voter reaches the member. An isolated voter reaches nobody, and is ignored.
+fn serves_peers(id: Id, responses: &[&Probe]) -> Option<bool> {
+    let has_leader = responses.iter().any(|probe| probe.has_leader());
+    let views = responses.iter().filter_map(|probe| {
+        let observer = probe.row(probe.overview.as_ref()?.collector?)?;
+        let counts = observer.id != id && !observer.is_learner && probe.has_leader() == has_leader;
+        probe.row(id)?.serves_peers.filter(|_| counts)
+    });
+    views.min()
 }
 
 /// Combines what a member and its peers report about it.
@@ -185,12 +345,12 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
     let is_connected = responses.iter().all(|probe| probe.overview.is_none())
         && (responses.iter())
             .any(|probe| probe.read == Some(Read::Served) && probe.metrics.is_connected_to(id));
-    // A member that was restarted without a leader serves only its metrics.
+    // Without a leader no login succeeds, which leaves only the metrics.
     let own = probes
         .iter()
         .filter(|probe| probe.metrics.member() == Some(id));
-    let mut own = own.filter(|probe| probe.status.is_none());
-    let blocked = own.find_map(|probe| probe.metrics.blocked_report());
+    let mut own = own.filter(|probe| probe.cluster().is_none());
+    let blocked = own.find_map(|probe| probe.metrics.leaderless_report());
     // Of an etcd member, peers know only the version.
     let report = (relayed().find(|report| report.applied.is_some()).cloned())
         .or_else(|| direct?.basic_report())
@@ -198,14 +358,28 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
         .or_else(|| relayed().next().cloned())
         .or_else(|| is_connected.then(Report::default));
     let attempt = probes.iter().find(|probe| probe.advertiser == Some(id));
-    let error = attempt.map(|probe| match probe.member() {
-        Some(other) => format!("{} is served by member {other}", probe.endpoint),
+    let error = attempt.map(|probe| match probe.member().zip(probe.cluster()) {
+        Some((other, cluster)) => format!(
+            "{} is served by member {other} of cluster {cluster}",
+            probe.endpoint
+        ),
         None => probe.failure.text().to_owned(),
     });
     let read = direct.and_then(|probe| probe.read.filter(|read| *read != Read::Quarantined));
+    let at_address = || probes.iter().filter(|probe| probe.is_at(listed));
+    let waiting = at_address()
+        .find_map(|probe| probe.waiting.clone())
+        .or_else(|| {
+            responses
+                .iter()
+                .find_map(|probe| probe.row(id)?.waiting.clone())
+        });
     Member {
         report,
-        error: error.filter(|_| direct.is_none() && blocked.is_none()),
+        error: error.filter(|_| direct.is_none() && blocked.is_none() && waiting.is_none()),
+        waiting,
+        local: at_address().find_map(|probe| probe.local.clone()),
+        serves_peers: serves_peers(id, responses),
         serves_reads: read.map(|read| read == Read::Served),
         ..listed.clone()
     }
@@ -213,12 +387,8 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
 
 /// Explains the failure. If members have no leader, lists what their metrics show.
 fn without_member_list(probes: &[Probe]) -> Assessed {
-    let mut assessment = Assessment {
-        health: Health::Unknown,
-        leader: None,
-        failures_tolerated: None,
-        findings: Vec::new(),
-    };
+    let mut assessment = Assessment::new(Health::Unknown);
+    let mut explanations = Vec::new();
     let mut overview = Overview::default();
     let mut add = |kind, remedy, values: &[&dyn ToString]| {
         assessment.add(Finding::new((Critical, kind, remedy), None, values));
@@ -227,9 +397,14 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         .iter()
         .filter_map(|probe| probe.metrics.has_leader())
         .max();
-    let is_blocked =
-        |probe: &Probe| has_leader == Some(false) && probe.metrics.blocked_report().is_some();
-    if probes.iter().any(is_blocked) {
+    let is_blocked = |probe: &Probe| {
+        let witness = probe
+            .metrics
+            .leaderless_report()
+            .and_then(|report| report.witness);
+        witness.is_some_and(|witness| witness.problem.is_some())
+    };
+    if has_leader == Some(false) && probes.iter().any(is_blocked) {
         add(NoLeader, CheckPeerNetwork, &[]);
     } else if has_leader == Some(false) {
         add(NoLeader, CheckQuorum, &[]);
@@ -245,8 +420,14 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         match probe.failure {
             Failure::LoginTimeout => {}
             Failure::Denied(_) => add(AccessDenied, CheckCredentials, &values),
-            _ if is_blocked(probe) => {}
+            _ if probe.waiting.is_some() || probe.local.is_some() => {
+                explanations.extend(probe.unlisted_finding(Critical, false))
+            }
+            _ if !responds && has_leader == Some(false) && probe.metrics.member().is_some() => {}
             _ if responds => add(MembersUnknown, AskVoter, &values),
+            _ if is_certificate_error(probe.failure.text()) => {
+                add(Unreachable, CheckClock, &values)
+            }
             _ => add(Unreachable, CheckConnection, &values),
         }
         if let Some(id) = probe.metrics.member().filter(|_| has_leader == Some(false)) {
@@ -261,8 +442,17 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
             });
         }
     }
-    let problems = (overview.members.iter()).filter_map(|it| witness::problem(it, false));
-    assessment.findings.splice(..0, problems);
+    for member in &overview.members {
+        // The metrics lack the name, and an ID does not identify a host.
+        let named = Member {
+            name: member.client_urls.concat(),
+            ..member.clone()
+        };
+        if let Some((rule, error)) = witness::problem(member, false) {
+            explanations.push(Finding::new(rule, Some(&named), &[&error, &named.name]));
+        }
+    }
+    assessment.findings.splice(..0, explanations);
     if has_leader == Some(false) {
         assessment.health = Health::Unavailable;
     }

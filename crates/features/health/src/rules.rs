@@ -1,13 +1,19 @@
 //! The health rules.
 
+mod neighbors;
 pub(crate) mod witness;
 
+use std::collections::BTreeMap;
+
+use cluster::Voters;
 use serde::Serialize;
 
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
-use crate::{Finding, Id, Kind, Member, Overview, Remedy, Report, Severity, shell_quote};
+use crate::{
+    Finding, Id, Installation, Kind, Member, Overview, Remedy, Report, Severity, shell_quote,
+};
 
 /// etcd rejects proposals at this gap between committed and applied entries.
 const LAG_MAX: u64 = 5000;
@@ -25,7 +31,7 @@ const CERTIFICATE_DAYS_MIN: u64 = 14;
 pub enum Health {
     Healthy,
     Degraded,
-    /// The cluster cannot accept writes.
+    /// The cluster cannot accept writes, or a related cluster runs beside it.
     Unavailable,
     /// The cluster is unreachable or denies access.
     Unknown,
@@ -40,11 +46,24 @@ pub struct Assessment {
     pub leader: Option<Id>,
     /// Number of further voting members that can fail. `None` without a quorum.
     pub failures_tolerated: Option<usize>,
+    /// The same after the removal of each member. It lacks those that the quorum needs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures_tolerated_without: BTreeMap<Id, usize>,
     /// The most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Assessment {
+    pub(crate) fn new(health: Health) -> Assessment {
+        Assessment {
+            health,
+            leader: None,
+            failures_tolerated: None,
+            failures_tolerated_without: BTreeMap::new(),
+            findings: Vec::new(),
+        }
+    }
+
     pub(crate) fn add(&mut self, finding: Finding) {
         self.health = match (self.health, finding.severity) {
             (Health::Healthy | Health::Degraded, Critical) => Health::Unavailable,
@@ -72,14 +91,11 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
     let mut rules = Rules {
         overview: &overview,
         voters: members.filter(|member| !member.is_learner).collect(),
-        result: Assessment {
-            health: Health::Healthy,
-            leader: None,
-            failures_tolerated: None,
-            findings: Vec::new(),
-        },
+        result: Assessment::new(Health::Healthy),
     };
+    rules.neighbors();
     rules.quorum();
+    rules.removals();
     rules.witness();
     rules.alarms();
     for member in &overview.members {
@@ -87,11 +103,13 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
             rules.unreachable(member);
             continue;
         };
+        rules.peer_urls(member, report);
         rules.replication(member, report);
         rules.integrity(member, report);
         rules.resources(member, report);
         rules.certificates(member, report, now);
         rules.backups(member, report);
+        rules.notices(member, report);
     }
     rules.client_certificates(now);
     rules.configuration();
@@ -120,6 +138,28 @@ impl<'a> Rules<'a> {
             .count()
     }
 
+    /// The voters, of which those are available whose report passes `test`.
+    fn voters_with(&self, test: fn(&Report) -> bool) -> Voters {
+        Voters::new(self.voters.len(), self.count_voters(test))
+    }
+
+    /// The member to recover from. A read replica may have writes that the surviving voters missed.
+    fn survivor(&self) -> Option<&'a Member> {
+        let members = self.overview.members.iter();
+        let intact = members.filter(|member| member.reports(|r| !r.is_quarantined));
+        intact.max_by_key(|it| (it.applied(), !it.is_learner))
+    }
+
+    /// An unreachable member is assumed to be installed like the others.
+    fn installation(&self, member: Option<&Member>) -> Installation {
+        let known = |member: &Member| match &member.report {
+            Some(report) => report.installation.clone(),
+            None => Some(member.local.as_ref()?.installation.clone()),
+        };
+        let assumed = || Some(self.overview.members.iter().find_map(known)?.of_peer());
+        member.and_then(known).or_else(assumed).unwrap_or_default()
+    }
+
     fn has_quorum(&self) -> bool {
         self.result.failures_tolerated.is_some()
     }
@@ -135,21 +175,39 @@ impl<'a> Rules<'a> {
         member: Option<&Member>,
         values: &[&dyn ToString],
     ) {
+        let is_split = self.result.findings.iter().any(Finding::is_split_brain);
         let remedy = match remedy {
+            Recover | RestoreBackup | Rejoin | Restart | RestartOrRejoin | AllowColdStart
+                if is_split =>
+            {
+                ResolveConflictFirst
+            }
             Promote if self.has_witness() && self.voters.len() > 1 => RemoveWitnessThenPromote,
             _ if self.has_quorum() => remedy,
             RestartOrRejoin => Restart,
             StartOrRemove => Start,
+            UpdatePeerUrl => RestoreAddress,
             Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimMemory => RestoreQuorumFirst,
             Promote | AddMember | AddWitness => return,
             _ => remedy,
         };
+        let host = if remedy == Recover {
+            self.survivor()
+        } else {
+            member
+        };
+        let installation = self.installation(host);
+        let remedy = installation.adapt(remedy);
+        let mut commands =
+            installation.commands(remedy, &host.map(Member::label).unwrap_or_default());
+        commands.extend(self.commands(kind, remedy, member));
         self.result.add(Finding {
-            commands: self.commands(kind, remedy, member),
+            commands,
             ..Finding::new((severity, kind, remedy), member, values)
         });
     }
 
+    /// The commands that work on any host.
     fn commands(&self, kind: Kind, remedy: Remedy, member: Option<&Member>) -> Vec<String> {
         let id = member.map(|member| member.id).unwrap_or_default();
         let intact = self.reports().filter(|report| !report.is_quarantined);
@@ -159,16 +217,16 @@ impl<'a> Rules<'a> {
         let (defrag, disarm) = ("etcdctl defrag --cluster", "etcdctl alarm disarm");
         let backups = member.and_then(|member| member.report.as_ref()?.backups.as_ref()?.as_ref());
         let url = shell_quote(backups.map_or("", |backups| &backups.url));
+        let report = member.and_then(|member| member.report.as_ref());
+        let moved_to = report
+            .map(|report| shell_quote(&report.advertised_peer_urls.join(",")))
+            .unwrap_or_default();
         let commands: &[&str] = match remedy {
-            Recover => &["quorate recover"],
-            Restart | RestartOrRejoin => &["systemctl restart etcd"],
+            UpdatePeerUrl => &[&format!(
+                "etcdctl member update {id} --peer-urls={moved_to}"
+            )],
             StartOrRemove => &[&format!("etcdctl member remove {id}")],
             Promote => &[&format!("etcdctl member promote {id}")],
-            Rejoin => &[
-                "systemctl stop etcd",
-                "quorate rejoin --set-aside",
-                "systemctl start etcd",
-            ],
             ReplaceAndDisarm => &["etcdctl endpoint hashkv --cluster", disarm],
             ReclaimSpace if kind == NospaceAlarm => &[compact, defrag, disarm],
             ReclaimSpace => &[compact, defrag],
@@ -194,29 +252,44 @@ impl<'a> Rules<'a> {
     }
 
     fn quorum(&mut self) {
-        let (total, reachable) = (self.voters.len(), self.count_voters(|_| true));
-        let required = total / 2 + 1;
-        let connected = self.count_voters(|report| !report.is_leaderless());
+        let reachable = self.voters_with(|_| true);
+        let connected = self.voters_with(|report| !report.is_leaderless());
         // A linearizable read proves a quorum, even if most members are hidden from the client.
         let reader = (self.voters.iter()).find(|voter| voter.serves_reads == Some(true));
-        let leader = self.leader().filter(|_| connected >= required);
+        let leader = self.leader().filter(|_| connected.has_quorum());
         let leader = leader.or(self.lone_leader().map(|leader| leader.id));
         if let Some(leader) = leader.or_else(|| reader?.report.as_ref()?.leader) {
-            let writing = self.count_voters(can_append) + usize::from(self.can_fail_over());
+            let voters = Voters::count(self.voters.iter().copied().map(can_acknowledge))
+                .with_witness(self.has_witness().then(|| self.can_fail_over()));
             self.result.leader = Some(leader);
-            self.result.failures_tolerated = Some(writing.saturating_sub(required));
-        } else if reachable >= required || self.can_witness_vote() {
+            self.result.failures_tolerated = Some(voters.failures_tolerated());
+        } else if reachable.has_quorum() || self.can_witness_vote() {
             self.add((Critical, NoLeader, CheckPeerNetwork), None, &[]);
         } else {
-            // A read replica may have writes that the surviving voters missed.
-            let members = self.overview.members.iter();
-            let intact = members.filter(|member| member.reports(|r| !r.is_quarantined));
-            let (remedy, survivor) = match intact.max_by_key(|it| (it.applied(), !it.is_learner)) {
+            let (remedy, survivor) = match self.survivor() {
                 Some(survivor) => (Recover, survivor.label()),
                 None => (RestoreBackup, String::new()),
             };
-            let values: [&dyn ToString; _] = [&reachable, &total, &required, &survivor];
+            let values: [&dyn ToString; _] = [
+                &reachable.available,
+                &reachable.members,
+                &reachable.required(),
+                &survivor,
+            ];
             self.add((Critical, NoQuorum, remedy), None, &values);
+        }
+    }
+
+    fn removals(&mut self) {
+        for member in &self.overview.members {
+            let others = self.voters.iter().filter(|voter| voter.id != member.id);
+            let left = Voters::count(others.copied().map(can_acknowledge))
+                .with_witness(self.can_fail_over().then_some(true));
+            if left.has_quorum() {
+                self.result
+                    .failures_tolerated_without
+                    .insert(member.id, left.failures_tolerated());
+            }
         }
     }
 
@@ -239,15 +312,56 @@ impl<'a> Rules<'a> {
     }
 
     fn unreachable(&mut self, member: &Member) {
+        if self.is_displaced(member) {
+            return;
+        }
+        if let Some(reason) = &member.waiting {
+            return self.add(
+                (Warning, MemberWaiting, AwaitStart),
+                Some(member),
+                &[reason],
+            );
+        }
+        if let Some(fence) = member.local.as_ref().and_then(|local| local.fence.as_ref()) {
+            return self.add((Warning, MemberFenced, Rejoin), Some(member), &[fence]);
+        }
         let mut alarms = self.overview.alarms.iter();
         let rule = if alarms.any(|alarm| alarm.member == member.id && alarm.is_quarantine) {
             (Warning, Quarantined, Rejoin)
         } else if member.client_urls.is_empty() {
             (Warning, MemberUnstarted, StartOrRemove)
+        } else if member.error.as_deref().is_some_and(is_certificate_error) {
+            (Warning, MemberUnreachable, CheckClock)
         } else {
             (Warning, MemberUnreachable, RestartOrRejoin)
         };
         self.add(rule, Some(member), &[]);
+    }
+
+    fn peer_urls(&mut self, member: &Member, report: &Report) {
+        let (listed, advertised) = (
+            member.peer_urls.join(","),
+            report.advertised_peer_urls.join(","),
+        );
+        let rule = match advertised.as_str() {
+            _ if member.serves_peers != Some(false) => return,
+            // Its isolation is a finding already.
+            "" if report.is_leaderless() => return,
+            "" => (Warning, PeerUrlUnreachable, CheckPeerUrl),
+            _ => (Warning, PeerUrlOutdated, UpdatePeerUrl),
+        };
+        self.add(rule, Some(member), &[&listed, &advertised]);
+    }
+
+    fn notices(&mut self, member: &Member, report: &Report) {
+        for notice in &report.notices {
+            let severity = if notice.is_advice { Advice } else { Warning };
+            self.add(
+                (severity, MemberNotice, SeeLog),
+                Some(member),
+                &[&notice.text, &notice.topic],
+            );
+        }
     }
 
     fn replication(&mut self, member: &Member, report: &Report) {
@@ -268,6 +382,13 @@ impl<'a> Rules<'a> {
             self.add((Warning, MemberIsolated, CheckPeerNetwork), about, &[]);
         } else if member.serves_reads == Some(true) {
             // It has caught up. Under load, reports taken milliseconds apart would suggest a lag.
+        } else if report.is_starting && lag <= LAG_MAX {
+            let severity = critical_if(self.reports().all(|report| report.is_starting));
+            self.add(
+                (severity, MemberWaiting, AwaitStart),
+                about,
+                &[&"it is starting"],
+            );
         } else if lag > LAG_MAX {
             self.add((Warning, Lagging, CheckLoad), about, &[&lag]);
         } else if member.serves_reads == Some(false) {
@@ -294,12 +415,16 @@ impl<'a> Rules<'a> {
 
     fn resources(&mut self, member: &Member, report: &Report) {
         let about = Some(member);
-        if report.is_disk_full {
+        if report.is_disk_full || report.is_disk_stalled {
             let severity = critical_if(match self.lone_leader() {
                 Some(leader) => !leader.reports(can_append),
-                None => self.count_voters(can_append) <= self.voters.len() / 2,
+                None => !self.voters_with(can_append).has_quorum(),
             });
-            self.add((severity, DiskFull, FreeDisk), about, &[]);
+            let rule = match report.is_disk_full {
+                true => (severity, DiskFull, FreeDisk),
+                false => (severity, DiskStalled, CheckLoad),
+            };
+            self.add(rule, about, &[]);
         }
         let used = percent(report.size, report.quota);
         if used >= QUOTA_PERCENT_MAX && !self.has_alarm("NOSPACE") {
@@ -377,8 +502,18 @@ impl<'a> Rules<'a> {
         if let Some(details) = &backups.corruption {
             self.add((Warning, BackupsCorrupt, VerifyBackups), about, &[details]);
         }
+        if backups.has_conflicts {
+            self.add((Advice, BackupsConflict, SeeLog), about, &[]);
+        }
         if let Some(error) = &backups.error {
-            self.add((Warning, BackupsFailing, CheckRepository), about, &[error]);
+            // Released members report the cause only as text.
+            let is_foreign = error.contains("has the backups of cluster");
+            let remedy = if is_foreign {
+                SeparateRepository
+            } else {
+                CheckRepository
+            };
+            self.add((Warning, BackupsFailing, remedy), about, &[error]);
         } else if behind > interval + BACKUP_DELAY_SECONDS_MAX {
             self.add((Warning, BackupsBehind, CheckRepository), about, &[&behind]);
         }
@@ -398,7 +533,12 @@ impl<'a> Rules<'a> {
                 self.add((Advice, NoWitness, AddWitness), None, &[]);
             }
         }
-        let settings = || self.reports().filter_map(|report| report.backups.as_ref());
+        // A read replica never leads, so it never uploads.
+        let settings = || {
+            self.reports()
+                .filter(|report| !report.is_read_replica)
+                .filter_map(|report| report.backups.as_ref())
+        };
         let mut urls: Vec<_> = settings().flatten().map(|backups| &backups.url).collect();
         let (some_enabled, some_disabled) = (!urls.is_empty(), settings().any(Option::is_none));
         urls.retain(|url| !url.is_empty());
@@ -411,9 +551,27 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Whether a voter can acknowledge log entries. A quarantined one can: its log is intact.
+/// Whether a voter appends log entries now. A quarantined one does: its log is intact.
 fn can_append(report: &Report) -> bool {
-    !report.is_empty() && !report.is_leaderless() && !report.is_disk_full
+    !report.is_empty() && !report.is_leaderless() && !report.is_disk_full && !report.is_disk_stalled
+}
+
+/// Whether the cluster can rely on a voter after any other has failed.
+fn can_acknowledge(voter: &Member) -> bool {
+    voter.serves_peers != Some(false)
+        && voter.serves_reads != Some(false)
+        && voter.reports(|report| can_append(report) && !report.is_quarantined)
+}
+
+/// Recognizes the TLS errors that a wrong clock causes, in Go's wording.
+pub(crate) fn is_certificate_error(text: &str) -> bool {
+    [
+        "expired or is not yet valid",
+        "expired certificate",
+        "bad certificate",
+    ]
+    .iter()
+    .any(|part| text.contains(part))
 }
 
 fn critical_if(stops_writes: bool) -> Severity {

@@ -16,7 +16,8 @@ fn cluster(members: &str) -> Overview {
         let mut member = json!({
             "id": id.to_string(), "name": format!("m{id}"), "isLearner": false,
             "peerURLs": [], "clientURLs": [format!("http://m{id}")],
-            "error": null, "servesReads": null, "report": changes.is_object().then_some(report),
+            "error": null, "servesReads": null, "servesPeers": null,
+            "report": changes.is_object().then_some(report),
         });
         for (name, value) in changes.as_object().into_iter().flatten() {
             match member.get_mut(name) {
@@ -65,6 +66,13 @@ fn each_member_problem_has_its_finding() {
         (r#""memory":75,"memoryLimit":100"#, "Degraded 1 MemoryHigh"),
         (r#""isMemoryShort":true"#, "Degraded 1 MemoryExhausted"),
         (r#""isDiskFull":true"#, "Degraded 0 DiskFull"),
+        (r#""isDiskStalled":true"#, "Degraded 0 DiskStalled"),
+        (r#""servesPeers":false"#, "Degraded 0 PeerUrlUnreachable"),
+        (r#""servesPeers":false,"advertisedPeerURLs":["a"]"#, "Degraded 0 PeerUrlOutdated"),
+        (r#""servesPeers":true,"advertisedPeerURLs":["a"]"#, "Healthy 1"),
+        (r#""isStarting":true"#, "Degraded 1 MemberWaiting"),
+        (r#""notices":[{},{"isAdvice":true}]"#, "Degraded 1 MemberNotice MemberNotice"),
+        (r#""backups":{"hasConflicts":true}"#, "Healthy 1 BackupsConflict"),
         (r#""applied":3999"#, "Degraded 1 Lagging"),
         (r#""applied":3999,"servesReads":true"#, "Healthy 1"),
         (r#""leader":"0""#, "Degraded 0 MemberIsolated"),
@@ -73,7 +81,7 @@ fn each_member_problem_has_its_finding() {
         (r#""error":"refused""#, "Healthy 1 ClientUrlUnreachable"),
         (r#""isLearner":true"#, "Healthy 0 Learner"),
         (r#""isLearner":true,"applied":1"#, "Degraded 0 Lagging"),
-        (r#""isQuarantined":true"#, "Degraded 1 Quarantined"),
+        (r#""isQuarantined":true"#, "Degraded 0 Quarantined"),
         (r#""isDisputed":true"#, "Degraded 1 DataDisputed"),
         (r#""corruptFiles":2,"repairedFiles":1"#, "Degraded 1 FilesCorrupt"),
         (r#""corruptFiles":2,"repairedFiles":2"#, "Healthy 1 FilesRepaired"),
@@ -104,6 +112,7 @@ fn each_cluster_problem_has_its_finding() {
         ("{}", "Healthy 0"),
         ("{},{}", "Healthy 0 EvenVoters"),
         ("{},{},{},{},{}", "Healthy 2"),
+        (r#"{"backups":{}},{"isLearner":true,"isReadReplica":true,"backups":null}"#, "Healthy 0"),
         ("{},null", "Unavailable - NoQuorum MemberUnreachable"),
         (r#"{},null,{"isLearner":true}"#, "Unavailable - NoQuorum MemberUnreachable"),
         (r#"{"servesReads":true},null"#, "Degraded 0 MemberUnreachable"),
@@ -111,7 +120,7 @@ fn each_cluster_problem_has_its_finding() {
         (r#"{},{"leader":"0"},{"leader":"0"}"#, "Unavailable - NoLeader"),
         (r#"{"report":{"program":"etcd 3.4.0"}},{},{}"#, "Healthy 1"),
         (r#"{"servesReads":false}"#, "Unavailable 0 ReadsFailing"),
-        (r#"{"servesReads":true},{},{"servesReads":false}"#, "Degraded 1 ReadsFailing"),
+        (r#"{"servesReads":true},{},{"servesReads":false}"#, "Degraded 0 ReadsFailing"),
         (r#"{"isMemoryShort":true}"#, "Unavailable 0 MemoryExhausted"),
         (r#"{},{"isDiskFull":true},null"#, "Unavailable 0 DiskFull MemberUnreachable"),
         (r#"{},{"backups":null},{"backups":{}}"#, "Degraded 1 BackupsInconsistent"),
@@ -132,7 +141,7 @@ fn alarms_stop_writes_unless_they_quarantine_one_member() {
     let table = [
         (r#"{"size":9,"quota":9}"#, alarm("NOSPACE", false), "Unavailable 1 NospaceAlarm"),
         ("{}", alarm("CORRUPT", false), "Unavailable 1 CorruptAlarm"),
-        (r#"{"isQuarantined":true}"#, alarm("CORRUPT", false), "Degraded 1 Quarantined"),
+        (r#"{"isQuarantined":true}"#, alarm("CORRUPT", false), "Degraded 0 Quarantined"),
         ("null", alarm("CORRUPT", true), "Degraded 0 Quarantined"),
     ];
     for (third, alarm, expected) in table {
@@ -255,6 +264,20 @@ fn probes_are_combined_by_member_id() {
         ("Degraded 1 DifferentClusters", |probes| {
             probes.push(answered(2, 1))
         }),
+        ("Degraded 0 AddressTaken", |probes| {
+            probes[2] = answered(2, 3)
+        }),
+        ("Unavailable 1 NewerCluster", |probes| {
+            probes.push(answered(
+                u64::from(::cluster::identity::id_prefix(1, 1)) << 32,
+                9,
+            ))
+        }),
+        // An emptied founder has the same IDs.
+        ("Unavailable 0 RivalCluster", |probes| {
+            probes[2].members.drain(..2);
+            probes[2].status.as_mut().unwrap().leader = 3;
+        }),
         ("Degraded 0 MemberUnreachable", |probes| hide_third(probes)),
         ("Healthy 1 ClientUrlUnreachable", |probes| {
             hide_third(probes);
@@ -273,7 +296,7 @@ fn probes_are_combined_by_member_id() {
             probes[0].metrics = metrics(QUOTA)
         }),
         ("Healthy 1", |probes| probes[1].metrics = metrics(QUOTA)),
-        ("Degraded 1 Quarantined", |probes| {
+        ("Degraded 0 Quarantined", |probes| {
             probes[0].status.as_mut().unwrap().errors = vec!["memberID:3 alarm:CORRUPT ".into()];
             probes[2].read = Some(Read::Quarantined);
         }),
@@ -375,4 +398,87 @@ fn metrics_alone_explain_every_witness_problem() {
         assert_eq!(report["health"], "unavailable");
         assert_eq!(report["findings"][0]["kind"], format!("witness-{reason}"));
     }
+}
+
+#[test]
+fn a_neighbor_is_reported_once_and_a_drill_leaves_its_source_healthy() {
+    for (relation, listed, expected) in [
+        ("newer", None, "Healthy 1 NewerCluster"),
+        ("newer", Some("3"), "Unavailable 0 NewerCluster"),
+        ("older", None, "Unavailable 1 OlderCluster"),
+        ("rival", None, "Unavailable 1 RivalCluster"),
+        ("duplicate", None, "Degraded 1 DuplicateMember"),
+        ("unrelated", None, "Healthy 1"),
+        ("unrelated", Some("3"), "Degraded 0 AddressTaken"),
+    ] {
+        let member = json!({ "neighbors": [{ "url": "u", "cluster": "9", "relation": relation, "listed": listed }] });
+        let third = listed.map_or("{}", |_| "null");
+        assert_eq!(
+            summary(&assess(cluster(&format!("{member},{member},{third}")), NOW)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_replaced_cluster_gets_no_commands() {
+    let members =
+        r#"{"neighbors":[{"url":"u","cluster":"9","relation":"newer","listed":"3"}]},null,null"#;
+    let state = assess(cluster(members), NOW);
+    assert_eq!(
+        summary(&state),
+        "Unavailable - NewerCluster NoQuorum MemberUnreachable"
+    );
+    assert!(
+        state
+            .assessment
+            .findings
+            .iter()
+            .all(|finding| finding.commands.is_empty())
+    );
+}
+
+#[test]
+fn the_remedy_fits_the_installation_and_the_cause() {
+    use Remedy::*;
+    let (lost, quarantined) = (r#""report":null"#, r#""isQuarantined":true"#);
+    #[rustfmt::skip]
+    let table = [
+        ("service", lost, RestartOrReplace, "systemctl restart etcd"),
+        ("directory", lost, RestartOrReplace, "quorate join --dir <its directory>"),
+        ("auto", lost, RestartOrEmpty, "systemctl restart etcd"),
+        ("from-a-later-release", lost, RestartOrRejoin, "systemctl restart etcd"),
+        ("service", quarantined, Rejoin, "quorate join --set-aside"),
+        ("directory", quarantined, Rejoin, "kill 7 && flock '/a b' true; quorate join --dir '/a b' --set-aside"),
+        ("stateful-set", quarantined, ReplaceVolume, "kubectl --namespace n delete pvc data-m3 --wait=false; kubectl --namespace n delete pod m3"),
+        ("service", r#""error":"certificate has expired or is not yet valid","report":null"#, CheckClock, ""),
+        ("static", r#""backups":{"error":"this repository has the backups of cluster 9"}"#, SeparateRepository, ""),
+    ];
+    for (setup, third, remedy, commands) in table {
+        let own =
+            format!(r#""installation":{{"setup":"{setup}","dir":"/a b","pid":7,"namespace":"n"}}"#);
+        let findings = assess(cluster(&format!("{{{own}}},{{}},{{{own},{third}}}")), NOW)
+            .assessment
+            .findings;
+        assert_eq!(
+            (findings[0].remedy, &*findings[0].commands.join("; ")),
+            (remedy, commands)
+        );
+    }
+}
+
+#[test]
+fn all_findings_name_the_same_member_for_a_recovery() {
+    let members = r#"null,{"leader":"0","witness":{"problem":"out-of-sync"}},{"isLearner":true,"applied":9001}"#;
+    let findings = assess(cluster(members), NOW).assessment.findings;
+    assert!(
+        findings[0].advice.contains("host of m3") && findings[1].advice.contains("on m3"),
+        "{findings:?}"
+    );
+}
+
+#[test]
+fn a_removal_must_leave_a_quorum_that_can_acknowledge() {
+    let state = assess(cluster(r#"{},{},{"isDiskFull":true}"#), NOW);
+    assert_eq!(json!(state)["failuresToleratedWithout"], json!({ "3": 0 }));
 }

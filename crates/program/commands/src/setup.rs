@@ -22,7 +22,9 @@ use config::Config;
 
 pub(crate) use address::Address;
 pub(crate) use conf::Draft;
-pub(crate) use installation::{Installation, Stage, State, has_left, read_config, retire};
+pub(crate) use installation::{
+    Installation, SERVICE_CONF, Stage, State, has_left, read_config, retire,
+};
 pub(crate) use start::start;
 
 pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[

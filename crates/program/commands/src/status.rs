@@ -1,6 +1,7 @@
 //! `quorate status`: [`probe`] queries the members, the crate `health` draws the conclusions, and
 //! [`render`] formats them.
 
+mod local;
 mod probe;
 mod render;
 
@@ -49,7 +50,7 @@ works without a quorum. Unless --command-timeout is set, it finishes within 3 se
         (EXIT_DEGRADED, "Degraded, but accepting writes"),
         (
             EXIT_UNAVAILABLE,
-            "The cluster cannot write or be reached, or a flag is invalid",
+            "The cluster cannot write or be reached, has split in two, or a flag is invalid",
         ),
     ],
     usage_status: EXIT_UNAVAILABLE,
@@ -84,12 +85,16 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
     let prober = Prober::new(session.options.clone())?;
     loop {
         let begun = std::time::Instant::now();
-        let probes = prober.probe_all(timeout)?;
+        let probes = local::probe(&prober, call.given.get_one("dir"), timeout)?;
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut diagnosis = health::diagnose(&probes, now.as_secs() as i64);
+        let is_known =
+            diagnosis.state.overview.members.iter().any(|member| {
+                member.local.is_some() || member.reports(|it| it.installation.is_some())
+            });
         let findings = diagnosis.state.assessment.findings.iter_mut();
         for command in findings.flat_map(|finding| &mut finding.commands) {
-            *command = for_this_cluster(command, call);
+            *command = for_this_cluster(command, call, is_known);
         }
         let mut text = render::text(&diagnosis, has_color);
         if begun.elapsed() >= timeout && diagnosis.state.assessment.health == Health::Unavailable {
@@ -111,8 +116,9 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
     }
 }
 
-/// Completes a suggested command, so that it reaches the same cluster.
-fn for_this_cluster(command: &str, call: &Invocation<'_>) -> String {
+/// Completes a suggested command, so that it reaches the same cluster. `is_known`: the command
+/// already fits the installation.
+fn for_this_cluster(command: &str, call: &Invocation<'_>, is_known: bool) -> String {
     let dir = call
         .given
         .get_one::<String>("dir")
@@ -126,16 +132,12 @@ fn for_this_cluster(command: &str, call: &Invocation<'_>) -> String {
             format!("QUORATE_ETCDCTL_CONF={dir}/etcdctl.conf quorate {command}")
         }
         Some(dir) if is_cert => format!("{command} --dir {dir}"),
-        // These run for another member, whose directory is not known here.
-        Some(_) if command == "systemctl stop etcd" => "kill <its process>".to_owned(),
-        Some(_) if command.starts_with("systemctl ") => {
+        // Earlier releases do not report their installation, and get the commands for a service.
+        Some(_) if command == "systemctl stop etcd" && !is_known => "kill <its process>".to_owned(),
+        Some(_) if command.starts_with("systemctl ") && !is_known => {
             "quorate join --dir <its directory>".to_owned()
         }
-        Some(_)
-            if ["quorate recover", "quorate rejoin"]
-                .iter()
-                .any(|name| command.starts_with(name)) =>
-        {
+        Some(_) if command.starts_with("quorate re") && !is_known => {
             format!("{command} --dir <its directory>")
         }
         None if is_etcdctl => format!("quorate {command}{}", connection_flags(call)),

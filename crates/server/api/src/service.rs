@@ -79,7 +79,7 @@ impl Handler for Service {
             caller.disconnect();
             return Box::pin(std::future::pending());
         }
-        if self.1.blocks(&head, &caller) {
+        if self.1.blocks(&self.0.member, &head, &caller) {
             return Box::pin(async move {
                 let Some(rejection) = self.1.wait(&self.0.member, &head).await else {
                     return self.handle(head, body, caller).await;

@@ -47,6 +47,12 @@ impl Sockets {
         metrics.map(|listening| &listening.listener).collect()
     }
 
+    pub(super) fn client_listeners(&self) -> Vec<&Listener> {
+        let all = self.clients.iter();
+        let clients = all.filter(|listening| listening.protocols != Protocols::Metrics);
+        clients.map(|listening| &listening.listener).collect()
+    }
+
     /// Replaces the port 0 in the URLs of `config`. One that is advertised gets the port of a listener
     /// that had 0, too: of the one with its host, or else of the first one.
     pub(super) fn name_ports(&self, config: &mut Config) {
@@ -178,9 +184,18 @@ impl Listening {
 /// Accepts connections for ever. If one fails (too many open files, client
 /// gone), continues after 5 ms.
 pub(super) async fn accept_all(listeners: &[&Listening], transport: &Transport) {
+    accept_marked(listeners, None, transport).await;
+}
+
+/// See [`Listener::accept_marked`].
+pub(super) async fn accept_marked(
+    listeners: &[&Listening],
+    marker: Option<&str>,
+    transport: &Transport,
+) {
     let accepting = listeners
         .iter()
-        .map(|listening| accept_one(&listening.listener, listening.protocols, transport));
+        .map(|listening| accept_one(&listening.listener, marker, listening.protocols, transport));
     futures_util::future::join_all(accepting).await;
     // Without listeners, wait for ever.
     std::future::pending().await
@@ -198,10 +213,15 @@ pub(super) async fn accept_local(
     }
 }
 
-async fn accept_one(listener: &Listener, protocols: Protocols, transport: &Transport) {
+async fn accept_one(
+    listener: &Listener,
+    marker: Option<&str>,
+    protocols: Protocols,
+    transport: &Transport,
+) {
     let mut reported = Instant::now() - Duration::from_secs(60);
     loop {
-        let accepted = match listener.accept().await {
+        let accepted = match listener.accept_marked(marker).await {
             Ok(accepted) => transport.accept(accepted, protocols).await,
             Err(why) => Err(why),
         };

@@ -8,8 +8,8 @@ use std::time::Duration;
 use cluster::identity::Process;
 use config::Config;
 use member::Member;
-use member::cluster::auto::WaitLog;
 use member::cluster::survey::own_status;
+use member::notices::Topic;
 use member::peer::client::survey::urls_of;
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +82,6 @@ pub fn known_urls(config: &Config) -> Vec<String> {
 /// Keeps the file in `dir` current for as long as the member runs.
 pub(crate) async fn maintain(member: Arc<Member>, dir: PathBuf) {
     let mut stored = None;
-    let mut log = WaitLog::default();
     loop {
         let own = own_status(&member);
         let others = own
@@ -99,8 +98,15 @@ pub(crate) async fn maintain(member: Arc<Member>, dir: PathBuf) {
                 .await
                 .expect("the write does not panic")
             {
-                Ok(current) => stored = Some(current),
-                Err(why) => log.report("cannot record the peers; retrying", &why.to_string()),
+                Ok(current) => {
+                    stored = Some(current);
+                    member.notices().clear(Topic::REGISTRATION);
+                }
+                Err(why) => member.notices().report(
+                    Topic::REGISTRATION,
+                    "cannot record the peers; retrying",
+                    &why.to_string(),
+                ),
             }
         }
         tokio::time::sleep(INTERVAL).await;

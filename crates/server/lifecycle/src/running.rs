@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use config::Config;
 use member::Member;
 use member::cluster::{addresses, auto, comparison, root_password};
+use member::notices::Topic;
 use member::peer::{Peers, Waiting};
 use member::threads::Threads;
 use member::threads::metered::MeteredDisk;
@@ -20,7 +21,7 @@ use transport::{Protocols, Transport};
 use super::Control;
 use super::dir_monitor::DirMonitor;
 use super::leadership::{hand_over, until_published};
-use super::listeners::{Listening, accept_all, accept_local};
+use super::listeners::{Listening, accept_all, accept_local, accept_marked};
 use super::log_messages::{log_closing, log_ready, log_removed, urls};
 use super::service_discovery::ServiceDiscovery;
 use super::startup::{Fence, Guard};
@@ -79,14 +80,24 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Opens the client ports early if the witness withholds its vote, so that `quorate status`
-    /// and monitoring see the reason. Never returns.
+    /// Serves `quorate status` during a slow start. Other clients would send calls here once connected,
+    /// so they are accepted only if the witness withholds its vote, and then get the reason. Never returns.
     async fn report_outage(&self, member: &Member, clients: &[&Listening], transport: &Transport) {
-        until_leaderless(member).await;
-        while member::overview::witness_outage(member).is_none() {
-            tokio::time::sleep(member.settings().election_timeout / 2).await;
+        self.gate.close(self.root_password.is_some());
+        let serve_status = async {
+            tokio::time::sleep(member::overview::STATUS_DELAY).await;
+            accept_marked(clients, Some(health::MARKER), transport).await;
+        };
+        let witness_outage = async {
+            until_leaderless(member).await;
+            while member::overview::witness_outage(member).is_none() {
+                tokio::time::sleep(member.settings().election_timeout / 2).await;
+            }
+        };
+        tokio::select! {
+            () = serve_status => {}
+            () = witness_outage => {}
         }
-        self.gate.close();
         // The gate cannot distinguish a Unix socket's clients from the member's own DNS server.
         let mut tcp = clients.to_vec();
         tcp.retain(|each| each.listener.port().is_some());
@@ -174,6 +185,11 @@ impl Running {
             }
             member.placement.set_serving();
             member::cluster::read_replicas::warn_if_voter(member);
+            if config.witness.allows_cold_start {
+                let message = "--witness-cold-start is still set, so a start from a restored disk \
+                    and record could lose writes; remove it from the options";
+                member.notices().report(Topic::COLD_START, message, "");
+            }
             admitted.notify_one();
             formed.notify_one();
             log_ready(clients.iter().chain(&metrics).copied());

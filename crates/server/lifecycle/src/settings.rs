@@ -152,11 +152,18 @@ pub(super) fn settings(
     memory: Arc<Memory>,
     managed: Option<Arc<member::managed::Managed>>,
     roster: Option<Arc<member::roster::Roster>>,
+    notices: Arc<member::notices::Notices>,
 ) -> Settings {
     let token_bytes = memory.share(32, auth::Options::default().token_bytes);
     Settings {
         memory,
         roster,
+        notices,
+        installation: crate::installation::of(config, Some(std::process::id())),
+        advertised_peer_urls: match config.names_peer_urls() {
+            true => crate::installation::peer_urls(config),
+            false => Vec::new(),
+        },
         incarnation: draw().max(1),
         repository: repository(config),
         lineage: lineage(config),

@@ -18,6 +18,7 @@ use member::cluster::bootstrap::{self, BootstrapError};
 use member::cluster::{auto, corruption, monitor};
 use member::intent::Intent;
 use member::memory::Memory;
+use member::notices::Notices;
 use member::peer::client::PeerClient;
 use member::peer::dial;
 use member::peer::{self, Peers};
@@ -108,6 +109,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let dialer = dial::to_members(&config, tls.members.clone());
     let peer_client = PeerClient::new(dialer.clone()).advertising(&config.urls.advertise_peer);
     let memory = Arc::new(Memory::new(config.memory_limit));
+    let notices = Arc::new(Notices::default());
     let roster = checked.roster.map(Arc::new);
     let Opened {
         is_forming,
@@ -120,6 +122,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         disk: disk.clone(),
         peer_client: &peer_client,
         memory: &memory,
+        notices: &notices,
         ports: &sockets.peers,
         runtime: &runtime,
         control: &control,
@@ -129,6 +132,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             accepts_any_client: !tls.clients.demands_certificate(),
             repository: checked.backups.as_ref().map(|backups| &backups.archive),
             metrics_listeners: sockets.metrics_listeners(),
+            client_listeners: sockets.client_listeners(),
         }),
     })?;
 
@@ -151,7 +155,14 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             txn_ops_max: config.limits.txn_ops_max,
             quota_bytes: config.quota_bytes,
         },
-        settings: settings(&config, tokens, memory.clone(), checked.managed, roster),
+        settings: settings(
+            &config,
+            tokens,
+            memory.clone(),
+            checked.managed,
+            roster,
+            notices,
+        ),
         view: booted.apply.published().view,
         core: inboxes.core(),
         peer_client,

@@ -24,6 +24,7 @@ mod member;
 pub mod memory;
 pub mod metrics;
 pub mod neighbors;
+pub mod notices;
 pub mod overview;
 pub mod peer;
 mod peer_versions;

@@ -34,6 +34,7 @@ use crate::calls::long_calls::LongCalls;
 use crate::memory::Memory;
 use crate::metrics::{Metrics, RequestType};
 use crate::neighbors::Neighbors;
+use crate::notices::Notices;
 use crate::peer::client::PeerClient;
 use crate::peer::queues::PeerQueues;
 use crate::peer_versions::PeerVersions;
@@ -44,9 +45,14 @@ use crate::traces::Traces;
 use crate::witness_state::WitnessState;
 use gate::RaftGate;
 use verdicts::Verdicts;
+use wal_activity::WalActivity;
 
 mod gate;
 mod verdicts;
+mod wal_activity;
+
+/// Election timeouts after which a pending WAL write counts as stalled.
+const STALL_TIMEOUTS: u32 = 3;
 
 /// Limits for clients.
 #[derive(Clone, Debug)]
@@ -129,6 +135,11 @@ pub struct Settings {
     pub member_dir: PathBuf,
     /// The whole configuration, for `/debug/vars`.
     pub command_line: Vec<String>,
+    /// Shared with the startup, which reports problems before the member exists.
+    pub notices: Arc<Notices>,
+    pub installation: health::Installation,
+    /// Sorted. Empty if the options do not name them.
+    pub advertised_peer_urls: Vec<String>,
 }
 
 impl Default for Settings {
@@ -166,6 +177,9 @@ impl Default for Settings {
             client_cert_optional: false,
             member_dir: PathBuf::new(),
             command_line: Vec::new(),
+            notices: Arc::default(),
+            installation: health::Installation::default(),
+            advertised_peer_urls: Vec::new(),
         }
     }
 }
@@ -252,6 +266,7 @@ pub struct Member {
     pub marks: RecentDigests,
     pub(crate) verdicts: Verdicts,
     pub gate: RaftGate,
+    pub(crate) wal_activity: WalActivity,
     pub neighbors: Neighbors,
     /// Sends requests to other members.
     pub peer_client: PeerClient,
@@ -306,6 +321,7 @@ impl Member {
             marks: RecentDigests::default(),
             verdicts: Verdicts::load(parts.settings.member_dir.clone()),
             gate: RaftGate::default(),
+            wal_activity: WalActivity::new(),
             neighbors: Neighbors::load(&parts.settings.member_dir),
             peer_client: parts.peer_client,
             internal_calls: InternalCalls::default(),
@@ -340,7 +356,15 @@ impl Member {
 
     /// Whether the disk keeps this member from acknowledging entries.
     pub fn is_log_blocked(&self) -> bool {
-        self.metrics.is_disk_full.get() > 0
+        self.metrics.is_disk_full.get() > 0 || self.is_disk_stalled()
+    }
+
+    pub fn is_disk_stalled(&self) -> bool {
+        self.wal_activity.pending_for() > STALL_TIMEOUTS * self.settings.election_timeout
+    }
+
+    pub fn notices(&self) -> &Notices {
+        &self.settings.notices
     }
 
     /// The voting members other than this one. A witness is not a member.

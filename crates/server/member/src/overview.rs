@@ -1,18 +1,26 @@
 //! Collects the state of all members for the console and `quorate status`. It needs no leader.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use cluster::PeerStatus;
+use cluster::identity::{Ancestry, Process, relate};
 use futures_util::future::join_all;
-use health::{Alarm, Assessed, Id, Overview, Report, Sample};
+use health::{Alarm, Assessed, Id, Neighbor, Overview, Report, Sample};
 use proto::etcdserverpb::AlarmType;
 use state::membership::Member as ClusterMember;
 use transport::metrics::Histogram;
 
 use crate::Member;
 use crate::metrics::recent;
+use crate::notices::Topic;
 use crate::peer::client::RequestError;
+use crate::peer::client::survey::Query;
 
+/// `quorate status` waits this long for a starting member, before it gets the reason instead.
+pub const STATUS_DELAY: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Keeps a report within the size limit of a peer response.
+const NEIGHBORS_MAX: usize = 32;
 
 /// The current counters and gauges.
 pub fn sample(member: &Member) -> Sample {
@@ -30,9 +38,18 @@ pub fn sample(member: &Member) -> Sample {
     }
 }
 
-/// Records the samples for the console's graphs. Never returns.
+/// Records the samples for the console's graphs, and reports lost audit entries. Never returns.
 pub async fn record_samples(member: std::sync::Arc<Member>) {
+    let mut dropped = 0;
     loop {
+        let total = member.audit.as_ref().map_or(0, |audit| audit.dropped.get());
+        if std::mem::replace(&mut dropped, total) < total {
+            member.notices().report(
+                Topic::AUDIT,
+                "the audit log is losing entries; check its disk",
+                "",
+            );
+        }
         member.metrics.recent.add(sample(&member));
         tokio::time::sleep(recent::SAMPLE_EVERY).await;
     }
@@ -47,6 +64,19 @@ pub fn report(member: &Member) -> Report {
     };
     let managed = member.settings().managed.as_ref();
     let sides = member.tls.each().into_iter().filter(|side| side.is_used());
+    let neighbors = member.neighbors.found.load();
+    let neighbors = neighbors.iter().take(NEIGHBORS_MAX).map(|other| Neighbor {
+        url: other.url.clone(),
+        cluster: Id(other.cluster.id),
+        relation: other.relation.into(),
+        listed: other.listed.map(Id),
+        is_endpoint: false,
+    });
+    let advertised = &member.settings().advertised_peer_urls;
+    let has_moved = view
+        .members()
+        .get(member.member_id)
+        .is_some_and(|own| own.peer_urls() != advertised);
     Report {
         program: concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
         leader: Some(Id(member.raft.get().leader)),
@@ -59,6 +89,16 @@ pub fn report(member: &Member) -> Report {
         memory_limit: Some(memory.limit()),
         is_memory_short: memory.is_short(),
         is_disk_full: member.metrics.is_disk_full.get() > 0,
+        is_disk_stalled: member.is_disk_stalled(),
+        is_starting: !member.placement.is_serving(),
+        installation: Some(member.settings().installation.clone()),
+        advertised_peer_urls: if has_moved {
+            advertised.clone()
+        } else {
+            Vec::new()
+        },
+        neighbors: neighbors.collect(),
+        notices: member.notices().current(Instant::now()),
         is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),
         is_disputed: member.verdicts.is_disputed(),
@@ -113,9 +153,15 @@ pub async fn overview(member: &Member) -> Assessed {
     });
     let mut hour = member.metrics.recent.samples();
     hour.push(sample(member));
+    let rows = join_all(list.iter().map(|other| row(member, other))).await;
+    let (members, neighbors): (_, Vec<_>) = rows.into_iter().unzip();
+    let ancestry = member.neighbors.ancestry.load_full();
     let overview = Overview {
         collector: Some(Id(member.member_id)),
-        members: join_all(list.iter().map(|other| row(member, other))).await,
+        cluster: Some(Id(member.cluster_id)),
+        ancestry: (!ancestry.is_empty()).then(|| ancestry.encode()),
+        neighbors: neighbors.into_iter().flatten().collect(),
+        members,
         alarms: alarms.collect(),
         hour: Some(hour),
         slow: Some(member.metrics.recent.slow()),
@@ -123,34 +169,72 @@ pub async fn overview(member: &Member) -> Assessed {
     health::assess(overview, recent::now() as i64)
 }
 
-async fn row(member: &Member, other: &ClusterMember) -> health::Member {
+/// The state of a member, and the other cluster at its address, if there is one.
+async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<Neighbor>) {
     let (client, urls) = (&member.peer_client, other.peer_urls());
-    let answer = if other.id == member.member_id {
-        Ok(report(member))
-    } else {
-        match client
-            .report((other.id, urls), member.identity(), PEER_TIMEOUT)
-            .await
-        {
-            // etcd and our earlier versions know only this path.
-            Err(RequestError::Refused { status, .. }) if status == 404 => {
-                let versions = client.version(urls, PEER_TIMEOUT).await;
-                versions.map(|versions| Report {
-                    program: format!("etcd {}", versions.server),
-                    ..Report::default()
-                })
-            }
-            answer => answer,
-        }
-    };
-    health::Member {
+    let mut row = health::Member {
         id: Id(other.id),
         name: other.name.clone(),
         peer_urls: urls.to_vec(),
         client_urls: other.client_urls.clone(),
         is_learner: other.is_learner,
-        error: answer.as_ref().err().map(ToString::to_string),
-        report: answer.ok(),
-        serves_reads: None,
+        ..health::Member::default()
+    };
+    let survey = || client.survey(urls.to_vec(), Query::within(PEER_TIMEOUT));
+    if other.id == member.member_id {
+        let own = report(member);
+        if !own.advertised_peer_urls.is_empty() && !member.other_voters().is_empty() {
+            row.serves_peers = Some(survey().await.responds(member.cluster_id, urls));
+        }
+        row.report = Some(own);
+        return (row, None);
     }
+    let answer = client
+        .report((other.id, urls), member.identity(), PEER_TIMEOUT)
+        .await;
+    row.serves_peers = Some(answer.is_ok());
+    row.error = answer.as_ref().err().map(ToString::to_string);
+    let Err(RequestError::Refused { status, .. }) = answer else {
+        row.report = answer.ok();
+        return (row, None);
+    };
+    let own = Process {
+        cluster_id: member.cluster_id,
+        member_ids: Vec::from_iter(member.view.load().members().members.keys().copied()),
+        ancestry: Ancestry::clone(&member.neighbors.ancestry.load()),
+        ..Process::default()
+    };
+    let mut neighbor = None;
+    for (url, found) in survey().await.0 {
+        match &found {
+            PeerStatus::Member(found) if found.id != member.cluster_id => {
+                neighbor = Some(Neighbor {
+                    url,
+                    cluster: Id(found.id),
+                    relation: relate(&own, &found.process()).into(),
+                    listed: Some(row.id),
+                    is_endpoint: false,
+                });
+            }
+            PeerStatus::Member(found) if found.log.is_none_or(|log| log.member_id == other.id) => {
+                row.serves_peers = Some(true)
+            }
+            PeerStatus::Applicant(_) | PeerStatus::Starting(_) => {
+                row.waiting = found.member().err().map(str::to_owned)
+            }
+            _ => {}
+        }
+    }
+    // etcd and our earlier versions know only this path.
+    if status == 404
+        && row.serves_peers == Some(true)
+        && let Ok(versions) = client.version(urls, PEER_TIMEOUT).await
+    {
+        row.error = None;
+        row.report = Some(Report {
+            program: format!("etcd {}", versions.server),
+            ..Report::default()
+        });
+    }
+    (row, neighbor)
 }

@@ -68,6 +68,10 @@ impl Placement {
             .send_modify(|facts| facts.serving_since = Some(Instant::now()));
     }
 
+    pub(crate) fn is_serving(&self) -> bool {
+        self.facts.borrow().serving_since.is_some()
+    }
+
     /// Records that this member is shutting down.
     pub fn set_stopping(&self) {
         self.facts.send_modify(|facts| facts.is_stopping = true);

@@ -537,7 +537,9 @@ impl LogThread {
             contain::failpoint("log");
             let began = Instant::now();
             metered::take_io_stats();
+            self.member.wal_activity.begin(began);
             let outcome = self.log.run(jobs)?;
+            self.member.wal_activity.end();
             let is_disk_full = &self.alarm.ending.is_disk_full;
             is_disk_full.store(outcome.is_none(), Ordering::Release);
             (self.member.metrics.is_disk_full).set(outcome.is_none().into());

@@ -25,10 +25,11 @@ function findingRow(finding) {
 
 /** @param {Overview} overview */
 function summary(overview) {
+  const isSplit = overview.findings.some((it) => it.severity === 'critical' && /^(newer|older|rival)-cluster$/.test(it.kind));
   const [kind, title] = {
     healthy: ['good', t('The cluster is healthy')],
     degraded: ['warn', t('The cluster is degraded')],
-    unavailable: ['bad', t('The cluster cannot accept writes')],
+    unavailable: ['bad', isSplit ? t('Two clusters are running from the same data') : t('The cluster cannot accept writes')],
   }[overview.health];
   const [leader, tolerated] = [leaderOf(overview), overview.failuresTolerated];
   const answering = overview.members.filter((member) => member.report);

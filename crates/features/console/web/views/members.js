@@ -19,10 +19,9 @@ async function confirm(title, effect, command, method, request, isDangerous = fa
   if (await ask({ title, content, action: title, isDangerous, act: () => v3(method, request) })) toast(t('Done'));
 }
 
-/** @param {Member} member @param {Member[]} members */
-function remove(member, members) {
-  const voters = members.filter((other) => other !== member && !other.isLearner);
-  const left = voters.filter((other) => other.report).length - (Math.floor(voters.length / 2) + 1);
+/** @param {Member} member @param {Overview} overview */
+function remove(member, overview) {
+  const left = overview.failuresToleratedWithout?.[member.id] ?? -1;
   const margin = left > 0 ? t('The cluster will then tolerate {0} failure.|The cluster will then tolerate {0} failures.', left) : left === 0 ? t('The cluster will then tolerate no failures.') : t('The remaining members would have no quorum.');
   const effect = `${t('{0} will shut down and cannot rejoin with its current data.', nameOf(member))} ${margin}`;
   return confirm(t('Remove {0}', nameOf(member)), effect, `member remove ${member.id}`, 'cluster/member/remove', { ID: decimal(member.id) }, true);
@@ -74,7 +73,7 @@ export function membersCard(overview) {
     const actions = session.isRoot && leader && [
       report && isLearner && !report.isReadReplica && button(t('Promote'), () => promote(member), 'quiet'),
       report && !isLearner && member !== leader && button(t('Make leader'), () => lead(member, leader, overview), 'quiet'),
-      members.length > 1 && button(t('Remove'), () => remove(member, members), 'quiet'),
+      members.length > 1 && button(t('Remove'), () => remove(member, overview), 'quiet'),
     ];
     return row(
       [h('strong', {}, nameOf(member)), h('small', {}, member.clientURLs[0] ?? member.peerURLs[0])], role, report?.program ?? '–',

@@ -4,7 +4,7 @@ use super::{Rules, can_append, critical_if};
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::Warning;
-use crate::{Finding, Member};
+use crate::{Kind, Member, Remedy, Severity};
 
 impl<'a> Rules<'a> {
     /// A lagging member may not know that the witness was added or removed.
@@ -49,8 +49,12 @@ impl<'a> Rules<'a> {
             self.add((Warning, OnlyOneCopy, remedy), Some(leader), &[]);
         }
         let (has_quorum, mut members) = (self.has_quorum(), self.overview.members.iter());
-        let problems = members.clone().filter_map(|it| problem(it, has_quorum));
-        problems.for_each(|finding| self.result.add(finding));
+        let survivor = self.survivor().map(Member::label).unwrap_or_default();
+        for member in members.clone() {
+            if let Some((rule, error)) = problem(member, has_quorum) {
+                self.add(rule, Some(member), &[&error, &survivor]);
+            }
+        }
         let unready = members.find(|member| member.witness().is_some_and(|it| !it.is_ready));
         if has_quorum && unready.is_some() && self.result.findings.len() == before {
             self.add((Warning, WitnessNotReady, CheckLoad), unready, &[]);
@@ -58,8 +62,11 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Explains why the witness would not vote for a member.
-pub(crate) fn problem(member: &Member, has_quorum: bool) -> Option<Finding> {
+/// Explains why the witness would not vote for a member. Also returns the store's error.
+pub(crate) fn problem(
+    member: &Member,
+    has_quorum: bool,
+) -> Option<((Severity, Kind, Remedy), &str)> {
     let witness = member.witness()?;
     let (kind, remedy) = match witness.problem.as_deref()? {
         "unreachable" => (WitnessUnreachable, CheckWitnessStore),
@@ -82,5 +89,5 @@ pub(crate) fn problem(member: &Member, has_quorum: bool) -> Option<Finding> {
     };
     let error = witness.error.as_deref().unwrap_or("see the member's log");
     let rule = (critical_if(!has_quorum), kind, remedy);
-    Some(Finding::new(rule, Some(member), &[&error]))
+    Some((rule, error))
 }

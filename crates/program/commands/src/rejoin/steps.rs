@@ -54,7 +54,7 @@ impl Peers {
         self.survey(urls.to_vec(), Query::DIRECT)
     }
 
-    fn survey(&self, urls: Vec<String>, query: Query) -> Result<Survey, String> {
+    pub(crate) fn survey(&self, urls: Vec<String>, query: Query) -> Result<Survey, String> {
         let survey = self.run(async |client| client.survey(urls, query).await);
         survey.map_err(|why| format!("cannot ask the other members: {why}"))
     }

@@ -15,7 +15,7 @@ use crate::rejoin::local::{as_user, make_directories};
 use crate::unit::Unit;
 
 const SERVICE_DIR: &str = "/var/lib/etcd";
-const SERVICE_CONF: &str = "/etc/etcd/etcd.conf";
+pub(crate) const SERVICE_CONF: &str = "/etc/etcd/etcd.conf";
 const SERVICE_DEFAULTS: &str = "/etc/etcd/etcdctl.conf";
 const PACKAGED_CONF: &str = include_str!("../../../../../packaging/etcd.conf");
 const STATE: &str = "setup.json";

@@ -176,7 +176,12 @@ fn summary(
         texts(&config.urls.advertise_client).join(", "),
     );
     let mut text = format!("Member {name} is ready at {urls}.\nThe cluster has {tolerance}.\n\n");
-    if config.raft.read_replica {
+    let own_urls = texts(&config.urls.advertise_peer);
+    let is_learner = listing
+        .members
+        .iter()
+        .any(|own| own.is_learner && own.peer_ur_ls == own_urls);
+    if config.raft.read_replica && is_learner {
         text += "This member is a read replica: it serves clients, but does not vote.\n";
     }
     if let Some(token) = token {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Channel, Connections, Credentials, Endpoint, Options, Request};
 use futures_util::future::{join, join_all, join3};
-use health::{Failure, Member, Metrics, Overview, Probe, Read};
+use health::{Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
 use pki::x509::Certificate;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -22,6 +22,8 @@ const PROBES_MAX: usize = 128;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// A read that had less time than this before the deadline does not count as failed.
 const READ_TIME_MIN: Duration = Duration::from_secs(1);
+/// A member that has not answered gRPC by then may be starting, and is asked over HTTP.
+const STARTING_AFTER: Duration = Duration::from_millis(200);
 /// The error with which a quarantined member rejects a read.
 const QUARANTINED: &str = "there is no connection available";
 
@@ -37,14 +39,23 @@ impl Prober {
         Endpoint::follow_first(&mut options.endpoints);
         options.message_bytes_max.1 = RESPONSE_BYTES_MAX;
         Ok(Prober {
-            http: Connections::new(options.tls.as_ref(), &[b"http/1.1"], None)?,
+            http: Connections::new(
+                options.tls.as_ref(),
+                &[b"http/1.1", MARKER.as_bytes()],
+                None,
+            )?,
             tokens: RefCell::default(),
             options,
         })
     }
 
-    /// Returns the probes of the given endpoints in their order, then those of advertised URLs.
-    pub(super) fn probe_all(&self, timeout: Duration) -> Result<Vec<Probe>, String> {
+    /// Returns the probes of the given endpoints in their order, then those of advertised URLs,
+    /// including those of the `known` members.
+    pub(super) fn probe_all(
+        &self,
+        timeout: Duration,
+        known: &[Member],
+    ) -> Result<Vec<Probe>, String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -55,7 +66,12 @@ impl Prober {
             probes: RefCell::default(),
         };
         let endpoints = self.options.endpoints.iter();
-        let all = join_all(endpoints.map(|endpoint| round.target(endpoint.clone()).probe()));
+        let mut targets: Vec<_> = endpoints
+            .map(|endpoint| round.target(endpoint.clone()))
+            .collect();
+        let further = targets.first().map(|first| first.uncovered(known));
+        targets.extend(further.into_iter().flatten());
+        let all = join_all(targets.into_iter().map(Target::probe));
         let _ = runtime.block_on(async { tokio::time::timeout_at(round.deadline, all).await });
         // Closes the connections to hanging members, and does not wait for DNS lookups.
         runtime.shutdown_background();
@@ -95,7 +111,7 @@ struct Target<'a> {
     endpoint: Endpoint,
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
     fn record(&self) -> RefMut<'_, Probe> {
         RefMut::map(self.round.probes.borrow_mut(), |probes| {
             &mut probes[self.index]
@@ -124,10 +140,27 @@ impl Target<'_> {
             let page = self.get("/metrics", None).await.unwrap_or_default();
             self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
         };
+        let until_starting = async {
+            tokio::time::sleep(STARTING_AFTER).await;
+            self.fetch_overview().await;
+            if !self.record().is_starting() {
+                std::future::pending::<()>().await;
+            }
+        };
         let details = async {
-            if let Some(status) = self.call_with_login(&pb::StatusRequest {}).await {
+            let status = tokio::select! {
+                status = self.call_with_login(&pb::StatusRequest {}) => status,
+                () = until_starting => None,
+            };
+            let has_answered = {
+                let probe = self.record();
+                matches!(probe.failure, Failure::Denied(_)) || probe.waiting.is_some()
+            };
+            if let Some(status) = status {
                 self.record().status = Some(status.clone());
                 join3(self.list_members(), self.overview(), self.read(&status)).await;
+            } else if !has_answered {
+                self.overview().await;
             }
         };
         join(metrics, details).await;
@@ -143,21 +176,41 @@ impl Target<'_> {
         }
     }
 
-    async fn overview(&self) {
+    async fn fetch_overview(&self) {
         let path = format!("{}overview", console::API);
         let body = self.get(&path, self.token()).await.unwrap_or_default();
-        if let Ok(overview) = serde_json::from_slice::<Overview>(&body) {
-            // A learner rejects `MemberList`, but lists the members here.
-            let members = overview.members.clone();
-            self.record().overview = Some(overview);
+        let mut probe = self.record();
+        probe.overview = serde_json::from_slice::<Overview>(&body).ok();
+        probe.waiting = serde_json::from_slice::<Waiting>(&body)
+            .ok()
+            .map(|body| body.waiting);
+    }
+
+    /// A learner or a starting member rejects `MemberList`, but lists the members here.
+    async fn overview(&self) {
+        if self.record().overview.is_none() {
+            self.fetch_overview().await;
+        }
+        let members = self
+            .record()
+            .overview
+            .as_ref()
+            .map(|overview| overview.members.clone());
+        if let Some(members) = members {
             self.discover(members).await;
         }
     }
 
-    /// Probes the members that no other probe covers.
     async fn discover(&self, members: Vec<Member>) {
+        let targets = self.uncovered(&members);
+        self.record().members = members;
+        join_all(targets.into_iter().map(|target| Box::pin(target.probe()))).await;
+    }
+
+    /// Adds a target for each member that no probe covers.
+    fn uncovered(&self, members: &[Member]) -> Vec<Target<'a>> {
         let mut targets = Vec::new();
-        for member in &members {
+        for member in members {
             let id = Some(member.id);
             let covers = |probe: &Probe| probe.member() == id || probe.advertiser == id;
             if self.round.probes.borrow().iter().any(covers) {
@@ -178,8 +231,7 @@ impl Target<'_> {
                 targets.push(target);
             }
         }
-        self.record().members = members;
-        join_all(targets.into_iter().map(|target| Box::pin(target.probe()))).await;
+        targets
     }
 
     /// Tests the quorum without writing.
@@ -254,7 +306,9 @@ impl Target<'_> {
         let (stream, certificate) = http.connect_with_certificate(&self.endpoint).await.ok()?;
         self.record().certificate_end =
             certificate.and_then(|der| Some(Certificate::parse(&der).ok()?.not_after));
-        let mut request = http::Request::get(path).header(console::guard::HEADER, "1");
+        let mut request = http::Request::get(path)
+            .header(MARKER, "1")
+            .header(console::guard::HEADER, "1");
         if let Some(token) = token {
             request = request.header(http::header::AUTHORIZATION, token);
         }
@@ -262,7 +316,9 @@ impl Target<'_> {
         let host = self.endpoint.host_port().unwrap_or("localhost");
         let mut connection = Connection::new(stream, host).await.ok()?;
         let response = connection.fetch(request, RESPONSE_BYTES_MAX).await.ok()?;
-        response.status().is_success().then(|| response.into_body())
+        let has_content = response.status().is_success()
+            || response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
+        has_content.then(|| response.into_body())
     }
 }
 

@@ -56,6 +56,9 @@ impl Page {
             overview,
         } = state;
         let mut line = match assessment.health {
+            _ if assessment.findings.iter().any(Finding::is_split_brain) => {
+                self.paint(RED, "Two clusters are running from the same data.")
+            }
             Health::Healthy => self.paint(GREEN, "The cluster is healthy."),
             Health::Degraded => self.paint(YELLOW, "The cluster is degraded."),
             Health::Unavailable => self.paint(RED, "The cluster cannot accept writes."),
@@ -197,6 +200,7 @@ impl Page {
 /// The style and text of each cell.
 fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 7] {
     let (style, role) = match &member.report {
+        None if member.waiting.is_some() => (YELLOW, "waiting"),
         None if member.client_urls.is_empty() => (YELLOW, "unstarted"),
         None => (RED, "unreachable"),
         Some(report) if report.is_empty() => (YELLOW, "unknown"),

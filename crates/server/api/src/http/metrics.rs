@@ -320,6 +320,8 @@ const TABLE: &[Row] = &[
     gauge("quorate_memory_limit_bytes", "Memory limit of this member in bytes.", |now| now.member.settings().memory.limit()),
     gauge("quorate_memory_used_bytes", "Memory usage in bytes that counts against the limit.", |now| now.member.settings().memory.used()),
     gauge("quorate_memory_short", "Whether this member is rejecting puts because memory is low (1) or not (0).", |now| now.member.settings().memory.is_short().into()),
+    gauge("quorate_disk_full", "Whether WAL writes are waiting for free disk space (1) or not (0).", |now| (now.metrics.is_disk_full.get() > 0).into()),
+    gauge("quorate_disk_stalled", "Whether a WAL write has been pending for three election timeouts (1) or not (0).", |now| now.member.is_disk_stalled().into()),
     gauge("quorate_store_disk_bytes", "Size of the key history on disk in bytes, after compression.", |now| now.view.segments().disk_bytes()),
     counter("quorate_damaged_files_total", "Total number of files found to be corrupt.", |now| now.metrics.corrupt_files.get()),
     counter("quorate_repaired_files_total", "Total number of corrupt files repaired.", |now| now.metrics.repaired_files.get()),

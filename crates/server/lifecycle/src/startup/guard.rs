@@ -10,6 +10,7 @@ use cluster::startup::{
 use config::{Config, InitialCheck};
 use member::Member;
 use member::cluster::corruption;
+use member::notices::Topic;
 use member::peer::client::survey::Query;
 use replica::{MemberId, lost_log};
 use state::membership::{self, id_to_hex};
@@ -98,7 +99,6 @@ impl Guard {
             return why;
         }
         member.gate.open();
-        let mut logged = None::<Instant>;
         loop {
             let urls = member.gate.next_stranger().await;
             let Some(former) = self.ask_stranger(member, urls).await else {
@@ -110,15 +110,12 @@ impl Guard {
             if let Decision::Refuse(why) = decide(&self.facts) {
                 return self.refuse(why, member, config);
             }
-            if logged.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
-                logged = Some(Instant::now());
-                tracing::warn!(
-                    "peer-urls" =
-                        peer_probe::other_urls(self.former.iter(), member.identity()).join(","),
-                    "members of an earlier cluster still list this one; stop them. If they have the \
-                     same cluster id and regain a quorum, this member stops"
-                );
-            }
+            member.notices().report(
+                Topic::EARLIER_CLUSTER,
+                "members of an earlier cluster still list this one; stop them. If they have the \
+                 same cluster id and regain a quorum, this member stops",
+                &peer_probe::other_urls(self.former.iter(), member.identity()).join(","),
+            );
             sleep(STRANGER_PAUSE).await;
         }
     }

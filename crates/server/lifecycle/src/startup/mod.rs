@@ -27,6 +27,7 @@ use config::Config;
 use member::cluster::addresses;
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::memory::Memory;
+use member::notices::{Notices, Topic};
 use member::peer::Ports;
 use member::peer::client::PeerClient;
 use member::peer::client::survey::{Query, urls_of};
@@ -61,6 +62,7 @@ pub(super) struct Starter<'a> {
     pub disk: Arc<dyn Disk>,
     pub peer_client: &'a PeerClient,
     pub memory: &'a Memory,
+    pub notices: &'a Notices,
     pub ports: &'a Ports,
     pub runtime: &'a Runtime,
     pub control: &'a Control,
@@ -300,8 +302,10 @@ impl Starter<'_> {
                         self.drop_witness(booted, me, witness.as_ref())?;
                     }
                     drop(opened);
-                    tracing::warn!(
-                        "--force-new-cluster removes all other members; remove the flag from the options now"
+                    self.notices.report(
+                        Topic::FORCE,
+                        "--force-new-cluster removes all other members; remove the flag from the options now",
+                        "",
                     );
                     opener.params.force_new_cluster = true;
                     let booted = opener.open(&mut repaired)??;
@@ -325,7 +329,7 @@ impl Starter<'_> {
             }
         }
         let booted = opened?;
-        log_ignored(config, facts);
+        report_ignored(config, facts, self.notices);
         Ok((booted, repaired))
     }
 
@@ -415,7 +419,7 @@ impl Starter<'_> {
     }
 }
 
-fn log_ignored(config: &Config, facts: &Facts) {
+fn report_ignored(config: &Config, facts: &Facts, notices: &Notices) {
     let has_witness = matches!(facts.directory, Directory::Member(stored) if stored.has_witness);
     let why = match (facts.options.force, facts.replies.presence) {
         (Force::Off, _) => return,
@@ -440,5 +444,7 @@ fn log_ignored(config: &Config, facts: &Facts) {
                 .display()
         ),
     };
-    tracing::warn!("ignoring --force-new-cluster; remove it from the options. Reason: {why}");
+    let message =
+        format!("ignoring --force-new-cluster; remove it from the options. Reason: {why}");
+    notices.report(Topic::FORCE, &message, "");
 }

@@ -218,6 +218,7 @@ impl Backups {
             upload_interval_seconds: Some(self.upload_interval.as_secs_f64()),
             verified_seconds: status.is_verified.then_some(seconds(status.unverified_ms)),
             error: status.last_error,
+            has_conflicts: status.conflicts > 0,
             corruption: status
                 .corruption
                 .map(|problem| problem.text(&log_messages::time)),

@@ -14,6 +14,7 @@ use transport::url::{Url, show_list};
 use super::changes;
 use crate::Member;
 use crate::intent::Intent;
+use crate::notices::Topic;
 
 /// Whether `listed` names the same places as the advertised peer URLs. Looks names up, and blocks.
 pub fn is_advertised(config: &Config, listed: &ClusterMember) -> bool {
@@ -85,8 +86,13 @@ pub async fn finish_move(member: &Arc<Member>, config: &Config) {
         return;
     }
     while let Err(why) = changes::update(member, member.member_id, urls.clone()).await {
-        tracing::warn!(error = why.text, "cannot update the peer URLs; retrying");
+        member.notices().report(
+            Topic::MOVE,
+            "cannot update the peer URLs; retrying",
+            why.text,
+        );
         tokio::time::sleep(backoff.pause()).await;
     }
+    member.notices().clear(Topic::MOVE);
     Intent::Move.clear(&config.data_dir);
 }

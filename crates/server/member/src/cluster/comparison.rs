@@ -23,6 +23,7 @@ use state::membership::id_to_hex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::corruption::{blame, show};
+use crate::notices::Topic;
 use crate::verdict::CopyRefusal;
 use crate::{Member, Verdict, reads};
 
@@ -211,15 +212,25 @@ impl Comparer<'_> {
             member.verdicts.conclude(Agreement::Unknown, 0);
             return None;
         };
+        if !is_keys_only
+            && found
+                .different
+                .iter()
+                .all(|(part, _)| *part != Part::Passwords)
+        {
+            self.has_warned = false;
+            member.notices().clear(Topic::PASSWORDS);
+        }
         let mut is_alarmed = true;
         for (part, members) in &found.different {
             let (data, ids) = (part.name(), show(members));
             if *part == Part::Passwords {
                 if !std::mem::replace(&mut self.has_warned, true) {
-                    tracing::warn!(
-                        "peer-ids" = ids,
+                    member.notices().report(
+                        Topic::PASSWORDS,
                         "members have different password hashes, as left by etcd 3.4 and older; \
-                         run `etcdctl user passwd` for each user to fix this"
+                         run `etcdctl user passwd` for each user to fix this",
+                        &format!("members {ids}"),
                     );
                 }
                 continue;

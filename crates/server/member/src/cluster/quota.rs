@@ -16,9 +16,9 @@ use storage::human;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::auto::WaitLog;
 use super::survey;
 use crate::Member;
+use crate::notices::Topic;
 
 const POLL: Duration = Duration::from_millis(100);
 /// For states that last: a read replica, or a voter that cannot stop.
@@ -50,7 +50,6 @@ pub(super) fn is_too_small(member: &Member) -> bool {
 
 /// Returns only if the member must stop, with the message for the operator.
 pub async fn watch(member: &Member) -> String {
-    let mut log = WaitLog::default();
     let mut is_marked = has_marker(member);
     let mut is_defragmented = false;
     while !member.may_raise_nospace.load(Ordering::Relaxed) {
@@ -85,7 +84,8 @@ pub async fn watch(member: &Member) -> String {
         } else if own.is_learner || is_dispensable(member).await {
             return advice(member);
         } else {
-            log.report(
+            member.notices().report(
+                Topic::QUOTA,
                 "running above the quota, because the quorum needs this member",
                 &advice(member),
             );

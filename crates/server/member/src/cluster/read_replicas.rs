@@ -6,6 +6,7 @@
 use proto::error::{Code, RpcError};
 
 use crate::Member;
+use crate::notices::Topic;
 
 pub(crate) const NOT_PROMOTABLE: RpcError = RpcError {
     code: Code::FailedPrecondition,
@@ -61,12 +62,18 @@ pub(crate) fn learners_max(member: &Member) -> usize {
         .saturating_add(exempt(member).len())
 }
 
-/// Logs that `--read-replica` has no effect, if this member votes.
+/// Reports that `--read-replica` has no effect, if this member votes.
 pub fn warn_if_voter(member: &Member) {
     if member.settings().preferences.read_replica && !contains(member, member.member_id) {
-        tracing::warn!(
-            "ignoring --read-replica, because this member is a voter. To convert it, stop it and \
-             run `quorate rejoin --set-aside` with this option"
+        let command = if member.settings().managed.is_some() {
+            "join"
+        } else {
+            "rejoin"
+        };
+        let message = format!(
+            "ignoring --read-replica, because this member is a voter. Remove the option, or, to \
+             convert the member, stop it and run `quorate {command} --set-aside` with this option"
         );
+        member.notices().report(Topic::READ_REPLICA, &message, "");
     }
 }

@@ -13,6 +13,7 @@ use transport::client_id::ClientId;
 use transport::listen::Remote;
 
 use crate::Member;
+use crate::notices::Topic;
 
 const ROOT: &str = "root";
 /// bcrypt ignores further bytes.
@@ -61,15 +62,17 @@ pub async fn enable_authentication(member: &Member, password: &str) {
         match try_to_enable(member, password).await {
             Ok(true) => tracing::info!("enabled authentication with the configured root password"),
             Err(why) if !is_enabled() => {
-                tracing::warn!(
-                    error = why,
-                    "cannot enable authentication yet; not serving clients"
+                member.notices().report(
+                    Topic::ROOT_PASSWORD,
+                    "cannot enable authentication yet; not serving clients",
+                    &why,
                 );
                 tokio::time::sleep(PAUSE).await;
             }
             _ => {}
         }
     }
+    member.notices().clear(Topic::ROOT_PASSWORD);
 }
 
 /// Returns false if another member was first.

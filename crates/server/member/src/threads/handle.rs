@@ -31,6 +31,7 @@ use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
 use crate::events;
 use crate::metrics::Heartbeats;
+use crate::notices::Topic;
 use crate::peer::codec;
 use crate::stages::Stage;
 
@@ -399,13 +400,15 @@ impl ReplicaDriver {
                     self.member.raft.set(status);
                 }
                 Effect::Followers(followers) => self.member.placement.set_followers(followers),
-                Effect::ProposalsDropped(dropped) => tracing::warn!(
-                    dropped,
-                    "too many forwarded writes are waiting, so some will time out. Raise this member's memory limit, or send fewer large writes at once"
+                Effect::ProposalsDropped(dropped) => self.member.notices().report(
+                    Topic::DROPPED_WRITES,
+                    "too many forwarded writes are waiting, so some will time out. Raise this member's memory limit, or send fewer large writes at once",
+                    &format!("{dropped} dropped"),
                 ),
-                Effect::FollowerDiverged(follower) => tracing::error!(
-                    "remote-peer-id" = id_to_hex(follower.0),
-                    "a member has committed entries that this leader lacks, as after a restore of older files; it gets no linearizable reads. Stop it, and run `quorate rejoin --set-aside` with its options"
+                Effect::FollowerDiverged(follower) => self.member.notices().report(
+                    Topic::DIVERGED,
+                    "a member has committed entries that this leader lacks, as after a restore of older files; it gets no linearizable reads. Stop it, and run `quorate rejoin --set-aside` with its options",
+                    &format!("member {:x}", follower.0),
                 ),
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(

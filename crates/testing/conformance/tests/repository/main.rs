@@ -166,6 +166,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "health",
     "witness",
     "machine",
     "ca",
@@ -184,6 +185,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const LIFECYCLE: &[&str] = &[
+    "health",
     "cluster",
     "witness",
     "machine",
@@ -249,7 +251,7 @@ const MEMBER_LAYERS: &[&[&str]] = &[
         "peer::metrics",
         "peer::response",
     ],
-    &["calls", "metrics", "neighbors", "placement"],
+    &["calls", "metrics", "neighbors", "notices", "placement"],
     &["allocator_trim", "error", "intent", "roster"],
 ];
 

@@ -1,5 +1,8 @@
 //! `quorate status` against real clusters. The crate `health` has the tables of its rules.
 
+mod advice;
+mod outages;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -42,11 +45,12 @@ fn at_terminal(ours: &Program, line: &str) -> String {
 /// Waits for an exit status and exactly these kinds of findings, apart from those that depend on
 /// the machine's speed or that nearly every test would have. `target` follows `--endpoints`.
 pub(crate) fn expect(ours: &Program, target: &str, code: i32, kinds: &[&str]) -> Value {
+    expect_with(ours, &format!("--endpoints {target}"), code, kinds)
+}
+
+fn expect_with(ours: &Program, flags: &str, code: i32, kinds: &[&str]) -> Value {
     wait::for_answer(TIMEOUT, &format!("status {code} with {kinds:?}"), || {
-        let answer = shell(
-            ours,
-            &format!("quorate status -w json --endpoints {target}"),
-        );
+        let answer = shell(ours, &format!("quorate status -w json {flags}"));
         println!("{}", answer.out);
         let mut report: Value = serde_json::from_str(&answer.out).expect(&answer.err);
         let findings = report["findings"].as_array_mut().unwrap();

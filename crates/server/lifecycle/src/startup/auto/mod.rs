@@ -9,6 +9,7 @@ use std::thread;
 use archive::Archive;
 use member::cluster::bootstrap::Bootstrapped;
 use member::managed::Managed;
+use member::notices::Topic;
 use member::peer::Waiting;
 use member::roster::Roster;
 use state::membership::Member;
@@ -30,6 +31,7 @@ pub(crate) struct Auto<'a> {
     pub accepts_any_client: bool,
     pub repository: Option<&'a Archive>,
     pub metrics_listeners: Vec<&'a Listener>,
+    pub client_listeners: Vec<&'a Listener>,
 }
 
 pub(super) enum Outcome {
@@ -81,12 +83,21 @@ impl Auto<'_> {
                     .runtime()
                     .block_on(until_closed(working, waiting.serve_peers(ports)))
             };
-            let probes =
-                || runtime.block_on(until_closed(working, waiting.serve_probes(listeners)));
+            let (clients, roster) = (&self.client_listeners, self.roster);
+            let probes = move || {
+                runtime.block_on(until_closed(working, async {
+                    tokio::join!(
+                        waiting.serve_probes(listeners),
+                        waiting.serve_status(clients, roster)
+                    );
+                }))
+            };
             let thread = || thread::Builder::new().name("startup".to_owned());
             thread().spawn_scoped(scope, peers).map_err(no_thread)?;
             thread().spawn_scoped(scope, probes).map_err(no_thread)?;
-            work(Rounds::new(starter, self, waiting))
+            let outcome = work(Rounds::new(starter, self, waiting));
+            starter.notices.clear(Topic::BOOTSTRAP);
+            outcome
         })
     }
 }

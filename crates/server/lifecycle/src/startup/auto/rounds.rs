@@ -8,10 +8,10 @@ use cluster::formation::{self, Data, Facts, Mode, Plan, Wait};
 use cluster::identity::{Process, Relation};
 use cluster::startup::LISTEN;
 use cluster::{Applicant, Backoff, RemoteCluster, Survey};
-use member::cluster::auto::WaitLog;
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::intent::Intent;
 use member::neighbors::stored_ancestry;
+use member::notices::Topic;
 use member::peer::Waiting;
 use member::peer::client::survey::Query;
 use replica::lost_log::PriorMembership;
@@ -55,7 +55,6 @@ pub(super) struct Rounds<'a> {
     /// Held while there is no member to open.
     lock: Option<Swap>,
     begun: Instant,
-    log: WaitLog,
     backoff: Backoff,
     backup_backoff: Backoff,
     /// The last obstacle in the backup repository, and the time of the next attempt.
@@ -83,7 +82,6 @@ impl<'a> Rounds<'a> {
             stored,
             lock: None,
             begun: Instant::now(),
-            log: WaitLog::default(),
             backoff: BACKOFF,
             backup_backoff: BACKUP_BACKOFF,
             backup_obstacle: None,
@@ -184,7 +182,7 @@ impl<'a> Rounds<'a> {
             other.relation == Relation::Successor && self.auto.roster.seeds().contains(&other.url)
         });
         if let Some(successor) = successor
-            && let Ok(_lock) = Reserved::new(config)
+            && let Ok(_lock) = data_dir::lock(config)
         {
             crate::conflicts::enforce(config, stored, None, &Stop::Replaced(successor));
         }
@@ -446,8 +444,11 @@ impl<'a> Rounds<'a> {
     }
 
     fn pause(&mut self, reason: String) -> Result<(), StartError> {
-        self.log
-            .report("waiting to join or bootstrap the cluster", &reason);
+        self.starter.notices.report(
+            Topic::BOOTSTRAP,
+            "waiting to join or bootstrap the cluster",
+            &reason,
+        );
         if self.waiting.state().reason.replace(reason.clone()) != Some(reason) {
             self.backoff = BACKOFF;
         }

@@ -4,61 +4,30 @@
 
 pub mod scale_down;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster::Backoff;
 use tokio::time::sleep;
 
 use crate::Member;
+use crate::notices::Topic;
 
 /// Interval between attempts while a change is in progress.
 const RETRY: Duration = Duration::from_millis(100);
-const LOG_EVERY: Duration = Duration::from_secs(30);
-/// Shortest interval between log lines with different reasons.
-const LOG_CHANGE_AFTER: Duration = Duration::from_secs(2);
-
-/// Logs the reason for a lasting wait, at a limited rate.
-pub struct WaitLog {
-    reason: String,
-    logged: Instant,
-}
-
-impl Default for WaitLog {
-    fn default() -> Self {
-        WaitLog {
-            reason: String::new(),
-            logged: Instant::now(),
-        }
-    }
-}
-
-impl WaitLog {
-    pub fn report(&mut self, message: &str, reason: &str) {
-        let interval = if reason == self.reason {
-            LOG_EVERY
-        } else {
-            LOG_CHANGE_AFTER
-        };
-        if self.logged.elapsed() >= interval {
-            tracing::warn!(reason, "{message}");
-            (self.reason, self.logged) = (reason.to_owned(), Instant::now());
-        }
-    }
-}
+const RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// Requests the promotion of this learner, and returns when it votes. A read replica returns at once.
 pub async fn become_voter(member: &Member) {
     if member.settings().preferences.read_replica {
         return;
     }
-    let mut log = WaitLog::default();
     let listed = |id| member.view.load().members().get(id).cloned();
     let mut pause = RETRY;
-    let mut backoff = Backoff::new(RETRY, LOG_CHANGE_AFTER);
+    let mut backoff = Backoff::new(RETRY, RETRY_MAX);
     loop {
         sleep(pause).await;
         match (listed(member.member_id), listed(member.raft.get().leader)) {
-            (Some(own), _) if !own.is_learner => return,
+            (Some(own), _) if !own.is_learner => return member.notices().clear(Topic::PROMOTION),
             _ if super::quota::is_too_small(member) => {}
             // A learner that has applied its own client URLs has caught up.
             (Some(own), Some(leader)) if !own.client_urls.is_empty() => {
@@ -69,7 +38,9 @@ pub async fn become_voter(member: &Member) {
                 {
                     let message = "waiting for promotion; if the leader does not have \
                         --initial-cluster-state=auto, run `etcdctl member promote`";
-                    log.report(message, &why.to_string());
+                    member
+                        .notices()
+                        .report(Topic::PROMOTION, message, &why.to_string());
                     pause = backoff.pause();
                 }
             }
@@ -91,12 +62,13 @@ pub async fn until_established(member: &Member) {
         let is_single = declared.is_some_and(|declared| declared.len() == 1);
         voters.contains(&member.member_id) && (voters.len() > 1 || is_single)
     };
-    let mut log = WaitLog::default();
     while !is_established() && !member.is_read_replica() {
-        log.report(
+        member.notices().report(
+            Topic::FORMING,
             "not serving clients yet",
             "a new member has not been promoted",
         );
         sleep(RETRY).await;
     }
+    member.notices().clear(Topic::FORMING);
 }

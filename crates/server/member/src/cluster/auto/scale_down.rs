@@ -9,10 +9,11 @@ use replica::{MemberId, Request};
 use state::membership::{Member as ClusterMember, id_to_hex};
 use tokio::time::{sleep, timeout};
 
-use super::{RETRY, WaitLog};
+use super::RETRY;
 use crate::Member;
 use crate::cluster::changes;
 use crate::cluster::survey;
+use crate::notices::Topic;
 use crate::roster::{Roster, StatefulSet};
 
 /// Longest time for which a surplus pod delays its shutdown.
@@ -26,23 +27,25 @@ pub async fn run(member: Arc<Member>) {
     let Some(set) = &roster.statefulset else {
         return;
     };
-    let (mut leaders, mut log) = (member.raft.leaders(), WaitLog::default());
+    let (mut leaders, notices) = (member.raft.leaders(), member.notices());
     loop {
         leaders.borrow_and_update();
         let mut pause = member.settings().waits.scale_check;
         if member.raft.get().is_leader {
             let message = "cannot scale the cluster";
             match reconcile(&member, roster, set).await {
-                Ok(Step::Done) => {}
-                Ok(Step::Blocked) => log.report(
+                Ok(Step::Done) => notices.clear(Topic::SCALE_DOWN),
+                Ok(Step::Blocked) => notices.report(
+                    Topic::SCALE_DOWN,
                     message,
                     "the remaining pods would have no quorum; repair them, or restore the \
                      replica count",
                 ),
                 Ok(_) => pause = RETRY,
-                Err(why) => log.report(message, &why),
+                Err(why) => notices.report(Topic::SCALE_DOWN, message, &why),
             }
         } else {
+            notices.clear(Topic::SCALE_DOWN);
             set.forget_replicas();
         }
         let _ = timeout(pause, leaders.changed()).await;

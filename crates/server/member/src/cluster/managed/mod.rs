@@ -14,6 +14,7 @@ use proto::error::RpcError;
 
 use crate::Member;
 use crate::managed::Managed;
+use crate::notices::Topic;
 
 /// Longest delay of a revocation on another member.
 const TICK: Duration = Duration::from_secs(1);
@@ -85,8 +86,15 @@ async fn renew(member: &Member, managed: &Arc<Managed>) {
         drop(view);
         if !current.contains(&now) {
             let renewed = on_disk(managed, |managed| Ok(managed.renew()?)).await;
+            if renewed.is_ok() {
+                member.notices().clear(Topic::RENEWAL);
+            }
             let due = renewed.unwrap_or_else(|error| {
-                tracing::warn!(error, "cannot renew the certificates; retrying");
+                member.notices().report(
+                    Topic::RENEWAL,
+                    "cannot renew the certificates; retrying",
+                    &error,
+                );
                 now + RETRY
             });
             current = now..due.min(now + RECHECK);

@@ -16,8 +16,16 @@ const PRUNED_MAX: usize = 4;
 /// Waits until this member has every record that was acknowledged before.
 pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
     if member.verdict().is_suspect() {
-        let why = "this member's data differs from that of the others; see `quorate status`";
-        return Err(Failure::Unavailable(why.to_owned()));
+        let view = member.view.load();
+        let name = view
+            .members()
+            .get(member.member_id)
+            .map_or("", |own| &own.name);
+        return Err(Failure::Unavailable(format!(
+            "member {name} ({:x}): its data differs from that of the others. Run \
+             `quorate join --set-aside` on its host; `quorate status` has the details",
+            member.member_id
+        )));
     }
     let barrier = core_async(member.ask(Request::ReadBarrier)).await;
     barrier.map(drop).map_err(|why| {

@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use super::{Failure, on_disk};
 use crate::Member;
 use crate::managed::Managed;
+use crate::notices::Topic;
 
 /// Interval at which a member asks the others without a reason.
 const POLL: Duration = Duration::from_secs(60);
@@ -118,7 +119,11 @@ async fn exchange(member: &Member, managed: &Arc<Managed>) -> Vec<String> {
                 if let Some(newer) = theirs.authority
                     && let Err(error) = on_disk(managed, |managed| managed.adopt(newer)).await
                 {
-                    tracing::warn!(error, "cannot switch to the new CAs");
+                    member.notices().report(
+                        Topic::ROTATION,
+                        "cannot switch to the new CAs",
+                        &error,
+                    );
                 }
             }
             Err(why) => differing.push(format!("member {:x} does not respond ({why})", other.id)),

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::connection::{Connection, read_short};
 use super::error::PeerError;
 use super::running::Peer;
+use crate::notices::Topic;
 
 /// Shorter than the read timeout, so that the peer keeps the connection open.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -68,7 +69,17 @@ pub(crate) async fn probe_for_ever(peer: Rc<Peer>) {
             Ok(drift) => {
                 peer.metrics.round_trip.observe(rtt);
                 // The peer read its clock at an unknown moment of the round trip.
-                if drift > DRIFT + rtt && may_log {
+                let is_drifting = drift > DRIFT + rtt;
+                if is_drifting {
+                    let text = format!(
+                        "its clock differs from that of member {remote} by {drift:.0?}; synchronize the clocks"
+                    );
+                    peer.context
+                        .member
+                        .notices()
+                        .record(Topic::CLOCK, &text, began.into_std());
+                }
+                if is_drifting && may_log {
                     reported = Some(began);
                     tracing::warn!(
                         "round-tripper-name" = "ROUND_TRIPPER_RAFT_MESSAGE",

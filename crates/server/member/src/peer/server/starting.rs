@@ -14,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::runtime::Runtime;
-use transport::listen::{Accepted, Listener};
+use transport::listen::{Accepted, Listener, Remote};
 
 use super::{Body, CONNECTIONS_MAX, HEADER, PeerClient, Ports, confirm, proof, refuse};
 use crate::peer::client::starting;
@@ -32,7 +32,7 @@ impl Ports {
         cluster_id: u64,
         work: impl Future<Output = T>,
     ) -> T {
-        let respond = |request: &Request<Incoming>| match request.uri().path() {
+        let respond = |request: &Request<Incoming>, _: &Remote| match request.uri().path() {
             path if path.starts_with(proof::PATH) => {
                 confirm(client, path).unwrap_or_else(|rejection| *rejection)
             }
@@ -41,21 +41,22 @@ impl Ports {
         let listeners = self.listeners.iter().map(|(listener, _)| listener);
         tokio::select! {
             done = work => done,
-            never = serve_all(listeners, self.is_managed, &respond) => match never {},
+            never = serve_all(listeners, None, self.is_managed, &respond) => match never {},
         }
     }
 }
 
-type Respond<'a> = &'a dyn Fn(&Request<Incoming>) -> Response<Bytes>;
+type Respond<'a> = &'a dyn Fn(&Request<Incoming>, &Remote) -> Response<Bytes>;
 
-/// Responds to one request on each connection.
+/// Responds to one request on each connection, or on each one that has `marker`.
 pub(super) async fn serve_all(
     listeners: impl Iterator<Item = &Listener>,
+    marker: Option<&str>,
     is_managed: bool,
     respond: Respond<'_>,
 ) -> Infallible {
     let serving = listeners.map(|listener| {
-        let accepted = stream::repeat(listener).then(accept);
+        let accepted = stream::repeat(listener).then(|listener| accept(listener, marker));
         accepted.for_each_concurrent(CONNECTIONS_MAX, |accepted| async move {
             // An error concerns only the other end.
             let _ = tokio::time::timeout(HEADER, serve(accepted, is_managed, respond)).await;
@@ -65,9 +66,9 @@ pub(super) async fn serve_all(
     std::future::pending().await
 }
 
-async fn accept(listener: &Listener) -> Accepted {
+async fn accept(listener: &Listener, marker: Option<&str>) -> Accepted {
     loop {
-        match listener.accept().await {
+        match listener.accept_marked(marker).await {
             Ok(accepted) => return accepted,
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
@@ -82,7 +83,9 @@ async fn serve(accepted: Accepted, is_managed: bool, respond: Respond<'_>) {
         return;
     }
     let service = service_fn(|request: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(respond(&request).map(Body::from)))
+        std::future::ready(Ok::<_, Infallible>(
+            respond(&request, &remote).map(Body::from),
+        ))
     });
     let mut builder = http1::Builder::new();
     let builder = builder.keep_alive(false);

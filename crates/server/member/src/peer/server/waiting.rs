@@ -1,19 +1,22 @@
-//! Responds to peers and health probes while a member waits to join or create a cluster.
+//! Responds to peers, probes and `quorate status` while a member waits to join or create a cluster.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cluster::Applicant;
+use cluster::formation::Wait;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use state::membership::id_from_hex;
-use transport::listen::Listener;
+use transport::listen::{Listener, Remote};
 
 use super::starting::serve_all;
 use super::{CLUSTER_ID, Ports, TEXT, rafthttp, refuse, with_type};
 
+use crate::overview::STATUS_DELAY;
 use crate::peer::client::starting;
+use crate::roster::Roster;
 
 /// Further callers are ignored. One suffices to prevent a bootstrap.
 const CALLERS_MAX: usize = 256;
@@ -43,7 +46,7 @@ impl Waiting {
     /// Serves the peer port until dropped. Must run on [`Ports::runtime`].
     pub async fn serve_peers(&self, ports: &Ports) {
         let listeners = ports.listeners().map(|(listener, _)| listener);
-        serve_all(listeners, ports.is_managed, &|request| {
+        serve_all(listeners, None, ports.is_managed, &|request, _| {
             self.respond_to_peer(request)
         })
         .await;
@@ -51,14 +54,46 @@ impl Waiting {
 
     /// Serves the metrics listeners until dropped: a waiting member is alive, but not ready.
     pub async fn serve_probes(&self, listeners: &[&Listener]) {
-        let respond = |request: &Request<Incoming>| match self.state().reason.as_deref() {
+        let respond = |request: &Request<Incoming>, _: &Remote| match self.state().reason.as_deref()
+        {
             Some(_) if request.uri().path() == "/livez" => with_type(TEXT, "ok\n"),
             reason => *refuse(
                 StatusCode::SERVICE_UNAVAILABLE,
                 reason.unwrap_or("starting"),
             ),
         };
-        serve_all(listeners.iter().copied(), false, &respond).await;
+        serve_all(listeners.iter().copied(), None, false, &respond).await;
+    }
+
+    /// Tells `quorate status` the reason until dropped. Other clients keep waiting.
+    ///
+    /// No password can be checked without data. A reason that names addresses or files therefore needs
+    /// a client certificate, or a local client of a member without a root password.
+    pub async fn serve_status(&self, listeners: &[&Listener], roster: &Roster) {
+        let public = [Wait::NoQuorum, Wait::NoPeers, Wait::Unlisted].map(|why| why.to_string());
+        let respond = |_: &Request<Incoming>, remote: &Remote| {
+            let is_local = remote.address.is_some_and(|from| from.ip().is_loopback());
+            let is_trusted = remote.certificate.is_some() || is_local && !roster.has_root_password;
+            let reason = self
+                .state()
+                .reason
+                .clone()
+                .filter(|reason| is_trusted || public.contains(reason));
+            let waiting = reason
+                .unwrap_or_else(|| "it is waiting for the other members; see its log".to_owned());
+            *refuse(
+                StatusCode::SERVICE_UNAVAILABLE,
+                &serde_json::json!(health::Waiting { waiting }).to_string(),
+            )
+        };
+        tokio::time::sleep(STATUS_DELAY).await;
+        serve_all(
+            listeners.iter().copied(),
+            Some(health::MARKER),
+            false,
+            &respond,
+        )
+        .await;
     }
 
     fn respond_to_peer(&self, request: &Request<Incoming>) -> Response<Bytes> {

@@ -123,7 +123,12 @@ fn status_explains_each_stage_of_an_outage() {
     status(&pair, survivor, 1, &["only-one-copy", "member-unreachable"]);
     pair.cluster.kill(survivor);
     pair.cluster.start(stale).unwrap();
-    status(&pair, stale, 2, &["witness-out-of-sync", "no-leader"]);
+    status(
+        &pair,
+        stale,
+        2,
+        &["no-quorum", "witness-out-of-sync", "member-unreachable"],
+    );
     for path in ["/health", "/readyz", "/console/", "/v2/keys/"] {
         let reply = http_get(pair.cluster.address(stale), path).unwrap();
         assert_eq!(reply.status, 503, "{path}");
@@ -140,7 +145,12 @@ fn status_explains_each_stage_of_an_outage() {
     pair.cluster.kill(follower);
     pair.cluster.kill(leader);
     pair.cluster.start(follower).unwrap();
-    status(&pair, follower, 2, &["witness-cold-start", "no-leader"]);
+    status(
+        &pair,
+        follower,
+        2,
+        &["no-quorum", "witness-cold-start", "member-unreachable"],
+    );
     pair.cluster.kill(follower);
     pair.cluster.start_with(follower, &["--witness-cold-start"]);
     assert!(pair.has(follower, "alone"));
@@ -465,6 +475,11 @@ fn a_member_that_lost_its_log_is_repaired_only_if_it_did_not_write_alone() {
     pair.cluster.start(stale).unwrap();
     pair.cluster.start(survivor).unwrap();
     pair.cluster.wait_log(survivor, "requesting a copy");
-    status(&pair, stale, 2, &["witness-out-of-sync", "no-leader"]);
+    status(
+        &pair,
+        stale,
+        2,
+        &["no-quorum", "witness-out-of-sync", "member-waiting"],
+    );
     assert!(!pair.cluster.is_healthy(survivor));
 }

@@ -1,0 +1,100 @@
+//! Completes the probes from this machine's files, if its own member does not serve.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use client::Endpoint;
+use config::{Config, Env};
+use health::{Failure, Id, Member, Probe};
+use lifecycle::registration::known_urls;
+use machine::user::User;
+use member::peer::client::survey::Query;
+
+use super::probe::Prober;
+use crate::rejoin::local::as_user;
+use crate::rejoin::steps::Peers;
+use crate::setup::{SERVICE_CONF, read_config};
+
+/// With less time left, healthy peers would be reported as unreachable.
+const TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Probes the endpoints and, if that finds no cluster, the peers of the member in `dir` or of the service.
+pub(super) fn probe(
+    prober: &Prober,
+    dir: Option<&String>,
+    timeout: Duration,
+) -> Result<Vec<Probe>, String> {
+    let begun = Instant::now();
+    let left = || timeout.saturating_sub(begun.elapsed());
+    let mut probes = prober.probe_all(timeout, &[])?;
+    let conf = dir.map_or(SERVICE_CONF.into(), |dir| Path::new(dir).join("etcd.conf"));
+    let config = probes
+        .iter()
+        .any(is_down)
+        .then(|| read_config(&conf, &Env::without_variables()));
+    let Some(Ok(config)) = config else {
+        return Ok(probes);
+    };
+    let is_local = |probe: &Probe| is_down(probe) && is_endpoint_of(&config, &probe.endpoint);
+    if !probes.iter().any(is_local) {
+        return Ok(probes);
+    }
+    // Root must leave no files of its own in the member's directory.
+    let owner = User::owner_of(config.managed_dir.as_ref().unwrap_or(&config.data_dir));
+    let owner = owner.filter(|user| rustix::process::geteuid().is_root() && !user.uid.is_root());
+    let local = as_user(owner.as_ref(), || Ok(lifecycle::local_member(&config)))?;
+    if probes.iter().all(|probe| probe.members.is_empty()) && left() >= TIME_MIN {
+        let found = as_user(owner.as_ref(), || {
+            peers(&config, &local.peer_urls, left() / 4)
+        })
+        .unwrap_or_default();
+        if !found.is_empty() {
+            probes = prober.probe_all(left(), &found)?;
+        }
+    }
+    if let Some(probe) = probes.iter_mut().find(|probe| is_local(probe)) {
+        probe.local = Some(local);
+    }
+    Ok(probes)
+}
+
+/// Whether a given endpoint has no process, or one without data. Other errors may be the client's.
+fn is_down(probe: &Probe) -> bool {
+    let is_refused =
+        matches!(&probe.failure, Failure::Other(why) if why.contains("connection refused"));
+    probe.advertiser.is_none()
+        && probe.member().is_none()
+        && (is_refused || probe.waiting.is_some())
+}
+
+fn is_endpoint_of(config: &Config, endpoint: &str) -> bool {
+    let endpoint = Endpoint::in_list(endpoint);
+    let address = endpoint.host_port().unwrap_or_default();
+    let mut urls = config
+        .urls
+        .listen_client
+        .iter()
+        .chain(&config.urls.advertise_client);
+    urls.any(|url| {
+        let covers_loopback = ["0.0.0.0", "::", "localhost"].contains(&url.hostname());
+        address == url.host_port()
+            || covers_loopback && address.strip_prefix("127.0.0.1:") == Some(url.port_text())
+    })
+}
+
+/// The members that the known peers list.
+fn peers(config: &Config, own_urls: &[String], timeout: Duration) -> Result<Vec<Member>, String> {
+    let survey = Peers::new(config)?.survey(known_urls(config), Query::within(timeout))?;
+    // Without the cluster's own CA, an unrelated cluster may respond at an old address.
+    let own = survey.clusters().filter(|(_, cluster)| {
+        config.managed_dir.is_some() || cluster.member_at(own_urls).is_some()
+    });
+    let members = own
+        .flat_map(|(_, cluster)| &cluster.members)
+        .map(|member| Member {
+            id: Id(member.id),
+            client_urls: member.client_urls.clone(),
+            ..Member::default()
+        });
+    Ok(members.collect())
+}
