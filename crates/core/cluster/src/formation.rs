@@ -185,7 +185,11 @@ pub fn candidates<'a>(facts: &Facts<'a>) -> Vec<(&'a String, &'a RemoteCluster)>
                 .any(|own| relate(own, &cluster.process()) != Relation::Unrelated)
         });
     }
-    let all: Vec<_> = found.iter().map(|(_, cluster)| cluster.process()).collect();
+    let all: Vec<_> = facts
+        .survey
+        .clusters()
+        .map(|(_, cluster)| cluster.process())
+        .collect();
     found.retain(|(_, cluster)| {
         all.iter()
             .all(|other| relate(&cluster.process(), other) != Relation::Successor)

@@ -58,7 +58,13 @@ pub(crate) fn enforce(
         .flat_map(|member| member.client_urls.clone())
         .collect();
     let remedy = match &config.managed_dir {
-        Some(_) => "`quorate join --set-aside`".to_owned(),
+        Some(_) => match crate::installation::of(config, None).dir {
+            Some(dir) => format!(
+                "`quorate join --set-aside --dir {}`",
+                health::shell_quote(&dir)
+            ),
+            None => "`quorate join --set-aside`".to_owned(),
+        },
         None if endpoints.is_empty() => {
             "`quorate rejoin --set-aside` with this member's options".to_owned()
         }

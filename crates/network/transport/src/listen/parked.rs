@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::net::{RecvFlags, recv};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Beyond this, the oldest connection is closed. Its client has most likely given up.
@@ -59,10 +60,13 @@ impl Parked {
 
     /// Takes at most half of the limit, so that each connection is examined before it can be closed.
     async fn park_from(&self, listener: &TcpListener) -> io::Result<()> {
-        for _ in 0..PARKED_MAX / 2 {
+        // The member still needs file descriptors for its data and its peers.
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let limit = (files / 16).clamp(2, PARKED_MAX as u64) as usize;
+        for _ in 0..limit / 2 {
             let (stream, from) = listener.accept().await?;
             let mut all = self.lock();
-            if all.len() == PARKED_MAX {
+            if all.len() >= limit {
                 all.pop_front();
             }
             all.push_back(Connection {
