@@ -54,3 +54,24 @@ impl Intent {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_only_the_stored_intent_is_cleared() {
+        let dir = tempfile::tempdir().unwrap();
+        for (text, intent, other) in [
+            ("1 join\n", Intent::Join, Intent::Move),
+            ("1 move\n", Intent::Move, Intent::Leave),
+            ("1 leave\n", Intent::Leave, Intent::Join),
+        ] {
+            std::fs::write(dir.path().join("intent"), text).unwrap();
+            other.clear(dir.path());
+            assert!(intent.is_stored(dir.path()) && !other.is_stored(dir.path()));
+            intent.clear(dir.path());
+            assert!(!intent.is_stored(dir.path()));
+        }
+    }
+}

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::identity::is_foreign;
 use cluster::startup::{
     Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
 };
@@ -178,6 +179,17 @@ impl Guard {
         let (client, me) = (&member.peer_client, member.identity());
         let survey = client.survey(urls.clone(), Query::DIRECT).await;
         let (_, cluster) = survey.clusters().next()?;
+        // An unrelated cluster may still list this address. A default token on either side proves nothing.
+        let (own, theirs) = (
+            member.settings().lineage,
+            cluster.log.and_then(|log| log.lineage),
+        );
+        if cluster.id != me.cluster_id
+            && is_foreign(own, theirs, true)
+            && is_foreign(theirs, own, true)
+        {
+            return None;
+        }
         let view = member.view.load_full();
         let known = view.members();
         let own_urls = known.get(me.member_id)?.peer_urls();

@@ -114,7 +114,7 @@ fn a_restore_on_one_host_stops_no_working_cluster_but_keeps_a_stopped_one_down()
     cluster[0].ok(&format!("etcdutl snapshot restore {snapshot} --data-dir data --name m1 --initial-cluster-token other --initial-cluster {} --initial-advertise-peer-urls {}", cluster.cluster_of(&[0]), cluster[0].peer_url()));
     cluster.start(0).unwrap();
     cluster.put(0, "restored");
-    cluster.wait_status(1, "critical");
+    cluster.wait_status(1, "CRITICAL");
     cluster.kill(2);
     cluster.start(2).unwrap();
     cluster.put(2, "production");
