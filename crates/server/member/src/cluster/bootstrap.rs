@@ -742,6 +742,7 @@ mod tests {
             id: 0x10,
             members: vec![member],
             log: None,
+            ..RemoteCluster::default()
         };
         assert_eq!(
             show_cluster(&cluster),

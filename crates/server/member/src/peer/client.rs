@@ -559,8 +559,10 @@ mod tests {
             r#"[{"id":9,"peerURLs":["http://a:1"],"name":"a"},{"id":2,"peerURLs":["http://b:1"]}]"#;
         let url = member(&[ok("X-Etcd-Cluster-Id: ebb44d8d1f09e651\r\n", list)]).await;
         let cluster = peer_client()
-            .members(&url, TIMEOUT)
+            .status(&url, survey::Query::within(TIMEOUT))
             .await
+            .member()
+            .cloned()
             .expect("an answer");
         assert_eq!(cluster.id, 0xebb4_4d8d_1f09_e651);
         let ids: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
@@ -571,8 +573,10 @@ mod tests {
     async fn a_member_that_knows_nobody_yet_says_null() {
         let url = member(&[ok("X-Etcd-Cluster-Id: 1\r\n", "null\n")]).await;
         let cluster = peer_client()
-            .members(&url, TIMEOUT)
+            .status(&url, survey::Query::within(TIMEOUT))
             .await
+            .member()
+            .cloned()
             .expect("an answer");
         assert_eq!(cluster.members, []);
     }

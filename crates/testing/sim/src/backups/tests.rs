@@ -550,10 +550,10 @@ fn a_founded_store_opens_with_the_same_keys() {
             restore(&cluster, restore_target(TargetPoint::Newest), disk.clone()).unwrap();
         let before = restored.view();
         let last = restored.at.revision;
-        let (mut rows, mut catalog) = restored.into_rows().unwrap();
-        rows.bump(last, bump).unwrap();
-        rows.start_new_cluster(&members).unwrap();
-        rows.finish().unwrap().1.run(&mut catalog).unwrap();
+        let (mut importer, mut catalog) = restored.into_rows().unwrap();
+        importer.bump(last, bump).unwrap();
+        importer.start_new_cluster(&members).unwrap();
+        importer.finish().unwrap().1.run(&mut catalog).unwrap();
         let (_, stored) = Catalog::open(disk.clone(), "restored").unwrap();
         let state = State::open(
             Params::default(),
