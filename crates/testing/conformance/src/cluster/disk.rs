@@ -43,7 +43,7 @@ impl Disk {
     }
 
     /// Creates a disk below `parent` and mounts it. `None` for a plain folder.
-    pub(super) fn mount(self, parent: &Path) -> Result<Option<Mounted>, String> {
+    pub fn mount(self, parent: &Path) -> Result<Option<Mounted>, String> {
         if self == Disk::Folder {
             return Ok(None);
         }
@@ -65,7 +65,7 @@ impl Disk {
 }
 
 /// A disk in use; unmounted when dropped.
-pub(super) struct Mounted {
+pub struct Mounted {
     kind: Disk,
     folder: PathBuf,
     image: PathBuf,

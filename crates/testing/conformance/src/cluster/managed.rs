@@ -106,6 +106,34 @@ impl Member {
         self.spawn_command(&mut self.command()).expect("it starts");
     }
 
+    /// Starts the server as `etcd.service` does: with the variables of `etcd.conf`, and without the
+    /// checks of `init` and `join`.
+    pub fn spawn_as_service(&mut self, flags: &str) {
+        let conf = std::fs::read_to_string(self.path("m/etcd.conf")).expect("etcd.conf");
+        let mut command = self.tool(&self.program.path, flags);
+        for line in conf.lines().filter(|line| !line.starts_with('#')) {
+            if let Some((name, value)) = line.split_once('=') {
+                command.env(name, value.trim_matches('"'));
+            }
+        }
+        self.spawn_command(&mut command).expect("it starts");
+        self.runs_as_service = true;
+    }
+
+    /// Whether the last start was [`Member::spawn_as_service`], which prints no summary.
+    pub fn runs_as_service(&self) -> bool {
+        self.runs_as_service
+    }
+
+    /// Starts `join --move` with the address 127.0.0.`host`. Later starts run a plain `join`.
+    pub fn spawn_moved(&mut self, host: u8) {
+        self.host = Ipv4Addr::new(127, 0, 0, host);
+        self.set_command("join");
+        let line = format!("join --move --dir m --address {}", self.host);
+        self.spawn_command(&mut self.tool(&self.program.path, &line))
+            .expect("it starts");
+    }
+
     /// The output, once the member is ready or the command has ended.
     #[track_caller]
     pub fn outcome(&mut self) -> Result<String, String> {

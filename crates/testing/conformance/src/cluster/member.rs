@@ -44,6 +44,8 @@ pub struct Member {
     pub bootstrap_flags: Vec<String>,
     /// The last `init` or `join` command. Empty if flags configure the member.
     pub(super) setup_command: Vec<String>,
+    /// The last start was [`Member::spawn_as_service`].
+    pub(super) runs_as_service: bool,
     pub(super) child: Option<Child>,
     pub(super) removed: bool,
     /// Declared last, so that the disk is unmounted before this directory is removed.
@@ -78,6 +80,7 @@ impl Member {
             log_start: 0,
             bootstrap_flags: Vec::new(),
             setup_command: Vec::new(),
+            runs_as_service: false,
             child: None,
             removed: false,
             _scratch: scratch,
@@ -216,6 +219,7 @@ impl Member {
     /// Starts a command as the member's process. Does not wait.
     pub fn spawn_command(&mut self, command: &mut Command) -> Result<(), String> {
         assert!(self.child.is_none(), "stop it first");
+        self.runs_as_service = false;
         self.log_start = self.log().len();
         let log = || File::options().create(true).append(true).open(&self.log);
         command

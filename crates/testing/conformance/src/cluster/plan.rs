@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     /// Runs `init` or `join` with the member's name and settings, and waits until it is ready.
-    fn set_up(&mut self, member: usize, line: &str) -> Result<(), String> {
+    pub fn set_up(&mut self, member: usize, line: &str) -> Result<(), String> {
         let mut arguments = vec![format!("--name={}", self[member].name)];
         for flag in self.settings(member) {
             arguments.push(format!("--set={}", flag.trim_start_matches('-')));

@@ -135,6 +135,22 @@ impl Store {
         admin::call(self.socket(), grpc::DELETE_RANGE, &request).expect("a deletion")
     }
 
+    /// Raises or ends the NOSPACE alarm of an `etcd://` store, under which it only serves reads.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+        let request = pb::AlarmRequest {
+            action: if is_read_only { Activate } else { Deactivate } as i32,
+            member_id: 1,
+            alarm: pb::AlarmType::Nospace as i32,
+        };
+        admin::call::<_, pb::AlarmResponse>(self.socket(), grpc::ALARM, &request)
+            .expect("an alarm");
+    }
+
+    pub fn accepts_writes(&self) -> bool {
+        admin::put(self.socket(), "/other", Vec::new()).is_ok()
+    }
+
     /// Stops the process. Requests stay in its sockets, and may take effect after [`Store::resume`].
     pub fn pause(&self) {
         self.signal(Signal::STOP);

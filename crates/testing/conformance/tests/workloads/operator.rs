@@ -3,7 +3,8 @@
 //!
 //! - [`settings`] and [`plan`] turn a seed into a cluster and steps, without running anything.
 //! - [`actions`] is the table of steps. A new command gets a row there.
-//! - [`checks`] runs after each step, and [`advice`] runs the commands that messages recommend.
+//! - [`rules`] and [`checks`] run after each step. [`status`] tests the claims of `quorate status`,
+//!   and [`advice`] runs the commands that messages recommend.
 //! - [`world`] has the processes, [`data`] the expected keys, and [`client`] the connections.
 //!
 //! A seed fixes the steps, but not the timing of the processes. docs/testing.md has the commands.
@@ -14,11 +15,12 @@ mod checks;
 mod client;
 mod data;
 mod plan;
+mod rules;
 mod settings;
+mod status;
 mod world;
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Instant;
@@ -36,40 +38,40 @@ const SUITE: &str = "operator";
 
 /// The seeds of CI, each with the consecutive steps for which it was chosen.
 const FIXED: &[(u64, &[&str])] = &[
-    // With `init`: a recovery during a CA rotation. The slowest seeds come first.
-    (
-        12613,
-        &["join the former", "begin a CA rotation", "recover"],
-    ),
-    // With `init`, a witness and a read replica.
-    (5019, &["pause the witness's store", "replace the witness"]),
+    // A wiped founder and its partner were two clusters. The slowest seeds come first.
+    (22734, &["boot the wiped founder"]),
+    // A copy took the witness from its original.
+    (23039, &["start a copy of the lone"]),
     // With a witness, and without TLS or users.
-    (11177, &["kill m1", "rejoin m1", "recover"]),
+    (5623, &["make the witness's store read-only"]),
+    // A recovery during a CA rotation.
+    (17515, &["begin a CA rotation", "recover"]),
+    // The old majority served beside its successor.
+    (14218, &["boot the old majority"]),
+    // A member returns after a recovery, beside a neighbor.
+    (10088, &["reuse the host", "suspend"]),
+    // `leave` removed a voter that the quorum needed.
+    (32108, &["fill the disk of m2"]),
     // A founder without its data acknowledged writes.
     (2067, &["wipe the founder"]),
     // A repair copied the store of the diverged member.
     (2435, &["diverge m0", "corrupt"]),
     // A restore returned the data of the diverged member.
     (476, &["diverge", "take a full backup", "await"]),
-    // These have the remaining actions.
-    (68, &[]),
-    (929, &[]),
-    (2554, &["recover", "let m0 leave"]),
+    // This has the remaining actions.
+    (8892, &[]),
+    // With etcd, and without backups.
+    (8570, &["migrate"]),
     // With `--initial-cluster-state=auto`.
     (3423, &["lose all volumes but", "give m2 an empty volume"]),
 ];
 
-/// CI adds one of these seeds, which [`suite::seed`] selects. They are known to pass, whereas an
-/// arbitrary seed could fail a change for a fault that it has not caused.
-const ROTATING: Range<u64> = 5_000..5_016;
 /// The number of seeds that CI runs at once.
 const JOBS: usize = 7;
 
 #[test]
 fn fixed_seeds_pass() {
-    let mut seeds: Vec<_> = FIXED.iter().map(|(seed, _)| *seed).collect();
-    let rotating = ROTATING.start + suite::seed() % (ROTATING.end - ROTATING.start);
-    seeds.insert(0, rotating);
+    let seeds: Vec<_> = FIXED.iter().map(|(seed, _)| *seed).collect();
     run_all(&seeds, JOBS);
 }
 
@@ -185,6 +187,9 @@ fn run(seed: u64, quorate: &Program, etcd: &Program) -> Outcome {
     }
     let violations = world.journal.violations();
     if violations.is_empty() {
+        if suite::number("QUORATE_VERBOSE", 0) > 0 {
+            note(&world.journal.text());
+        }
         return Ok(());
     }
     let logs = programs::target_folder().join(format!("operator/{seed}"));
@@ -210,9 +215,9 @@ fn play(plan: Plan, world: &mut World) -> Outcome {
         (step.run)(world)?;
         world.stop_load();
         checks::all(world, step.compacts)?;
-    }
-    if world.settings.is_managed() {
-        world.cluster[world.sound()[0]].until_healthy();
+        if let Some(victim) = step.victim {
+            status::test_tolerance(world, victim)?;
+        }
     }
     Ok(())
 }

@@ -5,12 +5,18 @@
 //! [`Model::down`].
 
 mod auto;
+mod copies;
 mod disk;
+mod founder;
+mod full_disk;
 mod managed;
 mod membership;
+mod neighbors;
 mod process;
 mod recovery;
+mod replaced;
 mod replicas;
+mod volumes;
 mod witness;
 mod wrong_data;
 
@@ -19,9 +25,10 @@ use conformance::suite::Rng;
 use super::plan::{Model, Run};
 use super::settings::Settings;
 use super::world::{Outcome, World};
-use Feature::{Auto, Init, NoBackups, Replicas, Witness};
+use Feature::{Auto, Basic, Init, NoBackups, Replicas, Witness};
 
 pub use membership::bootstrap;
+pub use process::FORCE;
 
 pub struct Action {
     pub name: &'static str,
@@ -52,6 +59,11 @@ fn may_recover(model: &Model) -> bool {
     model.etcd.is_empty() && model.diverged.is_none()
 }
 
+/// All members are up, run Quorate, and have the right data.
+fn is_intact(model: &Model) -> bool {
+    model.etcd.is_empty() && model.is_healthy()
+}
+
 /// All members of a cluster from `init` run.
 fn is_managed_and_healthy(model: &Model) -> bool {
     model.settings.is_managed() && model.is_healthy()
@@ -65,6 +77,8 @@ fn may_stop_replica(model: &Model) -> bool {
 /// A property of a cluster that rules out some actions.
 pub enum Feature {
     Auto,
+    /// The seed must keep its steps.
+    Basic,
     Init,
     Witness,
     Replicas,
@@ -75,6 +89,7 @@ impl Feature {
     pub fn is_in(&self, settings: &Settings) -> bool {
         match self {
             Auto => settings.is_auto(),
+            Basic => settings.is_basic,
             Init => settings.is_managed(),
             Witness => settings.cluster.witness,
             Replicas => settings.cluster.read_replicas > 0,
@@ -309,8 +324,8 @@ pub const ACTIONS: &[Action] = &[
         name: "kill some",
         weight: 2,
         under_load: true,
-        not_with: &[],
-        applies: |model| !model.settings.is_basic && model.is_healthy() && model.etcd.is_empty(),
+        not_with: &[Basic],
+        applies: is_intact,
         plan: process::kill_some,
     },
     Action {
@@ -384,5 +399,125 @@ pub const ACTIONS: &[Action] = &[
         not_with: &[],
         applies: may_stop_replica,
         plan: replicas::rejoin,
+    },
+    Action {
+        name: "replace a machine",
+        weight: 4,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.settings.is_managed() && may_stop_one(model),
+        plan: managed::replace_machine,
+    },
+    Action {
+        name: "set aside",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.settings.is_managed() && may_stop_one(model),
+        plan: managed::set_aside,
+    },
+    Action {
+        name: "move",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: is_managed_and_healthy,
+        plan: managed::change_address,
+    },
+    Action {
+        name: "wipe the isolated founder",
+        weight: 3,
+        under_load: true,
+        not_with: &[Basic],
+        applies: |model| is_intact(model) && founder::can_know_its_past(model),
+        plan: founder::wipe_in_isolation,
+    },
+    Action {
+        name: "suspend across recover",
+        weight: 3,
+        under_load: false,
+        not_with: &[Basic, Replicas],
+        applies: |model| is_intact(model) && model.members.len() > 1,
+        plan: replaced::suspend_across_recover,
+    },
+    Action {
+        name: "old majority",
+        weight: 4,
+        under_load: false,
+        not_with: &[Basic, Replicas],
+        applies: |model| is_intact(model) && model.members.len() > 2,
+        plan: replaced::old_majority,
+    },
+    Action {
+        name: "plain copy",
+        weight: 3,
+        under_load: false,
+        not_with: &[Basic],
+        applies: may_recover,
+        plan: copies::plain,
+    },
+    Action {
+        name: "forced copy",
+        weight: 2,
+        under_load: false,
+        not_with: &[Basic],
+        applies: may_recover,
+        plan: copies::forced,
+    },
+    Action {
+        name: "restore drill",
+        weight: 2,
+        under_load: false,
+        not_with: &[Basic],
+        applies: is_intact,
+        plan: copies::restore_drill,
+    },
+    Action {
+        name: "neighbor with a stale list",
+        weight: 2,
+        under_load: true,
+        not_with: &[Basic, Init],
+        applies: is_intact,
+        plan: neighbors::with_stale_list,
+    },
+    Action {
+        name: "neighbor on a former host",
+        weight: 2,
+        under_load: false,
+        not_with: &[Basic, Witness],
+        applies: |model| is_intact(model) && model.has_spare(),
+        plan: neighbors::on_former_host,
+    },
+    Action {
+        name: "volume snapshots",
+        weight: 3,
+        under_load: false,
+        not_with: &[Basic, Witness, Replicas],
+        applies: |model| is_intact(model) && model.members.len() > 1,
+        plan: volumes::restore_all,
+    },
+    Action {
+        name: "leave beside a full disk",
+        weight: 3,
+        under_load: true,
+        not_with: &[Basic],
+        applies: |model| is_intact(model) && model.members.len() == 3,
+        plan: full_disk::leave,
+    },
+    Action {
+        name: "full disk while alone",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.has_witness && model.is_healthy(),
+        plan: full_disk::while_alone,
+    },
+    Action {
+        name: "read-only store",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.has_witness && model.is_healthy(),
+        plan: witness::read_only_store,
     },
 ];

@@ -4,12 +4,18 @@
 use std::time::{Duration, Instant};
 
 use super::checks;
+use super::rules::Rule;
+use super::status::Report;
 use super::world::{LIMIT, Outcome, World, owned, require, retry};
 
 /// The manual's command for a member whose message names none.
 pub const REPLACE: &str = "quorate rejoin --set-aside";
 /// A member of another cluster keeps running, and logs one of these.
-const OTHER_CLUSTER: [&str; 2] = ["cluster ID mismatch", "does not know this one"];
+const OTHER_CLUSTER: [&str; 3] = ["cluster ID mismatch", "does not know this one", START_EMPTY];
+/// The advice for a member with `auto` that waits beside its successor.
+pub const START_EMPTY: &str = "start this member with an empty data directory";
+/// The commands that only a cluster from `init` has.
+const MANAGED_COMMANDS: [&str; 3] = ["join", "token", "cert"];
 /// Time for which the operator watches such a member before acting.
 const WATCH: Duration = Duration::from_secs(3);
 /// Failures of `rejoin` that a busy machine or an election can cause.
@@ -81,7 +87,12 @@ pub fn await_command(world: &World, member: usize) -> Outcome<String> {
 pub fn follow(world: &mut World, member: usize) -> Outcome {
     let log = world.cluster[member].last_log();
     world.stop(member)?;
-    let command = command_in(&log, "quorate rejoin");
+    let command =
+        command_in(&log, "quorate join --set-aside").or_else(|| command_in(&log, "quorate rejoin"));
+    if command.is_none() && log.contains(START_EMPTY) {
+        world.cluster.wipe(member)?;
+        return Rule::AdviceWorks.check(world.bring_up(&[member]));
+    }
     let last_line = log.lines().last().unwrap_or_default();
     if command.is_none() && last_line.contains("member add") {
         return add_again(world, member, last_line);
@@ -116,9 +127,30 @@ pub fn insist(world: &World, line: &[String]) -> Outcome<String> {
     })?
 }
 
-/// Runs a `quorate rejoin` command with the options of a stopped member, and starts the member.
+/// Runs a `quorate rejoin` or `quorate join` command for a stopped member, which must then serve.
 pub fn rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
     world.cluster[member].flags.clear();
+    Rule::AdviceWorks.check(match command.strip_prefix("quorate join") {
+        Some(flags) => run_join(world, member, flags),
+        None => run_rejoin(world, member, command),
+    })
+}
+
+/// The command becomes the member's process.
+fn run_join(world: &mut World, member: usize, flags: &str) -> Outcome {
+    world.journal.note(format!("m{member}: join{flags}"));
+    let host = &mut world.cluster[member];
+    let mut line = format!("join{flags}");
+    if !flags.contains("--dir") {
+        line += " --dir m";
+    }
+    host.set_command("join");
+    host.spawn_command(&mut host.quorate(&line))?;
+    world.await_keys(member).map(drop)
+}
+
+/// Adds the member's options to the command, and starts the member afterwards.
+fn run_rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
     let mut words = owned(&command.split(' ').skip(1).collect::<Vec<_>>());
     let begun = Instant::now();
     loop {
@@ -185,4 +217,53 @@ pub fn update_peer_url(world: &mut World, member: usize, through: usize) -> Outc
     world.etcdctl(through, &words.collect::<Vec<_>>(), None)?;
     let listed = world.id(member).map(drop);
     listed.map_err(|why| format!("after `{command}`: {why}"))
+}
+
+/// Each `quorate` command in a report or in a member's log exists, with its flags, for this kind of
+/// installation. The steps run those that they need.
+pub fn suits_the_installation(world: &mut World, report: &Report) -> Outcome {
+    let mut commands = report.commands();
+    if world.settings.is_managed() {
+        let uses_systemd = commands.iter().any(|line| line.starts_with("systemctl"));
+        Rule::AdviceWorks.check(require(
+            !uses_systemd,
+            format!("there is no service for {commands:?}"),
+        ))?;
+    }
+    for member in &world.members {
+        for line in world.cluster[*member].log().lines() {
+            commands.extend(line.split('`').skip(1).step_by(2).map(str::to_owned));
+        }
+    }
+    for command in commands {
+        if world.checked_advice.insert(command.clone()) {
+            let checked = is_available(world, &command);
+            Rule::AdviceWorks.check(checked.map_err(|why| format!("`{command}`: {why}")))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_available(world: &World, command: &str) -> Outcome {
+    let words: Vec<_> = command.split(' ').collect();
+    let ["quorate", name, ref arguments @ ..] = words[..] else {
+        return Ok(());
+    };
+    require(
+        world.settings.is_managed() || !MANAGED_COMMANDS.contains(&name),
+        "the cluster is not from `init`",
+    )?;
+    if ["etcdctl", "help"].contains(&name) {
+        return Ok(());
+    }
+    let is_subcommand = |word: &&&str| word.starts_with(|c: char| c.is_ascii_lowercase());
+    let mut line = vec![name];
+    line.extend(arguments.first().filter(is_subcommand));
+    line.push("--help");
+    let help = world.tool(&line)?;
+    for word in arguments.iter().filter(|word| word.starts_with("--")) {
+        let flag = word.split_once('=').map_or(*word, |(flag, _)| flag);
+        require(help.contains(flag), format!("its help has no {flag}"))?;
+    }
+    Ok(())
 }

@@ -9,7 +9,9 @@ use proto::etcdserverpb as pb;
 
 use super::client::User;
 use super::data::{ADDRESS, CANARY, Keys, ROUND, web_address};
+use super::rules::Rule;
 use super::world::{Outcome, World, require, retry, retry_for};
+use super::{advice, rules, status};
 
 /// Time for a verdict to reach DNS and the backups, after clients have seen it.
 const VERDICT_SPREADS: Duration = Duration::from_secs(15);
@@ -17,7 +19,9 @@ const VERDICT_SPREADS: Duration = Duration::from_secs(15);
 const QUARANTINED: &str = "there is no connection available";
 
 pub fn all(world: &mut World, compacts: bool) -> Outcome {
-    let revision = world.write_round()?;
+    let revision = rules::cluster_works(world, Rule::KeepsWorking)?;
+    rules::one_cluster(world)?;
+    rules::outsiders_stay_apart(world)?;
     if compacts {
         let compact = ["compact", &revision.to_string()];
         world.etcdctl(world.sound()[0], &compact, Some("has been compacted"))?;
@@ -46,7 +50,9 @@ pub fn all(world: &mut World, compacts: bool) -> Outcome {
             serves_the_model(world, host, "the restored backup")
         })?;
     }
-    witness(world)
+    witness(world)?;
+    let report = status::matches_the_processes(world)?;
+    advice::suits_the_installation(world, &report)
 }
 
 /// Each member has completed `init` or `join`, accepts a write with the current client certificate,
@@ -56,7 +62,9 @@ fn certificates(world: &mut World) -> Outcome {
         user.disconnect();
     }
     for member in world.serving() {
-        world.cluster[member].outcome()?;
+        if !world.cluster[member].runs_as_service() {
+            world.cluster[member].outcome()?;
+        }
         let key = format!("/app/through/m{member}/{}", world.data().round);
         let put = grpc::put_request(key.clone(), "");
         retry(&format!("m{member} accepts a write"), || {
@@ -256,7 +264,7 @@ pub fn await_backup(world: &mut World, revision: i64) -> Outcome {
 }
 
 /// A new leader may begin a timeline at any moment, and until its first full backup a restore fails.
-fn restore_newest(world: &World, host: usize) -> Outcome {
+pub fn restore_newest(world: &World, host: usize) -> Outcome {
     retry("a restore", || restore(world, host, &[host], &[])).map(drop)
 }
 

@@ -103,6 +103,14 @@ impl Data {
         Ok(())
     }
 
+    /// A put of a new key, which the cluster may or may not have afterwards.
+    pub fn optional_put(&mut self) -> pb::PutRequest {
+        self.puts += 1;
+        let key = format!("/app/optional/{}", self.puts);
+        self.unknown.insert(key.clone(), String::new());
+        grpc::put_request(key, "")
+    }
+
     /// Describes the difference, if there is one.
     pub fn compare(&self, found: &Keys) -> Result<(), String> {
         let lost = self.keys.keys().filter(|key| !found.contains_key(*key));

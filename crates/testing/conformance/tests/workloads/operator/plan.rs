@@ -50,6 +50,20 @@ impl Model {
         self.members.iter().copied().filter(is_ours).collect()
     }
 
+    /// Those of [`Model::ours`] that are not down.
+    pub fn running(&self) -> Vec<usize> {
+        let mut running = self.ours();
+        running.retain(|member| self.down != Some(*member));
+        running
+    }
+
+    /// The voters except one.
+    pub fn others(&self, member: usize) -> Vec<usize> {
+        let mut others = self.members.clone();
+        others.retain(|other| *other != member);
+        others
+    }
+
     /// Whether [`Model::victim`] has a member to return.
     pub fn has_victim(&self) -> bool {
         self.has_spare() && !self.ours().is_empty()
@@ -71,6 +85,8 @@ pub struct Step {
     pub under_load: bool,
     /// The history is compacted before the checks.
     pub compacts: bool,
+    /// The member that is killed after the checks, if `status` says that one may fail.
+    pub victim: Option<usize>,
     pub run: Run,
 }
 
@@ -120,7 +136,14 @@ impl Plan {
             let rng = &mut dice_for(seed, number, "arguments");
             let compacts = one_in(rng, 5);
             let (text, run) = (action.plan)(&mut model, rng);
+            // A kill after every step would leave no process that has seen several steps.
+            let rng = &mut dice_for(seed, number, "victim");
+            let is_due = one_in(rng, 3) || number + 1 == count;
+            let running = model.running();
+            // `status` cannot know of a divergence before the verdict.
+            let kills = is_due && model.diverged.is_none() && !running.is_empty();
             steps.push(Step {
+                victim: kills.then(|| pick(rng, &running)),
                 action: action.name,
                 text,
                 under_load: action.under_load,

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::client::User;
 use super::data::{Data, Keys, Writer};
+use super::rules::Outsider;
 use super::settings::Settings;
 
 pub const DNS_USER: &str = "dns:secret";
@@ -110,7 +111,7 @@ pub struct Host {
     /// The hosts in `--initial-cluster`. As in real life, it is not updated when members change.
     pub initial_cluster: Vec<usize>,
     pub joins: bool,
-    /// A trial cluster of one member, without backups.
+    /// It does not belong to the cluster.
     pub is_trial: bool,
 }
 
@@ -122,7 +123,7 @@ pub struct Done {
 
 pub struct World {
     pub settings: Settings,
-    /// Indexed by the numbers of the plan. Trial hosts come last, and leave within their step.
+    /// Indexed by the numbers of the plan. A host of [`World::with_trial_host`] comes last.
     pub cluster: Cluster,
     /// One for each member of `cluster`.
     pub hosts: Vec<Host>,
@@ -130,6 +131,16 @@ pub struct World {
     pub members: BTreeSet<usize>,
     pub diverged: Option<usize>,
     pub has_witness: bool,
+    /// `None` until the checks after a bootstrap, a recovery or a restore.
+    pub cluster_id: Option<u64>,
+    /// The IDs from before each recovery or restore.
+    pub former_ids: Vec<u64>,
+    /// The copies and neighbors that keep running.
+    pub outsiders: Vec<Outsider>,
+    /// A removed member that the voters of an `auto` cluster still have in `--initial-cluster`.
+    pub still_listed: Option<usize>,
+    /// The recommended commands that were compared with the help.
+    pub checked_advice: BTreeSet<String>,
     /// The client certificates that no member may accept.
     pub revoked: Vec<Identity>,
     pub journal: Journal,
@@ -166,6 +177,11 @@ impl World {
             cluster: builder.prepare().expect("supported parameters"),
             hosts: Vec::new(),
             has_witness: settings.cluster.witness,
+            cluster_id: None,
+            former_ids: Vec::new(),
+            outsiders: Vec::new(),
+            still_listed: None,
+            checked_advice: BTreeSet::new(),
             revoked: Vec::new(),
             members: BTreeSet::new(),
             diverged: None,
@@ -213,15 +229,33 @@ impl World {
         number
     }
 
+    /// A host outside the cluster, without backups.
+    pub fn new_trial_host(&mut self) -> usize {
+        let host = self.new_host();
+        self.hosts[host].is_trial = true;
+        self.cluster[host].uploads_backups = false;
+        host
+    }
+
+    /// Makes a trial host listen at the peer URL of a stopped member.
+    pub fn take_peer_address(&mut self, host: usize, member: usize) {
+        let listen = format!("--listen-peer-urls={}", self.cluster[member].peer_url());
+        self.cluster[host].peer = self.cluster[member].peer;
+        self.cluster[host].flags.push(listen);
+    }
+
+    /// Announces a recovery or a restore. No other step may change the cluster ID.
+    pub fn expect_new_cluster(&mut self) {
+        self.former_ids.extend(self.cluster_id.take());
+    }
+
     /// Runs `trial` with a host that does not belong to the cluster. After an error the host stays,
     /// for its log.
     pub fn with_trial_host<T>(
         &mut self,
         trial: impl FnOnce(&mut World, usize) -> Outcome<T>,
     ) -> Outcome<T> {
-        let host = self.new_host();
-        self.hosts[host].is_trial = true;
-        self.cluster[host].uploads_backups = false;
+        let host = self.new_trial_host();
         let result = trial(self, host)?;
         self.hosts.pop();
         self.cluster.members.pop();
@@ -240,7 +274,14 @@ impl World {
         }
         let host = &self.hosts[number];
         let (state, listed) = if self.settings.is_auto() && !host.is_trial {
-            ("auto", self.members.iter().copied().collect())
+            (
+                "auto",
+                self.members
+                    .iter()
+                    .copied()
+                    .chain(self.still_listed)
+                    .collect(),
+            )
         } else if host.joins {
             ("existing", host.initial_cluster.clone())
         } else {
@@ -264,6 +305,17 @@ impl World {
         let flags = self.bootstrap_flags(host);
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
         self.cluster.start_with(host, &flags);
+    }
+
+    /// Starts the process as a reboot does, which runs neither `init` nor `join`.
+    pub fn boot(&mut self, host: usize) {
+        if !self.cluster[host].is_managed() {
+            return self.start(host);
+        }
+        let flags = self.cluster[host].flags.join(" ");
+        self.journal
+            .note(format!("start m{host} as the service {flags}"));
+        self.cluster[host].spawn_as_service(&flags);
     }
 
     /// Sends SIGKILL, if the process runs.
@@ -390,7 +442,16 @@ impl World {
         path: &str,
         request: &Q,
     ) -> Outcome<R> {
-        let mut members = self.sound().into_iter().cycle();
+        self.insist_through(&self.sound(), path, request)
+    }
+
+    fn insist_through<Q: prost::Message, R: prost::Message + Default>(
+        &self,
+        members: &[usize],
+        path: &str,
+        request: &Q,
+    ) -> Outcome<R> {
+        let mut members = members.iter().copied().cycle();
         retry(path, || {
             self.call(members.next().expect("a member runs"), path, request)
         })
@@ -398,10 +459,46 @@ impl World {
 
     /// Commits the next round, and returns its revision or a later one.
     pub fn write_round(&self) -> Outcome<i64> {
+        self.write_round_through(&self.sound())
+    }
+
+    pub fn write_round_through(&self, members: &[usize]) -> Outcome<i64> {
         let request = self.data().next_round();
-        let response = self.insist(grpc::TXN, &request)?;
+        let response = self.insist_through(members, grpc::TXN, &request)?;
         self.data().round_done(&response)?;
         Ok(response.header.map_or(0, |header| header.revision))
+    }
+
+    /// Commits a key with an empty value.
+    pub fn write_key(&self, through: usize, key: String) -> Outcome {
+        let put = grpc::put_request(key.clone(), "");
+        self.insist_through::<_, pb::PutResponse>(&[through], grpc::PUT, &put)?;
+        self.data().keys.insert(key, String::new());
+        Ok(())
+    }
+
+    /// Commits a log entry of about this size that changes no key.
+    pub fn write_padding(&self, through: usize, bytes: usize) -> Outcome {
+        let request = pb::DeleteRangeRequest {
+            key: vec![b'x'; bytes].into(),
+            ..Default::default()
+        };
+        self.insist_through::<_, pb::DeleteRangeResponse>(&[through], grpc::DELETE_RANGE, &request)
+            .map(drop)
+    }
+
+    /// One attempt to write through a process that may belong to another cluster.
+    pub fn acknowledges(&self, host: usize) -> bool {
+        // A connection to an earlier process would fail the attempt.
+        self.root.disconnect();
+        let put = self.data().optional_put();
+        self.call::<_, pb::PutResponse>(host, grpc::PUT, &put)
+            .is_ok()
+    }
+
+    pub fn cluster_id_of(&self, host: usize) -> Outcome<u64> {
+        let status = retry(&format!("the status of m{host}"), || self.status(host))?;
+        Ok(status.header.map_or(0, |header| header.cluster_id))
     }
 
     /// One attempt to read all keys.

@@ -48,6 +48,7 @@ pub fn lose_majority(model: &mut Model, rng: &mut Rng) -> Planned {
     step(
         format!("lose all volumes but that of m{survivor}"),
         move |world| {
+            world.expect_new_cluster();
             lose(world, &lost)?;
             world.kill(survivor);
             world.start(survivor);
@@ -78,6 +79,7 @@ pub fn lose_all(model: &mut Model, _: &mut Rng) -> Planned {
     step(
         "lose all volumes, with --auto-restore".into(),
         move |world| {
+            world.expect_new_cluster();
             lose(world, &members)?;
             members
                 .iter()

@@ -11,6 +11,7 @@ use super::{Planned, step};
 use crate::operator::advice::{self, Start};
 use crate::operator::data::ADDRESS;
 use crate::operator::plan::{Model, pick};
+use crate::operator::rules::Rule;
 use crate::operator::world::{Outcome, World, require, retry};
 
 /// Starts of a wiped member by its supervisor, before the operator looks.
@@ -31,9 +32,10 @@ pub fn wipe(model: &mut Model, rng: &mut Rng) -> Planned {
                 world.kill(member);
                 world.start(member);
                 if advice::await_start(world, member)? == Start::Serves {
-                    world
-                        .journal
-                        .violation(format!("m{member} serves after it lost its data"));
+                    world.journal.violation(
+                        Rule::NoNewCluster
+                            .broken(format!("m{member} serves after it lost its data")),
+                    );
                 } else if world.cluster[member].exit_status().is_none() {
                     break;
                 }
@@ -195,6 +197,13 @@ pub fn keep_copy(world: &World, member: usize) -> Outcome {
         true => Ok(()),
         false => copy(&host.data_dir(), &world.old_copy(member)),
     }
+}
+
+/// Copies a directory of a running member at one instant, as a volume snapshot does.
+pub fn snapshot(world: &World, member: usize, from: &Path, to: &Path) -> Outcome {
+    world.cluster.pause(member)?;
+    copy(from, to)?;
+    world.cluster.resume(member)
 }
 
 /// Replaces the directory `to`.

@@ -4,8 +4,8 @@ use conformance::suite::Rng;
 
 use super::{Planned, disk, step};
 use crate::operator::advice;
-use crate::operator::plan::Model;
-use crate::operator::world::{Outcome, World, owned, require};
+use crate::operator::plan::{Model, one_in};
+use crate::operator::world::{Outcome, World, owned, require, retry};
 
 /// Runs `quorate cert` on a member.
 fn cert(world: &World, member: usize, arguments: &[&str]) -> Outcome {
@@ -56,16 +56,70 @@ pub fn leave(model: &mut Model, rng: &mut Rng) -> Planned {
     })
 }
 
-/// The certificates and the configuration survive.
+/// The certificates and the configuration survive, so the member rejoins by itself.
 pub fn lose_data(model: &mut Model, rng: &mut Rng) -> Planned {
-    let member = model.victim(rng);
+    let (member, reboots) = (model.victim(rng), one_in(rng, 2));
+    let how = if reboots {
+        "start the service"
+    } else {
+        "repeat its command"
+    };
     step(
-        format!("delete the data of m{member}, and rejoin it"),
+        format!("delete the data of m{member}, and {how}"),
         move |world| {
+            let old = world.id(member)?;
             world.kill(member);
             disk::remove(&world.cluster.data_dir(member))?;
-            let endpoints = world.endpoints(&[world.other_than(member)]);
-            advice::rejoin(world, member, &format!("quorate rejoin {endpoints}"))
+            if reboots {
+                world.boot(member);
+            } else {
+                world.start(member);
+            }
+            world.await_keys(member)?;
+            require(world.id(member)? != old, "it has kept its member ID")
+        },
+    )
+}
+
+/// The new machine takes the number of the lost one.
+pub fn replace_machine(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, moves) = (model.victim(rng), one_in(rng, 2));
+    let text =
+        format!("lose the machine m{member}, and `join --replace` it (new address: {moves})");
+    step(text, move |world| {
+        world.kill(member);
+        world.write_round()?;
+        disk::remove(&world.cluster[member].path("m"))?;
+        if moves {
+            world.cluster[member].change_ports();
+        }
+        let token = world.cluster[world.other_than(member)].token();
+        let line = format!("join {token} --replace {}", world.cluster[member].name);
+        world.cluster.set_up(member, &line)
+    })
+}
+
+pub fn set_aside(model: &mut Model, rng: &mut Rng) -> Planned {
+    let member = model.victim(rng);
+    step(format!("`join --set-aside` on m{member}"), move |world| {
+        let old = world.id(member)?;
+        world.take_down(member)?;
+        advice::rejoin(world, member, "quorate join --set-aside")?;
+        require(world.id(member)? != old, "it has kept its member ID")
+    })
+}
+
+pub fn change_address(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, host) = (model.victim(rng), 100 + rng.below(100) as u8);
+    step(
+        format!("`join --move` m{member} to 127.0.0.{host}"),
+        move |world| {
+            let old = world.id(member)?;
+            world.stop(member)?;
+            world.cluster[member].spawn_moved(host);
+            world.await_keys(member)?;
+            let id = retry("the cluster lists the new address", || world.id(member))?;
+            require(id == old, "it has a new member ID")
         },
     )
 }

@@ -7,6 +7,7 @@ use conformance::suite::Rng;
 use super::{Planned, managed, step};
 use crate::operator::advice;
 use crate::operator::plan::{Model, one_in};
+use crate::operator::rules::{self, Rule};
 use crate::operator::world::{DNS_USER, Host, Outcome, World, require, retry};
 
 /// Starts the cluster of the settings, and creates the clients' users.
@@ -143,41 +144,56 @@ pub fn remove(model: &mut Model, rng: &mut Rng) -> Planned {
     let member = model.victim(rng);
     model.members.retain(|other| *other != member);
     step(format!("remove m{member}"), move |world| {
-        let id = format!("{:x}", world.id(member)?);
-        let remove = ["member", "remove", &id];
-        world.etcdctl(world.other_than(member), &remove, Some("member not found"))?;
-        world.members.remove(&member);
-        if !world.cluster[member].is_started() {
-            world.cluster[member].flags.clear();
-            world.start(member);
-        }
-        let host = &mut world.cluster[member];
-        retry(&format!("the removed m{member} exits"), || {
-            host.exit_status().ok_or("it runs")
-        })?;
-        world.stop(member)
+        remove_member(world, member)
     })
+}
+
+pub(super) fn remove_member(world: &mut World, member: usize) -> Outcome {
+    let id = format!("{:x}", world.id(member)?);
+    let remove = ["member", "remove", &id];
+    world.etcdctl(world.other_than(member), &remove, Some("member not found"))?;
+    world.members.remove(&member);
+    if !world.cluster[member].is_started() {
+        world.cluster[member].flags.clear();
+        world.start(member);
+    }
+    let host = &mut world.cluster[member];
+    retry(&format!("the removed m{member} exits"), || {
+        host.exit_status().ok_or("it runs")
+    })?;
+    world.stop(member)
+}
+
+/// The command line of `quorate leave` on a host.
+pub(super) fn leave_line(world: &World, host: usize) -> Vec<String> {
+    let mut line = vec!["leave".to_owned()];
+    // `--dir` provides the credentials.
+    if !world.settings.is_managed() {
+        line.extend(world.credentials(host));
+    }
+    line.extend(world.options(host));
+    line
 }
 
 pub fn leave(model: &mut Model, rng: &mut Rng) -> Planned {
     let member = model.victim(rng);
     model.members.retain(|other| *other != member);
     step(format!("let m{member} leave"), move |world| {
-        let line = [
-            vec!["leave".into()],
-            world.credentials(member),
-            world.options(member),
-        ]
-        .concat();
+        let line = leave_line(world, member);
         // The second run finds nothing left to do.
         (0..2).try_for_each(|_| advice::insist(world, &line).map(drop))?;
-        world.members.remove(&member);
         let has_data = world.cluster[member].data_dir().join("member").exists();
         require(
             !has_data,
             format!("the data of m{member} is still in place"),
         )?;
-        world.stop(member)
+        world.stop(member)?;
+        // Its supervisor starts it again, with the same options.
+        world.start(member);
+        Rule::NoNewCluster.check(rules::stays_out_of_service(world, member))?;
+        world.kill(member);
+        world.members.remove(&member);
+        Ok(())
     })
 }
 

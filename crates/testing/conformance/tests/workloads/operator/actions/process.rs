@@ -6,6 +6,7 @@ use conformance::suite::Rng;
 
 use super::{Planned, disk, step};
 use crate::operator::plan::{Model, one_in, pick};
+use crate::operator::status;
 use crate::operator::world::{Outcome, World, require};
 
 pub const FORCE: &str = "--force-new-cluster";
@@ -74,6 +75,9 @@ pub fn stale_flag(model: &mut Model, rng: &mut Rng) -> Planned {
             world.bring_up(&[member])?;
             // While the others are down, the flag would be taken at its word.
             world.cluster[member].flags.clear();
+            status::until(world, member, "the flag needs an operator", |report| {
+                report.to_string().contains(FORCE)
+            })?;
             let is_named = world.cluster[member].last_log().contains(FORCE);
             require(
                 is_named,

@@ -9,16 +9,14 @@ use super::{Planned, disk, step};
 use crate::operator::advice::{self, Start};
 use crate::operator::checks;
 use crate::operator::plan::{Model, one_in, pick};
+use crate::operator::rules::Rule;
 use crate::operator::world::{Outcome, World, owned, require, retry};
 
 /// The manual allows the loss of writes that only the lost members had. There are none: the last checks
 /// have read all writes from the survivor.
 pub fn force(model: &mut Model, rng: &mut Rng) -> Planned {
-    let mut running = model.ours();
-    running.retain(|member| model.down != Some(*member));
-    let survivor = pick(rng, &running);
-    let mut others = model.members.clone();
-    others.retain(|member| *member != survivor);
+    let survivor = pick(rng, &model.running());
+    let others = model.others(survivor);
     let [crashes, wipes, moves, keeps_flag] = [2, 2, 3, 2].map(|count| one_in(rng, count));
     model.down = None;
     let text = format!(
@@ -56,6 +54,20 @@ pub fn recover(model: &mut Model, rng: &mut Rng) -> Planned {
     let wipes = one_in(rng, 3) && model.settings.cluster.backups;
     // `init` and `join` have written the addresses to files.
     let moves = one_in(rng, 3) && !model.settings.is_managed();
+    if members.len() == 1 && !wipes {
+        return step(
+            format!("recover on the sole m{survivor}, which needs only a start"),
+            move |world| {
+                world.kill(survivor);
+                world.cluster[survivor].flags.clear();
+                let refusal = recover_on(world, survivor, &[])
+                    .err()
+                    .ok_or("it is not refused")?;
+                require(refusal.contains("no recovery is needed"), refusal)?;
+                Rule::AdviceWorks.check(world.bring_up(&[survivor]))
+            },
+        );
+    }
     model.has_witness = false;
     let text =
         format!("recover on m{survivor} (all wiped: {wipes}, all at new addresses: {moves})");
@@ -70,30 +82,49 @@ pub fn recover(model: &mut Model, rng: &mut Rng) -> Planned {
         if wipes {
             lose(world, &members)?;
         }
-        let line = [owned(&["recover", "--yes"]), world.options(survivor)].concat();
-        let said = advice::insist(world, &line)?;
-        require(
-            said.contains("What may be lost"),
-            format!("no warning: {said}"),
-        )?;
-        world.has_witness = false;
-        world.bring_up(&[survivor])?;
-        if world.settings.is_managed() {
-            let summary = world.cluster[survivor].outcome()?;
-            require(summary.contains("1 voter"), summary)?;
-        }
+        let said = recover_on(world, survivor, if moves { &["--moved"] } else { &[] })?;
         world.start_load();
         let mut others = members.into_iter().filter(|member| *member != survivor);
-        others.try_for_each(|member| {
-            let prefix = format!("  on {}: ", world.cluster[member].name);
-            let command = said.lines().find_map(|line| line.strip_prefix(&prefix));
-            advice::rejoin(
-                world,
-                member,
-                command.ok_or(format!("no command for m{member}: {said}"))?,
-            )
-        })
+        others.try_for_each(|member| add_after_recovery(world, member, &said))
     })
+}
+
+/// Runs `recover` for a stopped member, and starts it. Returns what the command printed.
+pub(super) fn recover_on(world: &mut World, survivor: usize, flags: &[&str]) -> Outcome<String> {
+    let line = [
+        owned(&["recover", "--yes"]),
+        owned(flags),
+        world.options(survivor),
+    ]
+    .concat();
+    let said = advice::insist(world, &line)?;
+    require(
+        said.contains("What may be lost"),
+        format!("no warning: {said}"),
+    )?;
+    world.expect_new_cluster();
+    world.has_witness = false;
+    world.bring_up(&[survivor])?;
+    if world.settings.is_managed() {
+        let summary = world.cluster[survivor].outcome()?;
+        require(summary.contains("1 voter"), summary)?;
+    }
+    Ok(said)
+}
+
+/// Does for a stopped member what `recover` has `said`.
+pub(super) fn add_after_recovery(world: &mut World, member: usize, said: &str) -> Outcome {
+    if said.contains("Restart the others with empty data directories") {
+        lose(world, &[member])?;
+        return Rule::AdviceWorks.check(world.bring_up(&[member]));
+    }
+    let prefix = format!("  on {}: ", world.cluster[member].name);
+    let command = said.lines().find_map(|line| line.strip_prefix(&prefix));
+    advice::rejoin(
+        world,
+        member,
+        command.ok_or(format!("no command for m{member}: {said}"))?,
+    )
 }
 
 pub fn clone(model: &mut Model, rng: &mut Rng) -> Planned {
@@ -148,6 +179,7 @@ pub fn restore_backup(model: &mut Model, rng: &mut Rng) -> Planned {
             point = vec!["--revision".to_owned(), revision.to_string()];
         }
         checks::await_backup(world, last)?;
+        world.expect_new_cluster();
         lose(world, &members)?;
         for member in &members {
             let flags: Vec<_> = point.iter().map(String::as_str).collect();
@@ -169,11 +201,12 @@ pub fn restore_snapshot(model: &mut Model, rng: &mut Rng) -> Planned {
         move |world| {
             let (file, through) = (world.path("snapshot.db"), world.other_than(missed));
             world.etcdctl(through, &["snapshot", "save", &file], None)?;
-            let old_id = cluster_id(world, through)?;
+            let old_id = world.cluster_id_of(through)?;
             delete_all(world, missed)?;
             world.stop(missed)?;
             world.cluster[missed].flags.clear();
             let restored: Vec<_> = members.iter().copied().filter(|m| *m != missed).collect();
+            world.expect_new_cluster();
             lose(world, &restored)?;
             for member in &restored {
                 let command = ["etcdutl", "snapshot", "restore", &file];
@@ -181,7 +214,7 @@ pub fn restore_snapshot(model: &mut Model, rng: &mut Rng) -> Planned {
             }
             world.bring_up(&restored)?;
             // A repository takes only one cluster, and the log asks for a new one.
-            if cluster_id(world, through)? != old_id {
+            if world.cluster_id_of(through)? != old_id {
                 if let Some(url) = &mut world.cluster.backup_url {
                     url.push_str("-next");
                 }
@@ -195,17 +228,12 @@ pub fn restore_snapshot(model: &mut Model, rng: &mut Rng) -> Planned {
             if advice::await_start(world, missed)? == Start::Serves {
                 return Ok(());
             }
-            if cluster_id(world, through)? == old_id {
+            if world.cluster_id_of(through)? == old_id {
                 checks::serves_nothing(world, missed);
             }
             advice::follow(world, missed)
         },
     )
-}
-
-fn cluster_id(world: &World, member: usize) -> Outcome<u64> {
-    let status = retry("a status", || world.status(member))?;
-    Ok(status.header.map_or(0, |header| header.cluster_id))
 }
 
 /// Kills members, and deletes their data.

@@ -6,7 +6,9 @@ use conformance::witness::Store;
 use super::{Planned, step};
 use crate::operator::advice;
 use crate::operator::plan::Model;
-use crate::operator::world::{Outcome, World, owned};
+use crate::operator::rules::{self, Rule};
+use crate::operator::status;
+use crate::operator::world::{Outcome, World, owned, require, retry};
 
 fn store(world: &World) -> &Store {
     world
@@ -16,12 +18,16 @@ fn store(world: &World) -> &Store {
         .expect("the cluster began with a witness")
 }
 
-fn witness(world: &World, member: usize, arguments: &[&str]) -> Outcome {
+fn command_line(world: &World, member: usize, arguments: &[&str]) -> Vec<String> {
     let mut line = owned(&["witness"]);
     line.extend(owned(arguments));
     line.push(world.endpoints(&[member]));
     line.extend(world.credentials(member));
-    advice::insist(world, &line).map(drop)
+    line
+}
+
+fn witness(world: &World, member: usize, arguments: &[&str]) -> Outcome {
+    advice::insist(world, &command_line(world, member, arguments)).map(drop)
 }
 
 /// Also adds a witness again after a recovery has dropped it. The manual asks for an unused key.
@@ -55,4 +61,34 @@ pub fn restart_without_store(model: &mut Model, rng: &mut Rng) -> Planned {
             Ok(())
         },
     )
+}
+
+/// The store refuses writes during a restart of the leader, `witness remove` and `witness add`.
+pub fn read_only_store(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (member, suffix) = (model.victim(rng), rng.next_u64());
+    let text =
+        format!("make the witness's store read-only, and replace the witness through m{member}");
+    step(text, move |world| {
+        store(world).set_read_only(true);
+        let leader = retry("a leader", || world.leader())?;
+        world.stop(leader)?;
+        Rule::KeepsWorking.check(world.bring_up(&[leader]))?;
+        status::until(world, member, "the store refuses writes", |report| {
+            report.tolerated() == Some(0) && report.has("witness-")
+        })?;
+        witness(world, member, &["remove"])?;
+        let url = format!("{}-{suffix:x}", store(world).url());
+        let added = world.run(&command_line(world, member, &["add", &url]))?;
+        require(
+            !store(world).accepts_writes(),
+            "the store has ended its alarm",
+        )?;
+        require(
+            added.code == 1,
+            format!("`witness add` accepts a read-only store: {}", added.out),
+        )?;
+        rules::cluster_works(world, Rule::KeepsWorking)?;
+        store(world).set_read_only(false);
+        witness(world, member, &["add", &url])
+    })
 }

@@ -1,0 +1,157 @@
+//! Compares `quorate status` with the processes, and kills a member when it says that one may fail.
+
+use std::fmt::{self, Display};
+
+use serde_json::Value;
+
+use super::actions::FORCE;
+use super::rules::Rule;
+use super::world::{Outcome, World, owned, require, retry};
+
+/// The output of `quorate status -w json`.
+pub struct Report(Value);
+
+impl Report {
+    /// Runs the command on a member's host.
+    pub fn of(world: &World, member: usize) -> Outcome<Report> {
+        let mut line = owned(&["status", "-w", "json", "--command-timeout=5s"]);
+        if world.cluster[member].is_managed() {
+            line.extend(world.options(member));
+        } else {
+            line.push(world.endpoints(&[member]));
+            line.extend(world.credentials(member));
+        }
+        let out = world.run(&line)?.out;
+        let json = out.lines().find_map(|line| serde_json::from_str(line).ok());
+        json.map(Report).ok_or(format!("status prints {out}"))
+    }
+
+    /// `None` without a quorum.
+    pub fn tolerated(&self) -> Option<usize> {
+        self.0["failuresTolerated"]
+            .as_u64()
+            .map(|count| count as usize)
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.0["health"] == "healthy"
+    }
+
+    /// Whether a member has responded, and cannot write.
+    pub fn is_unavailable(&self) -> bool {
+        self.0["health"] == "unavailable"
+    }
+
+    /// Whether the kind of some finding begins with `prefix`.
+    pub fn has(&self, prefix: &str) -> bool {
+        let mut kinds = self
+            .findings()
+            .filter_map(|finding| finding["kind"].as_str());
+        kinds.any(|kind| kind.starts_with(prefix))
+    }
+
+    /// The commands of all findings, and those that their advice quotes.
+    pub fn commands(&self) -> Vec<String> {
+        let mut commands = Vec::new();
+        for finding in self.findings() {
+            let listed = finding["commands"].as_array().into_iter().flatten();
+            commands.extend(listed.filter_map(Value::as_str));
+            let advice = finding["advice"].as_str().unwrap_or_default();
+            commands.extend(advice.split('"').skip(1).step_by(2));
+        }
+        owned(&commands)
+    }
+
+    fn findings(&self) -> impl Iterator<Item = &Value> {
+        self.0["findings"].as_array().into_iter().flatten()
+    }
+}
+
+impl Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "status says {}, tolerates {}",
+            self.0["health"], self.0["failuresTolerated"]
+        )?;
+        self.findings()
+            .try_for_each(|finding| write!(out, "; {}: {}", finding["kind"], finding["message"]))
+    }
+}
+
+/// Waits for a report that passes a test.
+pub fn until(
+    world: &World,
+    member: usize,
+    what: &str,
+    passes: impl Fn(&Report) -> bool,
+) -> Outcome<Report> {
+    Rule::StatusIsTrue.check(retry(what, || {
+        let report = Report::of(world, member)?;
+        require(passes(&report), &report).map(|()| report)
+    }))
+}
+
+/// The failures that the cluster tolerates with this many working voters.
+fn tolerance(world: &World, working: usize) -> usize {
+    let witness = usize::from(world.has_witness);
+    let majority = (world.members.len() + witness) / 2 + 1;
+    (working + witness).saturating_sub(majority)
+}
+
+/// Whether a finding is right although all members work.
+fn has_cause(world: &World, finding: &Value) -> bool {
+    let message = finding["message"].as_str().unwrap_or_default();
+    let is_forced = |member: &usize| {
+        let line =
+            std::fs::read_to_string(format!("/proc/{}/cmdline", world.cluster[*member].pid()));
+        line.is_ok_and(|line| line.contains(FORCE))
+    };
+    finding["severity"] == "advice"
+        || message.contains(FORCE) && world.sound().iter().any(is_forced)
+        || finding["kind"] == "backups-conflict" && world.has_reused_id
+}
+
+/// A report may be too cautious for a while, but never too confident.
+pub fn matches_the_processes(world: &World) -> Outcome<Report> {
+    let sound = world.sound();
+    // A diverged member counts until the verdict.
+    let running = sound.len() + usize::from(world.diverged.is_some());
+    let (least, most) = (tolerance(world, sound.len()), tolerance(world, running));
+    let is_too_confident = |report: &Report| {
+        report.tolerated() > Some(most) || report.is_healthy() && running < world.members.len()
+    };
+    let is_intact = sound.len() == world.members.len();
+    let is_accurate = |report: &Report| {
+        report.tolerated() >= Some(least)
+            && (!is_intact || report.findings().all(|finding| has_cause(world, finding)))
+    };
+    let facts = format!("{running} of {} voters run", world.members.len());
+    let member = sound[world.data().round as usize % sound.len()];
+    let report = until(world, member, &facts, |report| {
+        is_too_confident(report) || is_accurate(report)
+    })?;
+    Rule::StatusIsTrue.check(require(
+        !is_too_confident(&report),
+        format!("{facts}, but {report}"),
+    ))?;
+    Ok(report)
+}
+
+/// If `status` says that a member may fail, kills this one. The others must commit without it.
+pub fn test_tolerance(world: &mut World, victim: usize) -> Outcome {
+    let report = matches_the_processes(world)?;
+    if report.tolerated() == Some(0) {
+        return Ok(());
+    }
+    world
+        .journal
+        .note(format!("status tolerates a failure: kill m{victim}"));
+    world.kill(victim);
+    world.write_round().map_err(|why| {
+        Rule::StatusIsTrue.broken(format!("{report}, but without m{victim}: {why}"))
+    })?;
+    world.bring_up(&[victim])?;
+    // The next step relies on the checks, which also wait for the backups and the witness.
+    super::checks::all(world, false)
+}
