@@ -226,7 +226,10 @@ fn retire(local_member: &LocalMember) -> Result<(), String> {
             }
             std::thread::sleep(PAUSE);
         }
-        if config.bootstrap.auto.is_enabled {
+        // A managed member cannot start without its keys.
+        if config.managed_dir.is_none()
+            && (config.bootstrap.auto.is_enabled || config.data_dir.exists())
+        {
             let _lock = data_dir::lock(config)?;
             Intent::Leave
                 .store(&config.data_dir)

@@ -26,6 +26,7 @@ use cluster::startup::{
 use config::Config;
 use member::cluster::addresses;
 use member::cluster::bootstrap::{self, Bootstrapped};
+use member::intent::Intent;
 use member::memory::Memory;
 use member::notices::{Notices, Topic};
 use member::peer::Ports;
@@ -195,6 +196,10 @@ impl Starter<'_> {
         if decide(facts) == Decision::Refuse(Refusal::NothingToForce) {
             return Err(StartError::Cluster(nothing_to_force(self.config)));
         }
+        // With `existing`, the cluster must have added the member again.
+        if !self.config.bootstrap.existing {
+            self.refuse_if_departed()?;
+        }
         let beginning = self.begin()?;
         let me = beginning.identity.member_id;
         let fence = Fence::read(self.config).filter(|fence| fence.holds_for(me));
@@ -209,6 +214,18 @@ impl Starter<'_> {
             }
             _ => Err(self.refuse_lost(me)),
         }
+    }
+
+    /// A supervisor may restart a member after `quorate leave`.
+    fn refuse_if_departed(&self) -> Result<(), StartError> {
+        let dir = &self.config.data_dir;
+        if !Intent::Leave.is_stored(dir) {
+            return Ok(());
+        }
+        Err(StartError::Data(format!(
+            "this member has left its cluster. To add it again, run `quorate rejoin` with its options, or empty {}",
+            dir.display()
+        )))
     }
 
     fn refuse_lost(&self, me: u64) -> StartError {

@@ -62,6 +62,8 @@ const FIXED: &[(u64, &[&str])] = &[
     (8892, &[]),
     // With etcd, and without backups.
     (8570, &["migrate"]),
+    // A founder that had left created an empty cluster at its next start.
+    (5081, &["let m0 leave"]),
     // With `--initial-cluster-state=auto`.
     (3423, &["lose all volumes but", "give m2 an empty volume"]),
 ];

@@ -93,11 +93,8 @@ impl<'a> Rounds<'a> {
             return Ok(Outcome::Stored);
         };
         let dir = &self.starter.config.data_dir;
-        if data == Data::Empty && self.mode() == Mode::List && Intent::Leave.is_stored(dir) {
-            return Err(StartError::Data(format!(
-                "this member has left its cluster. To add it again, run `quorate rejoin` with its options, or empty {}",
-                dir.display()
-            )));
+        if data == Data::Empty && self.mode() == Mode::List {
+            self.starter.refuse_if_departed()?;
         }
         let former = self.former();
         let mut earlier = None;
