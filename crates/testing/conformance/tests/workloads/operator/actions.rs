@@ -317,7 +317,7 @@ pub const ACTIONS: &[Action] = &[
         weight: 3,
         under_load: false,
         not_with: &[Witness, Replicas, NoBackups],
-        applies: |model| model.settings.is_auto() && may_recover(model),
+        applies: |model| model.settings.is_auto() && may_recover(model) && !model.has_rolled_back,
         plan: auto::lose_all,
     },
     Action {

@@ -282,6 +282,11 @@ pub fn restore(world: &World, host: usize, cluster: &[usize], point: &[&str]) ->
             &[&["backup", "restore", &from], point, line].concat(),
         )
     };
+    with_timeline(world, run)
+}
+
+/// Runs a command that reads the backups, again with `--timeline` if it has reason to ask for that.
+pub fn with_timeline(world: &World, run: impl Fn(&[&str]) -> Outcome<String>) -> Outcome<String> {
     run(&[]).or_else(|why| {
         // The operator knows of the snapshot restore, and chooses the last timeline that is offered.
         let offered = why

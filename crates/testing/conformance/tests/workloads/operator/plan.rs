@@ -30,6 +30,8 @@ pub struct Model {
     pub departed: Vec<usize>,
     /// A CA rotation has begun, and is not finished.
     pub is_rotating: bool,
+    /// Volume snapshots were restored, so only the operator can choose a backup timeline.
+    pub has_rolled_back: bool,
 }
 
 impl Model {
@@ -112,6 +114,7 @@ impl Plan {
             has_witness: cluster.witness,
             departed: Vec::new(),
             is_rotating: false,
+            has_rolled_back: false,
             down: None,
             diverged: None,
         };

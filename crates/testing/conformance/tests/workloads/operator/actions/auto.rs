@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use conformance::suite::Rng;
 
-use super::recovery::lose;
+use super::recovery::{lose, recover_on};
 use super::{Planned, step};
-use crate::operator::advice;
 use crate::operator::plan::Model;
-use crate::operator::world::{Outcome, World, owned, require, retry};
+use crate::operator::world::{Outcome, World, require, retry};
 
 /// Starts a member after it has crashed at these times since its start, in milliseconds.
 fn start_with_crashes(world: &mut World, member: usize, crashes: [u64; 2]) -> Outcome {
@@ -48,7 +47,6 @@ pub fn lose_majority(model: &mut Model, rng: &mut Rng) -> Planned {
     step(
         format!("lose all volumes but that of m{survivor}"),
         move |world| {
-            world.expect_new_cluster();
             lose(world, &lost)?;
             world.kill(survivor);
             world.start(survivor);
@@ -62,11 +60,7 @@ pub fn lose_majority(model: &mut Model, rng: &mut Rng) -> Planned {
                 )
             })?;
             world.stop(survivor)?;
-            advice::insist(
-                world,
-                &[owned(&["recover", "--yes"]), world.options(survivor)].concat(),
-            )?;
-            world.bring_up(&[survivor])?;
+            recover_on(world, survivor, &[])?;
             lost.iter()
                 .try_for_each(|member| world.await_keys(*member).map(drop))
         },

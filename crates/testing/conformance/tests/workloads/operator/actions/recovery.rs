@@ -97,7 +97,9 @@ pub(super) fn recover_on(world: &mut World, survivor: usize, flags: &[&str]) -> 
         world.options(survivor),
     ]
     .concat();
-    let said = advice::insist(world, &line)?;
+    let said = checks::with_timeline(world, |choice| {
+        advice::insist(world, &[line.clone(), owned(choice)].concat())
+    })?;
     require(
         said.contains("What may be lost"),
         format!("no warning: {said}"),

@@ -15,6 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub fn restore_all(model: &mut Model, rng: &mut Rng) -> Planned {
     let mut members = model.members.clone();
     members.rotate_left(rng.below(model.members.len() as u64) as usize);
+    model.has_rolled_back = true;
     let majority = members.len() / 2 + 1;
     let early = if one_in(rng, 2) {
         majority
