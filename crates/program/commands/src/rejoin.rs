@@ -233,7 +233,7 @@ pub(crate) fn connect(
         None => Ok((cluster, listing)),
         Some(other) => Err(format!(
             "the endpoints belong to cluster {:x}, but a member of --initial-cluster to cluster \
-             {:x}; correct one of them",
+             {:x}; correct one of them, or stop all members of a replaced cluster",
             listing.cluster_id, other.id
         )),
     }

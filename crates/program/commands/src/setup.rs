@@ -23,7 +23,7 @@ use config::Config;
 pub(crate) use address::Address;
 pub(crate) use conf::Draft;
 pub(crate) use installation::{
-    Installation, SERVICE_CONF, Stage, State, has_left, read_config, retire,
+    Installation, SERVICE_CONF, Stage, State, has_left, read_config, refuse_copy, retire,
 };
 pub(crate) use start::start;
 

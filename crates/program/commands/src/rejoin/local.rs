@@ -72,6 +72,9 @@ impl LocalMember {
             exit.act();
             CommandError::bare("", exit.code)
         })?;
+        if let Some(file) = &file {
+            crate::setup::refuse_copy(file.as_ref(), &config)?;
+        }
         let unit = unit.filter(|unit| file.as_ref().is_some_and(|file| unit.reads(file)));
         file.inspect(|file| say!("Using the member's options from {file}."));
         Ok(LocalMember::enter(config, unit)?)

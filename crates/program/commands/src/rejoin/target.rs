@@ -94,7 +94,7 @@ impl Surroundings {
             Relation::Predecessor if !discards_recovery => {
                 return Err(format!(
                     "this member belongs to the newer cluster: {losses}. To keep those writes, start this \
-                 member, which stops the old members, and run this command on them instead. To lose \
+                 member, stop the old members, and run this command on them instead. To lose \
                  the writes, add --discard-recovery"
                 ));
             }

@@ -65,12 +65,12 @@ pub(crate) fn set_aside(
             .has_quorum()
     });
     let flag = installation.flag();
-    let Some(target) = targets
-        .first()
-        .filter(|first| targets.iter().all(|other| other.id == first.id))
-    else {
+    if targets.windows(2).any(|pair| pair[0].id != pair[1].id) {
+        return Err("nothing was changed, because two clusters respond. Stop the members of the one that you give up, and run this again".into());
+    }
+    let Some(target) = targets.first() else {
         return Err(format!(
-            "nothing was changed, because no single cluster with a quorum responds. Start the other \
+            "nothing was changed, because no cluster with a quorum responds. Start the other \
              members. If they have new addresses, run `quorate rejoin{flag} --set-aside --endpoints URL`; \
              if they are lost, run `quorate recover{flag}`"
         ));

@@ -319,7 +319,7 @@ fn variables(file: &[u8]) -> Option<Vec<(String, String)>> {
 pub(crate) fn read_config(path: &Path, env: &Env<'_>) -> Result<Config, String> {
     let path = std::path::absolute(path).map_err(|why| why.to_string())?;
     match config::read_for_tool(&[path.display().to_string()], env, &Default::default()) {
-        Ok((config, _)) => Ok(config),
+        Ok((config, _)) => refuse_copy(&path, &config).map(|()| config),
         Err(exit) => Err((exit.stdout + &exit.stderr).trim_end().to_owned()),
     }
 }
@@ -338,4 +338,21 @@ pub(crate) fn retire(dir: &Dir) -> Result<(), String> {
     State::new(Stage::Left, None).store(dir)?;
     Registration::remove(&dir.0)?;
     Ok(dir.erase()?)
+}
+
+/// The `etcd.conf` in a copied directory has the original's paths, so a command would act on the original.
+pub(crate) fn refuse_copy(conf: &Path, config: &Config) -> Result<(), String> {
+    let beside = conf.with_file_name(STATE).canonicalize();
+    match (&config.managed_dir, beside) {
+        (Some(dir), Ok(beside))
+            if dir.join(STATE).canonicalize().ok().as_ref() != Some(&beside) =>
+        {
+            Err(format!(
+                "{} describes the member in {}. If the directory was moved or copied, correct the paths in that file",
+                conf.display(),
+                dir.display()
+            ))
+        }
+        _ => Ok(()),
+    }
 }

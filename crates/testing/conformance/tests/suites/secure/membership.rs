@@ -120,3 +120,21 @@ fn a_certificate_without_the_ca_key_adds_no_member() {
     assert_has(&reply.unwrap().body, "use `quorate join`");
     assert_eq!(one.member_count(), 1);
 }
+
+#[test]
+fn no_command_on_a_copied_directory_acts_on_the_original() {
+    let [one, two] = cluster("");
+    fs::create_dir(two.path("copy")).unwrap();
+    ok(&mut two.tool("cp", "-a m/etcd.conf m/setup.json m/pki copy"));
+    for line in [
+        "leave",
+        "recover --yes",
+        "rejoin --set-aside",
+        "join --set-aside",
+        "token create",
+    ] {
+        two.fails(&format!("{line} --dir copy"), "moved or copied");
+    }
+    two.fails("leave copy/etcd.conf", "moved or copied");
+    assert_eq!(one.member_count(), 2);
+}
