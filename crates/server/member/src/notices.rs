@@ -32,6 +32,8 @@ impl Topic {
     pub const ROTATION: Topic = Topic::recurring("ca-rotation");
     pub const ROOT_PASSWORD: Topic = Topic::recurring("root-password");
     pub const QUOTA: Topic = Topic::recurring("quota");
+    pub const TLS_FILES: Topic = Topic::lasting("tls-files");
+    pub const TOKEN_KEYS: Topic = Topic::lasting("token-keys");
     pub const MOVE: Topic = Topic::recurring("move");
     pub const EARLIER_CLUSTER: Topic = Topic::recurring("earlier-cluster");
     pub const DIVERGED: Topic = Topic::recurring("diverged-follower");

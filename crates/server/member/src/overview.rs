@@ -11,6 +11,7 @@ use state::membership::Member as ClusterMember;
 use transport::metrics::Histogram;
 
 use crate::Member;
+use crate::auth::TokenKind;
 use crate::metrics::recent;
 use crate::notices::Topic;
 use crate::peer::client::RequestError;
@@ -98,7 +99,7 @@ pub fn report(member: &Member) -> Report {
             Vec::new()
         },
         neighbors: neighbors.collect(),
-        notices: member.notices().current(Instant::now()),
+        notices: notices(member),
         is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),
         is_disputed: member.verdicts.is_disputed(),
@@ -237,4 +238,30 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
         });
     }
     (row, neighbor)
+}
+
+/// Includes the failed reloads, which are logged where they happen.
+fn notices(member: &Member) -> Vec<health::Notice> {
+    let is_tls_stale = member
+        .tls
+        .each()
+        .into_iter()
+        .any(|side| side.counts.is_stale.get() > 0);
+    let are_keys_stale =
+        matches!(&member.settings().auth.tokens, TokenKind::Jwt(keys) if keys.is_stale());
+    let now = Instant::now();
+    for (topic, files, is_stale) in [
+        (Topic::TLS_FILES, "TLS files", is_tls_stale),
+        (Topic::TOKEN_KEYS, "--auth-token keys", are_keys_stale),
+    ] {
+        if is_stale {
+            let text = format!(
+                "cannot reload the {files}, so a restart would fail; the log names the file to fix"
+            );
+            member.notices().record(topic, &text, now);
+        } else {
+            member.notices().clear(topic);
+        }
+    }
+    member.notices().current(now)
 }

@@ -4,6 +4,9 @@ QuorateNoLeader:
   expr: etcd_server_has_leader{MEMBERS} == 0
   severity: critical
   summary: A member cannot reach a quorum.
+QuorateDiskBlocked:
+  expr: quorate_disk_full{MEMBERS} + quorate_disk_stalled{MEMBERS} > 0
+  summary: A member acknowledges no writes, because its disk is full or stalled.
 QuorateMemberDown:
   # Unlike `up == 0`, this includes pods that are pending, or waiting to join.
   expr: (count(etcd_server_is_learner{MEMBERS} == 0) or vector(0)) < REPLICAS

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -22,6 +23,7 @@ const KEY_BYTES_MIN: usize = 16;
 #[derive(Debug)]
 pub struct Keys {
     current: Arc<ArcSwap<Jwt>>,
+    is_stale: Arc<AtomicBool>,
     /// The thread ends when the sender is dropped.
     follower: Option<(Sender<()>, JoinHandle<()>)>,
 }
@@ -34,6 +36,7 @@ impl Keys {
     pub fn follow(option: &str) -> Result<Keys, String> {
         // Before the keys, so that a change in between is noticed.
         let mut files = KeyFiles::new(option);
+        let is_stale = files.is_stale.clone();
         let current = Arc::new(ArcSwap::from_pointee(Jwt::read(option)?));
         let (keys, (stop, stopped)) = (current.clone(), channel());
         let thread = std::thread::Builder::new().name("token-keys".into());
@@ -44,15 +47,25 @@ impl Keys {
         });
         let thread = thread.map_err(|why| format!("auth: cannot watch the key files: {why}"))?;
         let follower = Some((stop, thread));
-        Ok(Keys { current, follower })
+        Ok(Keys {
+            current,
+            is_stale,
+            follower,
+        })
     }
 
     #[cfg(test)]
     pub fn fixed(jwt: Arc<Jwt>) -> Keys {
         Keys {
             current: Arc::new(ArcSwap::new(jwt)),
+            is_stale: Arc::default(),
             follower: None,
         }
+    }
+
+    /// Whether the files are unusable, so that the old keys stay in use.
+    pub fn is_stale(&self) -> bool {
+        self.is_stale.load(Ordering::Relaxed)
     }
 
     pub fn load(&self) -> Guard<Arc<Jwt>> {
@@ -78,6 +91,7 @@ struct KeyFiles {
     seen: Contents,
     /// When the keys were last read, successfully or not.
     tried: Contents,
+    is_stale: Arc<AtomicBool>,
 }
 
 impl KeyFiles {
@@ -86,6 +100,7 @@ impl KeyFiles {
         KeyFiles {
             option: option.to_owned(),
             tried: seen.clone(),
+            is_stale: Arc::default(),
             seen,
         }
     }
@@ -98,7 +113,9 @@ impl KeyFiles {
             return;
         }
         self.tried = before;
-        match Jwt::read_with(&self.option, |path| self.seen[path].clone()) {
+        let read = Jwt::read_with(&self.option, |path| self.seen[path].clone());
+        self.is_stale.store(read.is_err(), Ordering::Relaxed);
+        match read {
             Ok(new) => {
                 keys.store(Arc::new(new));
                 tracing::info!("reloaded the --auth-token keys; clients must authenticate again");

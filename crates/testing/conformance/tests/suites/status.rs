@@ -326,3 +326,21 @@ fn watch_redraws_a_terminal_appends_to_a_pipe_and_escapes_names() {
     );
     assert!(!screen.contains("\x1b[2J"), "{screen}");
 }
+
+#[test]
+fn unusable_tls_files_are_a_finding_until_they_are_fixed() {
+    use conformance::cluster::{Parameters, Plan};
+    let cluster = Plan::with(Parameters {
+        tls: true,
+        ..Parameters::plain(1)
+    })
+    .start()
+    .unwrap();
+    let key = std::fs::read_to_string(cluster.files.path("member-key.pem")).unwrap();
+    cluster.files.put("member-key.pem", "truncated");
+    cluster.wait_status(0, "cannot reload the TLS files");
+    cluster.files.put("member-key.pem", key);
+    wait::until(TIMEOUT, "the end of the finding", || {
+        cluster.run(0, &["status"]).code == 0
+    });
+}

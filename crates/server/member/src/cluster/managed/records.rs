@@ -27,7 +27,14 @@ pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
             member.member_id
         )));
     }
-    let barrier = core_async(member.ask(Request::ReadBarrier)).await;
+    let mut barrier = core_async(member.ask(Request::ReadBarrier)).await;
+    // The first read can end with the election after a leader's loss.
+    if barrier
+        .as_ref()
+        .is_err_and(|why| **why == error::LEADER_CHANGED)
+    {
+        barrier = core_async(member.ask(Request::ReadBarrier)).await;
+    }
     barrier.map(drop).map_err(|why| {
         Failure::Unavailable(format!(
             "the cluster has no quorum ({}); see `quorate status`",

@@ -281,7 +281,12 @@ fn recover_reports_missed_writes_and_fences_the_old_partner() {
     // From here on, only the record shows the recovery.
     pair.cluster.kill(stale);
     pair.cluster.start(survivor).unwrap();
-    status(&pair, survivor, 2, &["witness-retired", "no-leader"]);
+    status(
+        &pair,
+        survivor,
+        2,
+        &["no-quorum", "witness-retired", "member-unreachable"],
+    );
     pair.cluster.kill(survivor);
     for record in [&pair.store.read().unwrap(), FOREIGN_RECORD] {
         pair.store.write(record);
