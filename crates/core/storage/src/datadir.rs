@@ -527,7 +527,9 @@ fn check_foreign(
     for name in names {
         let fence = marker_files::MarkerFile::Fence.name();
         let known = ["member", "member.tmp", "lock", "fixtures", ".touch", fence];
-        if !known.contains(&name.as_str()) {
+        let is_ours =
+            name == marker_files::MarkerFile::Intent.name() || name.starts_with(swap::ASIDE);
+        if !known.contains(&name.as_str()) && !is_ours {
             warnings.push(format!(
                 "found invalid file under data directory: {}",
                 data_dir.join(name).display()

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use cluster::conflict::{self, Neighbor, Stop};
 use cluster::identity::Relation;
-use cluster::{RemoteCluster, Survey};
+use cluster::{Backoff, RemoteCluster, Survey};
 use config::Config;
 use member::Member;
 use member::cluster::survey::own_status;
+use member::notices::Topic;
 use member::peer::client::survey::{Query, urls_of};
 use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
@@ -58,13 +59,7 @@ pub(crate) fn enforce(
         .flat_map(|member| member.client_urls.clone())
         .collect();
     let remedy = match &config.managed_dir {
-        Some(_) => match crate::installation::of(config, None).dir {
-            Some(dir) => format!(
-                "`quorate join --set-aside --dir {}`",
-                health::shell_quote(&dir)
-            ),
-            None => "`quorate join --set-aside`".to_owned(),
-        },
+        Some(_) => crate::installation::with_dir(config, "`quorate join --set-aside`"),
         None if endpoints.is_empty() => {
             "`quorate rejoin --set-aside` with this member's options".to_owned()
         }
@@ -85,7 +80,13 @@ pub(crate) fn enforce(
 /// Surveys every address at which something else may run. Returns the reason to stop.
 ///
 /// A cluster whose members are connected makes no requests, unless it has replaced other members.
-pub(crate) async fn watch(member: &Arc<Member>, config: &Config) -> String {
+/// `committed` is the commit index at the start.
+pub(crate) async fn watch(member: &Arc<Member>, config: &Config, committed: u64) -> String {
+    // Until then the member list is outdated. A forced copy still has that of its original.
+    let mut backoff = Backoff::new(Duration::from_millis(10), INTERVAL);
+    while member.view.load().applied().0 < committed {
+        tokio::time::sleep(backoff.pause()).await;
+    }
     let mut strangers = member.gate.strangers();
     // The first sighting of a restored copy, and whether this member has had a leader since.
     let mut beside_restored: Option<(Instant, bool)> = None;
@@ -161,6 +162,10 @@ pub(crate) async fn watch(member: &Arc<Member>, config: &Config) -> String {
                 Some(member.view.load().revision()),
                 &stop,
             );
+        }
+        // These members may have rejoined by now.
+        if found.is_empty() && !member.other_voters().is_empty() {
+            member.notices().clear(Topic::EARLIER_CLUSTER);
         }
         member.neighbors.found.store(Arc::new(found));
         round += 1;

@@ -51,3 +51,19 @@ pub fn local_member(config: &Config) -> Local {
         fence: fence.map(|fence| fence.refusal),
     }
 }
+
+/// Adds `--dir` to the commands in a message, if the member runs from a directory.
+pub(crate) fn with_dir(config: &Config, message: &str) -> String {
+    let Some(dir) = of(config, None).dir else {
+        return message.to_owned();
+    };
+    let complete = |part: &str| match part.starts_with("quorate ") {
+        true => format!("{part} --dir {}", health::shell_quote(&dir)),
+        false => part.to_owned(),
+    };
+    message
+        .split('`')
+        .map(complete)
+        .collect::<Vec<_>>()
+        .join("`")
+}

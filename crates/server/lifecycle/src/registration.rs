@@ -83,32 +83,37 @@ pub fn known_urls(config: &Config) -> Vec<String> {
 pub(crate) async fn maintain(member: Arc<Member>, dir: PathBuf) {
     let mut stored = None;
     loop {
-        let own = own_status(&member);
-        let others = own
-            .members
-            .iter()
-            .filter(|other| other.id != member.member_id);
-        let current = Registration::new(Some(own.process()), urls_of(others));
-        // Before that, the list may be empty or outdated.
-        let is_current = member.raft.has_leader()
-            && own.members.iter().any(|other| other.id == member.member_id);
-        if is_current && stored.as_ref() != Some(&current) {
-            let dir = dir.clone();
-            match tokio::task::spawn_blocking(move || current.store(&dir).map(|()| current))
-                .await
-                .expect("the write does not panic")
-            {
-                Ok(current) => {
-                    stored = Some(current);
-                    member.notices().clear(Topic::REGISTRATION);
-                }
-                Err(why) => member.notices().report(
-                    Topic::REGISTRATION,
-                    "cannot record the peers; retrying",
-                    &why.to_string(),
-                ),
-            }
-        }
+        update(&member, &dir, &mut stored).await;
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Writes the file if it differs from `stored`.
+pub(crate) async fn update(member: &Member, dir: &Path, stored: &mut Option<Registration>) {
+    let own = own_status(member);
+    let others = own
+        .members
+        .iter()
+        .filter(|other| other.id != member.member_id);
+    let current = Registration::new(Some(own.process()), urls_of(others));
+    // Before that, the list may be empty or outdated.
+    let is_current =
+        member.raft.has_leader() && own.members.iter().any(|other| other.id == member.member_id);
+    if is_current && stored.as_ref() != Some(&current) {
+        let dir = dir.to_owned();
+        match tokio::task::spawn_blocking(move || current.store(&dir).map(|()| current))
+            .await
+            .expect("the write does not panic")
+        {
+            Ok(current) => {
+                *stored = Some(current);
+                member.notices().clear(Topic::REGISTRATION);
+            }
+            Err(why) => member.notices().report(
+                Topic::REGISTRATION,
+                "cannot record the peers; retrying",
+                &why.to_string(),
+            ),
+        }
     }
 }

@@ -111,6 +111,9 @@ impl Admission {
         if self.is_forming {
             auto::until_established(member).await;
         }
+        if let Some(dir) = &config.managed_dir {
+            crate::registration::update(member, dir, &mut None).await;
+        }
         if self.is_compared {
             comparison::before_serving(member).await;
         }
@@ -215,6 +218,7 @@ impl Running {
             Some(())
         };
         let guard = self.guard.take().expect("a member serves once");
+        let committed = guard.committed.0;
         let mut supervisor = self.supervisor.borrow_mut();
         let mut dir_monitor = DirMonitor::new(config);
         let stop_requested = async {
@@ -234,7 +238,7 @@ impl Running {
                     _ => End::Fault(fault.to_string()),
                 },
                 refusal = guard.run(member, config) => End::Fault(refusal),
-                conflict = crate::conflicts::watch(member, config) => End::Fault(conflict),
+                conflict = crate::conflicts::watch(member, config, committed) => End::Fault(conflict),
                 advice = member::cluster::quota::watch(member) => End::Fault(advice),
                 panic = supervisor.failure() => End::Fault(panic),
                 loss = dir_monitor.until_lost(member) => End::DataGone(loss),

@@ -384,6 +384,7 @@ fn spawn_tasks(
 
 /// Has a learner promoted, unless an operator has added it and will do that.
 async fn finish_join(member: Arc<Member>, data_dir: std::path::PathBuf) {
+    Intent::Leave.clear(&data_dir);
     let was_voter = member
         .view
         .load()

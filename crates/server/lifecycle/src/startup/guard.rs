@@ -33,7 +33,7 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Guard {
     pub(super) facts: Facts,
     pub(super) members: Vec<membership::Member>,
-    pub(super) committed: (u64, u64),
+    pub(crate) committed: (u64, u64),
     pub(super) is_new: bool,
     /// The end of the time in which an empty start counts; see [`YOUNG`].
     pub(super) young_until: Option<Instant>,

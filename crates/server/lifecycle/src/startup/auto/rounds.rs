@@ -23,6 +23,7 @@ use storage::wal::{Identity, Wal};
 use super::{Auto, Outcome, Starter, restore};
 use crate::StartError;
 use crate::data_dir;
+use crate::installation::with_dir;
 use crate::registration::{Registration, known_urls};
 use crate::settings::draw;
 use crate::startup::Fence;
@@ -129,11 +130,14 @@ impl<'a> Rounds<'a> {
                     self.join_as_added(&candidates, &why)
                 }
                 (Plan::Wait(Wait::NoPeers), _) if probes.0.is_empty() && earlier.is_some() => {
-                    Err(Setback::Fatal(StartError::Data(format!(
-                        "the data in {} is missing, and this member knows no other. Check that its disk \
+                    Err(Setback::Fatal(StartError::Data(with_dir(
+                        self.starter.config,
+                        &format!(
+                            "the data in {} is missing, and this member knows no other. Check that its disk \
                          is mounted. If other members exist, start them first; otherwise run \
                          `quorate recover`",
-                        dir.display()
+                            dir.display()
+                        ),
                     ))))
                 }
                 (Plan::Wait(why @ Wait::OtherCluster { .. }), _) => {
@@ -441,6 +445,7 @@ impl<'a> Rounds<'a> {
     }
 
     fn pause(&mut self, reason: String) -> Result<(), StartError> {
+        let reason = with_dir(self.starter.config, &reason);
         self.starter.notices.report(
             Topic::BOOTSTRAP,
             "waiting to join or bootstrap the cluster",

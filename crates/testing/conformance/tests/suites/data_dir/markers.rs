@@ -143,7 +143,7 @@ fn a_finished_setup_does_not_start_again_without_its_data() {
         scenario.replace("m1/etcd.conf", ":12380", &format!(":{peer}"));
         fs::remove_dir_all(scenario.path("m1/data")).expect("the data");
         let init = scenario.launch().bare().flags(["init", "--dir=m1"]);
-        assert_refused(init, "is missing. If the cluster has a quorum");
+        assert_refused(init, "is missing, and this member knows no other");
     }
 }
 
@@ -192,7 +192,7 @@ fn an_interrupted_recovery_finishes_when_it_is_repeated() {
             assert!(!scenario.path(&format!("{stage}/recover.{stage}")).exists());
             let member = scenario.member("m1", stage).start();
             assert_has_data(&member);
-            wait_log(&member, "aside.1");
+            assert!(scenario.path(&format!("{stage}/aside.1/member")).is_dir());
         }
     }
 }
