@@ -93,9 +93,15 @@ pub fn migrate_from_etcd(model: &mut Model, rng: &mut Rng) -> Planned {
         members = vec![pick(rng, &members)];
     }
     model.etcd.retain(|member| !members.contains(member));
+    let has_spare = model.has_spare();
     step(format!("migrate {members:?} from etcd"), move |world| {
         members.into_iter().try_for_each(|member| {
-            world.take_down(member)?;
+            if has_spare {
+                world.take_down(member)?;
+            } else {
+                world.stop(member)?;
+                world.cluster[member].flags.clear();
+            }
             world.cluster.switch_to(member, &world.quorate);
             world.bring_up(&[member])
         })
