@@ -192,7 +192,13 @@ fn an_interrupted_recovery_finishes_when_it_is_repeated() {
             assert!(!scenario.path(&format!("{stage}/recover.{stage}")).exists());
             let member = scenario.member("m1", stage).start();
             assert_has_data(&member);
-            assert!(scenario.path(&format!("{stage}/aside.1/member")).is_dir());
+            // That run was interrupted just after it had created an empty `aside.1`.
+            let number = if stage == "ready" { 2 } else { 1 };
+            assert!(
+                scenario
+                    .path(&format!("{stage}/aside.{number}/member"))
+                    .is_dir()
+            );
         }
     }
 }
