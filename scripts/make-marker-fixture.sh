@@ -2,7 +2,7 @@
 # Makes a released binary write a witness record and every marker file, as
 # crates/testing/conformance/tests/fixtures/COMMIT-markers.tar.gz:
 #
-#   scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY
+#   scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY [SCENARIO...]
 #
 # The archive has one directory for each scenario below. Peers use Unix sockets in that directory,
 # so a test can start them anywhere. The keys are created for the fixture and protect nothing.
@@ -13,7 +13,7 @@
 # shellcheck disable=SC2317,SC2329 # The scenarios are called by name.
 set -euo pipefail
 die() { echo "make-marker-fixture.sh: $*" >&2; exit 1; }
-[[ $# == 3 ]] || die 'usage: scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY'
+[[ $# -ge 3 ]] || die 'usage: scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY [SCENARIO...]'
 
 # Private namespaces keep other servers out, and this machine's paths, name and boot ID too.
 if [[ -z ${QUORATE_FIXTURE_NAMESPACE:-} ]]; then
@@ -253,7 +253,37 @@ scenario_recover() {
     done
 }
 
-for name in witness fenced forced disputed peers timeline outdated wal setup create switch recover; do
+# m1 was recovered, and m2 is of the replaced cluster.
+scenario_ancestry() {
+    start 1 "$two"
+    start 2 "$two"
+    put 1 k v
+    kill_all
+    "$binary" recover --yes --name m1 --data-dir m1 --{listen,initial-advertise}-peer-urls=unix://m1:0 >>"$log"
+}
+
+scenario_left() {
+    start 1 "$two"
+    start 2 "$two"
+    put 1 k v
+    "$binary" leave --name m2 --data-dir m2 --{listen,initial-advertise}-peer-urls=unix://m2:0 >>"$log"
+}
+
+# The founder has recorded a second member, and then lost its data.
+scenario_registered() {
+    scenario_setup
+    "$binary" token create --dir m1 2>>"$log" |
+        "$binary" join - --dir /srv/joined --name m2 --address 127.0.0.1 --client-port 22379 --peer-port 22380 >>"$log" 2>&1 &
+    pids[2]=$!
+    wait_for grep 22380 m1/cluster.json
+    kill_all
+    rm -r m1/data
+}
+
+shift 3
+[[ $# -gt 0 ]] || set -- witness fenced forced disputed peers timeline outdated wal setup create switch recover \
+    ancestry left registered
+for name in "$@"; do
     echo "$name"
     mkdir -p "/srv/fixture/$name"
     cd "/srv/fixture/$name"
