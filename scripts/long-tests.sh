@@ -83,7 +83,7 @@ run_area() {
             ;;
         operator)
             # Seeds that have found bugs, then fresh ones.
-            for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
+            for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41} 634253{869,929}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
             QUORATE_SEEDS=100 ignored operator
             ;;
         upgrade)

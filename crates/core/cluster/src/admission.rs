@@ -38,8 +38,9 @@ pub enum Refusal {
     #[error("{}", WITNESS_FORBIDS_THIRD.text)]
     ThirdVoter,
     #[error(
-        "member {0:x} is still a learner, or a read replica that is down. If that lasts, raise \
-         --max-learners or run `etcdctl member remove {0:x}`"
+        "member {0:x} is still a learner, or a read replica that counts toward --max-learners. \
+         Start it if it is down. To make room instead, run `etcdctl member remove {0:x}`, and \
+         rejoin that member afterwards"
     )]
     OtherLearner(u64),
     #[error(
@@ -78,7 +79,7 @@ pub fn next_step(capacity: Capacity<'_>, candidate: Candidate) -> Result<Step, R
         .map_or(Step::AddLearner, Step::Remove))
 }
 
-/// What speaks for an applicant that has no token.
+/// The credential of an applicant that has no token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
     /// It has signed a certificate with the cluster's CA key, so it is root.
@@ -94,7 +95,7 @@ pub enum Credential {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
     pub lineage: Option<u64>,
-    /// Whoever reaches the peer port already has full access to the data.
+    /// Any caller on the peer port already has full access to the data.
     pub is_open: bool,
     pub requires_peer_tls: bool,
     pub requires_client_certificates: bool,

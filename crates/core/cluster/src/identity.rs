@@ -1,4 +1,4 @@
-//! How two processes relate (decision 0025).
+//! The relation between two processes (decision 0025).
 
 use serde::{Deserialize, Serialize};
 use state::membership;
@@ -26,7 +26,7 @@ pub struct Process {
     pub ancestry: Ancestry,
 }
 
-/// Where a cluster's data came from. It never changes, so members copy it from each other without Raft.
+/// The origin of a cluster's data. It never changes, so members copy it from each other without Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ancestry {
@@ -46,7 +46,7 @@ pub struct Fork {
     pub revision: i64,
 }
 
-/// What another process is to this one.
+/// The relation of another process to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     Same,

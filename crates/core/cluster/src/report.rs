@@ -27,6 +27,8 @@ pub struct LogReport {
     pub is_corrupt: bool,
     /// Number of read replicas that it does not count toward `--max-learners`.
     pub exempt_learners: u64,
+    /// The effective limit for all other learners. `None` from earlier releases.
+    pub learners_max: Option<u64>,
     /// Whether the member can use the witness. `None` if the cluster has none.
     pub witness: Option<bool>,
     /// Its disk is full or stalled.
@@ -49,6 +51,7 @@ impl LogReport {
         for (name, value) in [
             ("witness", self.witness.map(u64::from)),
             ("exempt", Some(self.exempt_learners)),
+            ("learners", self.learners_max),
             ("blocked", Some(self.is_log_blocked.into())),
             ("incarnation", Some(self.incarnation)),
             ("lineage", self.lineage),
@@ -74,6 +77,7 @@ impl LogReport {
             has_leader: field("leader=")? != 0,
             is_corrupt: field("corrupt=")? != 0,
             exempt_learners: field("exempt=").unwrap_or(0),
+            learners_max: field("learners="),
             witness: field("witness=").map(|value| value != 0),
             is_log_blocked: field("blocked=").is_some_and(|value| value != 0),
             incarnation: field("incarnation=").unwrap_or(0),

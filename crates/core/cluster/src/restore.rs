@@ -45,7 +45,7 @@ enum Bump {
     PastBackups,
 }
 
-/// What happens to the old cluster's record. The new cluster never has a witness.
+/// The treatment of the old cluster's record. The new cluster never has a witness.
 enum Witness {
     Untouched,
     RetiredInPlace,

@@ -1,4 +1,4 @@
-//! What runs at each peer URL.
+//! The process at each peer URL.
 
 use std::collections::BTreeMap;
 

@@ -425,7 +425,7 @@ export const findings = {
   'restore-latest-disk': '请停止 {0} 并放回其最新的数据目录。若已丢失，请停止两个成员，并在试运行显示日志较长的成员上运行 "quorate recover"。',
   'check-for-recovery': '若曾在任一成员上运行 "quorate recover"，则这是已被取代的集群：请停止其成员，并在其上运行 "quorate rejoin --set-aside"。否则请移除见证者后重新添加。',
   'rejoin-recovered': '若另一个成员已执行恢复，请停止 {0} 并在其上运行 "quorate rejoin --set-aside"。否则请启动另一个成员。',
-  'rejoin': '请在它的主机上运行以下命令来替换其数据。',
+  'rejoin': '请在它的主机上运行以下命令来替换其数据。如果不使用 etcd.service 或 --dir，请先停止该成员，加上它的参数或配置文件，完成后再启动。',
   'resolve-dispute': '请启动所有成员，以便由多数成员裁定，参见 docs/corruption.md。',
   'replace-and-disarm': '请比较哈希值并替换不一致的成员（docs/corruption.md），之后再解除告警。',
   'reclaim-space': '请调大 --quota-backend-bytes，或删除无用的键并回收空间。压缩会丢弃键的历史。',

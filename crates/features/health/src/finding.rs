@@ -196,7 +196,8 @@ templates! {
     CheckForRecovery => "If \"quorate recover\" has run on any member, this is the replaced \
         cluster: stop its members, and run \"quorate rejoin --set-aside\" on them. Otherwise remove \
         the witness and add it again.",
-    Rejoin => "Replace its data by running these commands on its host.",
+    Rejoin => "Replace its data by running these commands on its host. Without etcd.service \
+        or --dir, stop it first, add its flags or configuration file, and start it afterwards.",
     ResolveDispute => "Start all members so that a majority can decide: see docs/corruption.md.",
     ReplaceAndDisarm => "Compare the hashes and replace the member that differs \
         (docs/corruption.md). Only then disarm the alarm.",

@@ -21,9 +21,11 @@ pub enum Setup {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Installation {
     pub setup: Setup,
+    /// It is known to run outside `etcd.service`.
+    pub lacks_unit: bool,
     /// Only for [`Setup::Directory`], like `pid`.
     pub dir: Option<String>,
     pub pid: Option<u32>,
@@ -59,6 +61,7 @@ impl Installation {
         match self.setup {
             Setup::Directory => self.directory_commands(remedy),
             Setup::StatefulSet => self.pod_commands(remedy, &shell_quote(name)),
+
             Setup::Service | Setup::Auto | Setup::Static => self.service_commands(remedy),
         }
     }
@@ -78,7 +81,12 @@ impl Installation {
             Remedy::AllowColdStart if is_managed => &[&allow_cold_start("/etc/etcd"), restart],
             _ => &[],
         };
-        commands.iter().map(ToString::to_string).collect()
+        let applies = |command: &&&str| !(self.lacks_unit && command.starts_with("systemctl"));
+        commands
+            .iter()
+            .filter(applies)
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn directory_commands(&self, remedy: Remedy) -> Vec<String> {

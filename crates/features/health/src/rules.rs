@@ -175,7 +175,8 @@ impl<'a> Rules<'a> {
         member: Option<&Member>,
         values: &[&dyn ToString],
     ) {
-        let is_split = self.result.findings.iter().any(Finding::is_split_brain);
+        let is_split = self.result.findings.iter().any(Finding::is_split_brain)
+            || remedy == Recover && self.is_witness_retired();
         let remedy = match remedy {
             Recover | RestoreBackup | Rejoin | Restart | RestartOrRejoin | AllowColdStart
                 if is_split =>

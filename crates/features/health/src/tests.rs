@@ -468,6 +468,25 @@ fn the_remedy_fits_the_installation_and_the_cause() {
 }
 
 #[test]
+fn a_member_outside_the_unit_gets_no_systemctl_command() {
+    let own = r#""installation":{"lacksUnit":true}"#;
+    let members = format!(r#"{{{own}}},{{}},{{}},null,{{{own},"isQuarantined":true}}"#);
+    let findings = assess(cluster(&members), NOW).assessment.findings;
+    let commands: Vec<_> = findings.iter().flat_map(|found| &found.commands).collect();
+    assert!(
+        matches!(commands[..], [only] if only.starts_with("quorate rejoin")),
+        "{commands:?}"
+    );
+}
+
+#[test]
+fn a_retired_witness_rules_out_a_second_recovery() {
+    let members = r#"null,{"leader":"0","witness":{"problem":"retired"}}"#;
+    let findings = assess(cluster(members), NOW).assessment.findings;
+    assert_eq!(findings[0].remedy, Remedy::ResolveConflictFirst);
+}
+
+#[test]
 fn all_findings_name_the_same_member_for_a_recovery() {
     let members = r#"null,{"leader":"0","witness":{"problem":"out-of-sync"}},{"isLearner":true,"applied":9001}"#;
     let findings = assess(cluster(members), NOW).assessment.findings;

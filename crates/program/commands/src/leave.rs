@@ -12,22 +12,22 @@ use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
+use member::cluster::addresses::dialable;
 use member::intent::Intent;
 use member::peer::client::survey::urls_of;
 
 use crate::rejoin::cluster::{self, Arguments};
+use crate::rejoin::error::{Content, Error};
 use crate::rejoin::local::LocalMember;
 use crate::rejoin::plan::own_member;
 use crate::rejoin::steps::Peers;
-use crate::rejoin::{connect_to, dialable, texts};
+use crate::rejoin::{connect_to, texts};
 use crate::setup;
 use crate::table::{Action, Invocation, Row, Syntax};
 
 /// Time for a removed member to exit by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
-const LAST_VOTER: &str = "this member is the last voter, so it cannot leave. Add another member \
-    first, or just stop this one to shut the cluster down";
 
 pub(crate) const ROW: Row = Row {
     name: "leave",
@@ -86,7 +86,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 /// Removes the member unless it is gone. `None`: it left earlier, and knows no other member.
-fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Remaining>, String> {
+fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Remaining>, Error> {
     let config = &local_member.config;
     let found = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
     let local = local_member.as_user(|| Ok(found.content(config)))?;
@@ -118,14 +118,10 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
         endpoints.dedup();
         match () {
             () if !endpoints.is_empty() => {}
-            () if others.is_empty() && !own.is_empty() => return Err(LAST_VOTER.into()),
+            () if others.is_empty() && !own.is_empty() => return Err(Error::LastVoter),
             () if has_left => return Ok(None),
             () => {
-                return Err(
-                    "no other member responds; check this member's options, or give the \
-                            client URLs of the others with --endpoints"
-                        .into(),
-                );
+                return Err(Error::NoOtherMember);
             }
         }
     }
@@ -136,18 +132,13 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
         Some(own) => {
             let is_voter = listing.member(own).is_some_and(|own| !own.is_learner);
             if is_voter && remaining.witness.is_some() {
-                return Err(format!(
-                    "the remaining member would depend on the witness; first run `quorate witness \
-                     remove` while both members are running. If this one cannot run, first run \
-                     `etcdctl member remove {own:x}` on the other"
-                ));
+                return Err(Error::HasWitness(own));
             }
             remaining.check()?;
             if let Some(leader) = cluster.transfer_leadership(own, &remaining.running)? {
                 say!("Transferred the leadership to member {leader:x}.");
             }
-            let removed = cluster.remove(own);
-            removed.map_err(|why| format!("member {own:x} was not removed: {why}"))?;
+            cluster.remove(own)?;
             say!(
                 "Removed member {own:x} from cluster {:x}.",
                 listing.cluster_id
@@ -166,20 +157,19 @@ fn identify(
     found: &Found,
     listing: &Listing,
     positions: &Survey,
-) -> Result<Option<u64>, String> {
-    let dir = local_member.config.data_dir.display();
+) -> Result<Option<u64>, Error> {
+    let dir = local_member.config.data_dir.clone();
     let own = match (found.identity, own_member(&local_member.config, listing)?) {
         (Some(stored), _) if stored.cluster_id != listing.cluster_id => {
-            return Err(format!(
-                "{dir} holds a member of cluster {:x}, but the endpoints belong to cluster {:x}",
-                stored.cluster_id, listing.cluster_id
+            return Err(Error::Directory(
+                dir,
+                Content::OtherEndpoints(stored.cluster_id, listing.cluster_id),
             ));
         }
         (Some(stored), Some(listed)) if stored.member_id != listed.id => {
-            return Err(format!(
-                "{dir} holds member {:x}, but the peer URLs are those of member {:x}; correct \
-                 --data-dir or --initial-advertise-peer-urls",
-                stored.member_id, listed.id
+            return Err(Error::Directory(
+                dir,
+                Content::OtherMember(stored.member_id, listed.id),
             ));
         }
         (Some(stored), _) => listing.member(stored.member_id),
@@ -189,11 +179,7 @@ fn identify(
                 .iter()
                 .any(|m| m.name == local_member.config.name) =>
         {
-            return Err(
-                "the cluster lists this member's name with other peer URLs; correct \
-                        --data-dir or --initial-advertise-peer-urls"
-                    .into(),
-            );
+            return Err(Error::ListedElsewhere);
         }
         (None, listed) => listed,
     };
@@ -201,10 +187,7 @@ fn identify(
         Some(own)
             if !found.is_in_use && positions.responds(listing.cluster_id, &own.peer_ur_ls) =>
         {
-            Err(format!(
-                "member {:x} is running, but not from {dir}; run this on its machine, with its options",
-                own.id
-            ))
+            Err(Error::Copy(own.id, dir))
         }
         own => Ok(own.map(|own| own.id)),
     }
@@ -253,7 +236,7 @@ struct Remaining {
 }
 
 impl Remaining {
-    fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Result<Remaining, String> {
+    fn ask(peers: &Peers, listing: &Listing, own: Option<u64>) -> Result<Remaining, Error> {
         let mut voters = cluster::members_of(listing);
         voters.retain(|member| !member.is_learner && Some(member.id) != own);
         let survey = peers.ask(&urls_of(&voters))?;
@@ -271,13 +254,12 @@ impl Remaining {
         Voters::new(self.voters, self.running.len()).with_witness(self.witness)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Error> {
         match (self.voters, self.running.len()) {
-            (0, _) => Err(LAST_VOTER.into()),
-            (voters, running) if !self.count().has_quorum() => Err(format!(
-                "the remaining members would have no quorum: {running} of {voters} voters \
-                 running with a working disk. Start, repair or remove the others first"
-            )),
+            (0, _) => Err(Error::LastVoter),
+            (voters, running) if !self.count().has_quorum() => {
+                Err(Error::NeededForQuorum { running, voters })
+            }
             _ => Ok(()),
         }
     }

@@ -12,13 +12,14 @@
 //! the others would have no majority when this process stops the member.
 
 pub(crate) mod cluster;
+pub(crate) mod error;
 pub(crate) mod local;
 pub(crate) mod plan;
 pub(crate) mod steps;
 pub(crate) mod target;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+
 use std::time::{Duration, Instant};
 
 use ::cluster::Voters;
@@ -29,11 +30,13 @@ use client::{TlsOptions, Url};
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
+use member::cluster::addresses::dialable;
 use member::intent::Intent;
 use proto::etcdserverpb::Member;
 
 use crate::table::{Action, Invocation, Row, Syntax};
-use cluster::{Arguments, Cluster, NoListing, members_of};
+use cluster::{Arguments, Cluster, members_of};
+use error::Error;
 use local::LocalMember;
 use plan::Step;
 use steps::Peers;
@@ -44,10 +47,6 @@ const EXIT_LEARNER: u8 = 3;
 /// Time for a change of the members to be applied by another member, or by this one.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
-
-const WITHOUT_QUORUM: &str = "Start the members that are down, and run this again. If a majority \
-    is permanently lost, as with one of two members and no witness, run `quorate recover` on a \
-    surviving member";
 
 pub(crate) const ROW: Row = Row {
     name: "rejoin",
@@ -96,11 +95,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 /// Returns the exit status.
-fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, String> {
+fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error> {
     let config = &local_member.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
-        let why = "these options start a proxy or have --force-new-cluster; correct them first";
-        return Err(why.to_owned());
+        return Err(Error::NotAMember);
     }
     let found = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
     let peers = local_member.as_user(|| Peers::new(config))?;
@@ -118,12 +116,18 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
             .filter(|m| !m.is_learner && m.peer_ur_ls != own_urls),
     ))?;
     let mut voters = survey.members_of(listing.cluster_id);
-    // The read replicas that no voter counts. They report only their number.
-    let exempt = voters
+    // The voters report only the number of exempt read replicas.
+    let configured = config.raft.learners_max.max(0).unsigned_abs();
+    let learners_max = voters
         .clone()
-        .map(|voter| voter.log.map_or(0, |log| log.exempt_learners))
+        .map(|voter| voter.log.unwrap_or_default())
+        .map(|log| {
+            log.learners_max
+                .unwrap_or(configured)
+                .saturating_add(log.exempt_learners)
+        })
         .min()
-        .unwrap_or(0);
+        .unwrap_or(configured);
     let target = voters.next().map_or(
         Process {
             cluster_id: listing.cluster_id,
@@ -150,8 +154,7 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
     let capacity = Capacity {
         members: &members_of(&listing),
         has_witness: survey.witness(listing.cluster_id).is_some(),
-        learners_max: usize::try_from(config.raft.learners_max.saturating_add_unsigned(exempt))
-            .unwrap_or(0),
+        learners_max: usize::try_from(learners_max).unwrap_or(usize::MAX),
         exempt: &[],
     };
     let step = plan::choose(
@@ -179,8 +182,7 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Strin
             return Ok(0);
         }
         _ if local_member.is_service_active() => {
-            let why = "etcd.service is running or about to restart";
-            return Err(format!("{why}; run `systemctl stop etcd` first"));
+            return Err(Error::ServiceActive);
         }
         Step::CatchUp(id) => {
             say!("Resuming with learner {id:x}.");
@@ -196,7 +198,7 @@ pub(crate) fn connect(
     arguments: &Arguments,
     config: &Config,
     surroundings: &Surroundings,
-) -> Result<(Cluster, Listing), String> {
+) -> Result<(Cluster, Listing), Error> {
     let own = &config.urls.advertise_peer;
     let known = surroundings.targets(&texts(own));
     let mut endpoints = arguments.endpoints.clone();
@@ -211,10 +213,7 @@ pub(crate) fn connect(
                 silent.join("; ")
             ),
         };
-        return Err(format!(
-            "{why}. Specify the client URLs of the other members with --endpoints. If none is left, \
-             run `quorate recover`"
-        ));
+        return Err(Error::NoEndpoints(why));
     }
     if endpoints.is_empty() {
         let voters = known.iter().flat_map(|cluster| &cluster.members);
@@ -231,11 +230,7 @@ pub(crate) fn connect(
     }
     match known.iter().find(|other| other.id != listing.cluster_id) {
         None => Ok((cluster, listing)),
-        Some(other) => Err(format!(
-            "the endpoints belong to cluster {:x}, but a member of --initial-cluster to cluster \
-             {:x}; correct one of them, or stop all members of a replaced cluster",
-            listing.cluster_id, other.id
-        )),
+        Some(other) => Err(Error::TwoClusters(listing.cluster_id, other.id)),
     }
 }
 
@@ -244,46 +239,12 @@ pub(crate) fn connect_to(
     arguments: &Arguments,
     config: &Config,
     endpoints: &[String],
-) -> Result<(Cluster, Listing), String> {
+) -> Result<(Cluster, Listing), Error> {
     let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.is_tls());
     let tls = endpoints.iter().any(is_tls).then(|| own_tls(config));
     let mut cluster = Cluster::new(arguments, endpoints, tls)?;
-    let listing = cluster.list().map_err(|why| match why {
-        NoListing::Unreachable(why) => format!(
-            "no member is reachable at its client URL ({why}); check --endpoints, --cacert, --cert and --key"
-        ),
-        NoListing::NoQuorum(why) => {
-            format!("the other members have no quorum ({why}). {WITHOUT_QUORUM}")
-        }
-        NoListing::Refused(why) => {
-            format!("the cluster denied access ({why}); specify a user with the root role with --user")
-        }
-    })?;
+    let listing = cluster.list()?;
     Ok((cluster, listing))
-}
-
-/// A member's client URLs, with the host of its peer URL in the place of `0.0.0.0` and `[::]`, and
-/// of a loopback address if that member is on another machine.
-pub(crate) fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
-    let peer = peer_urls.iter().filter_map(|url| Url::parse(url).ok());
-    let peer = peer
-        .min_by_key(Url::is_loopback)
-        .filter(|url| !url.is_socket());
-    let dialable = |text: &String| {
-        let (url, peer) = (Url::parse(text).ok()?, peer.as_ref()?);
-        let is_any = url
-            .hostname()
-            .parse()
-            .is_ok_and(|ip: IpAddr| ip.is_unspecified());
-        let host = peer.host_port().rsplit_once(':')?.0;
-        (is_any || url.is_loopback() && !peer.is_loopback()).then(|| {
-            url.with_host(format!("{host}:{}", url.port_text()))
-                .to_string()
-        })
-    };
-    let urls = client_urls.iter();
-    urls.map(|url| dialable(url).unwrap_or(url.clone()))
-        .collect()
 }
 
 /// The member's files for clients. The other members usually trust the same authority.
@@ -315,13 +276,13 @@ impl Work<'_> {
         old: Option<u64>,
         found: &Found,
         listing: &Listing,
-    ) -> Result<(u64, Listing), String> {
+    ) -> Result<(u64, Listing), Error> {
         let (local_member, config) = (self.local_member, &self.local_member.config);
         self.check_start(old, listing)?;
         let reserved = local_member.as_user(|| Ok(data_dir::lock(config)?))?;
         let now = local_member.as_user(|| Ok(data_dir::inspect(config)?))?;
         if (now.has_data, now.identity) != (found.has_data, found.identity) {
-            return Err("another process has changed the data directory; run this again".into());
+            return Err(Error::DirectoryChanged);
         }
         local_member.as_user(|| {
             Intent::Join
@@ -329,8 +290,7 @@ impl Work<'_> {
                 .map_err(|why| why.to_string())
         })?;
         if let Some(old) = old {
-            let removed = self.cluster.remove(old);
-            removed.map_err(|why| format!("member {old:x} was not removed: {why}"))?;
+            self.cluster.remove(old)?;
             say!(
                 "Removed member {old:x} from cluster {:x}.",
                 listing.cluster_id
@@ -342,39 +302,24 @@ impl Work<'_> {
                 say!("Moved its data to {}.", dir.display());
             }
         }
-        let added = self
+        let (id, listing) = self
             .cluster
-            .add_learner(&texts(&config.urls.advertise_peer));
-        let (id, listing) = added.map_err(|why| {
-            format!(
-                "the member was not added: {why}. Start or remove the members that are down, and \
-                 run this again"
-            )
-        })?;
+            .add_learner(&texts(&config.urls.advertise_peer))?;
         say!("Added member {id:x} as a learner.");
         self.until_known(id, &listing)?;
         Ok((id, listing))
     }
 
     /// Finds before the first change what would keep the new member from starting.
-    fn check_start(&self, old: Option<u64>, listing: &Listing) -> Result<(), String> {
+    fn check_start(&self, old: Option<u64>, listing: &Listing) -> Result<(), Error> {
         let urls = peer_urls(listing.members.iter().filter(|m| Some(m.id) != old));
         let survey = self.peers.ask(&urls)?;
         if survey.clusters().next().is_none() {
-            let why = survey.failures();
-            return Err(format!(
-                "no other member responds at its peer URL ({}). If a member's address has changed, run \
-                 `etcdctl member update ID --peer-urls=URL` for it; otherwise check the network, and \
-                 the peer certificates",
-                why.join("; ")
-            ));
+            return Err(Error::PeersUnreachable(survey.failures()));
         }
 
         if let Some((url, version)) = self.peers.old_etcd(&urls) {
-            return Err(format!(
-                "the member at {url} is etcd {version}, and its cluster does not support learners; replace \
-                 this member with that release of etcd"
-            ));
+            return Err(Error::OldEtcd { url, version });
         }
         let joining = joining(&self.local_member.config, old, listing)?;
         let obstacles = self
@@ -382,16 +327,13 @@ impl Work<'_> {
             .as_user(|| Ok(steps::obstacles(&joining)))?;
         match obstacles.is_empty() {
             true => Ok(()),
-            false => Err(format!(
-                "the member would not start: {}",
-                obstacles.join("; ")
-            )),
+            false => Err(Error::WouldNotStart(obstacles)),
         }
     }
 
     /// Waits until each member that answers lists the new one. A start takes its id from the first
     /// answer, and an older list has the id of the removed member.
-    fn until_known(&self, id: u64, listing: &Listing) -> Result<(), String> {
+    fn until_known(&self, id: u64, listing: &Listing) -> Result<(), Error> {
         let urls = peer_urls(listing.members.iter().filter(|member| member.id != id));
         let deadline = Instant::now() + SPREAD_TIMEOUT;
         loop {
@@ -402,10 +344,7 @@ impl Work<'_> {
             match behind {
                 None => return Ok(()),
                 Some((url, _)) if Instant::now() > deadline => {
-                    return Err(format!(
-                        "the member at {url} has not applied the membership change; repair or stop it, and \
-                         run this again"
-                    ));
+                    return Err(Error::NotApplied(url.clone()));
                 }
                 Some(_) => std::thread::sleep(PAUSE),
             }
@@ -413,7 +352,7 @@ impl Work<'_> {
     }
 
     /// Runs the learner until it has caught up, promotes it, and stops it.
-    pub(crate) fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, String> {
+    pub(crate) fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, Error> {
         let local_member = self.local_member;
         let learner = local_member.start(joining(&local_member.config, Some(id), listing)?, id)?;
         say!("Started it; waiting until it has caught up.");
@@ -478,7 +417,7 @@ fn can_do_without(peers: &Peers, id: u64, listing: &Listing) -> bool {
 }
 
 /// The configuration with which the member joins the listed members, in the place of `own`.
-fn joining(config: &Config, own: Option<u64>, listing: &Listing) -> Result<Config, String> {
+fn joining(config: &Config, own: Option<u64>, listing: &Listing) -> Result<Config, Error> {
     let mut members = BTreeMap::from([(config.name.clone(), config.urls.advertise_peer.clone())]);
     for other in listing.members.iter().filter(|other| Some(other.id) != own) {
         let urls = other.peer_ur_ls.iter().map(|url| Url::parse(url));
@@ -500,43 +439,4 @@ fn peer_urls<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
 
 pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_client_url_that_names_no_machine_gets_the_host_of_the_peer_url() {
-        for (client, peer, expected) in [
-            (
-                "http://0.0.0.0:2379",
-                "http://10.0.0.1:2380",
-                "http://10.0.0.1:2379",
-            ),
-            (
-                "https://[::]:2379",
-                "https://[fd00::1]:2380",
-                "https://[fd00::1]:2379",
-            ),
-            (
-                "http://localhost:2379",
-                "http://one:2380",
-                "http://one:2379",
-            ),
-            (
-                "http://127.0.0.2:2379",
-                "http://127.0.0.1:2380",
-                "http://127.0.0.2:2379",
-            ),
-            (
-                "http://10.0.1.1:2379",
-                "http://10.0.0.1:2380",
-                "http://10.0.1.1:2379",
-            ),
-        ] {
-            assert_eq!(
-                super::dialable(&[client.into()], &[peer.into()]),
-                [expected]
-            );
-        }
-    }
 }

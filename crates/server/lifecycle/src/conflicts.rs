@@ -9,6 +9,7 @@ use cluster::identity::Relation;
 use cluster::{Backoff, RemoteCluster, Survey};
 use config::Config;
 use member::Member;
+use member::cluster::addresses::dialable;
 use member::cluster::survey::own_status;
 use member::notices::Topic;
 use member::peer::client::survey::{Query, urls_of};
@@ -56,7 +57,7 @@ pub(crate) fn enforce(
     let endpoints: Vec<_> = cluster
         .members
         .iter()
-        .flat_map(|member| member.client_urls.clone())
+        .flat_map(|member| dialable(&member.client_urls, member.peer_urls()))
         .collect();
     let remedy = match &config.managed_dir {
         Some(_) => crate::installation::with_dir(config, "`quorate join --set-aside`"),
@@ -92,12 +93,7 @@ pub(crate) async fn watch(member: &Arc<Member>, config: &Config, committed: u64)
     let mut beside_restored: Option<(Instant, bool)> = None;
     // Members whose ancestry is known.
     let mut asked = BTreeSet::new();
-    let advertised: Vec<_> = config
-        .urls
-        .advertise_peer
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let advertised = crate::installation::peer_urls(config);
     let mut round = 0_u64;
     loop {
         let own = own_status(member);

@@ -1,6 +1,5 @@
 //! Inspects the data directory of a member that may be running, and locks that of a stopped one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::Position;
@@ -81,10 +80,9 @@ impl Found {
 }
 
 pub(crate) fn content(config: &Config) -> Local {
-    let layout = layout(config);
-    let mut stored = read(&layout);
+    let mut stored = read(config);
     for _ in 1..ATTEMPTS {
-        stored = stored.or_else(|_| read(&layout));
+        stored = stored.or_else(|_| read(config));
     }
     match (stored, Fence::read(config)) {
         (Err(fault), _) => Local::Unusable(fault.finding().to_owned()),
@@ -126,26 +124,28 @@ pub(crate) fn refuse_unfinished(config: &Config) -> Result<(), String> {
     }
 }
 
-fn process(layout: &Layout, own: Identity, members: &BTreeMap<u64, Member>) -> Process {
+/// The identity of the stored member `own`, whose cluster has these members.
+pub fn process(config: &Config, own: Identity, members: &[Member]) -> Process {
     Process {
         cluster_id: own.cluster_id,
         member_id: own.member_id,
         incarnation: 0,
-        member_ids: members.keys().copied().collect(),
-        ancestry: stored_ancestry(&layout.member_dir()),
+        member_ids: members.iter().map(|member| member.id).collect(),
+        ancestry: stored_ancestry(&crate::member_dir(config)),
     }
 }
 
-fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
+fn read(config: &Config) -> Result<Option<Stored>, Fault> {
+    let layout = &layout(config);
     if conversion::is_interrupted(&OsDisk, layout)? {
         Conversion::lock(Arc::new(OsDisk), layout.clone())?;
     }
     if layout.is_etcds(&OsDisk).unwrap_or(false) {
         return Ok(Source::read(&OsDisk, layout)?.map(|source| Stored {
             process: process(
-                layout,
+                config,
                 source.identity(),
-                &source.committed.members().members,
+                &source.committed.members().list(),
             ),
             members: source.committed.members().list(),
             last: Position {
@@ -180,9 +180,10 @@ fn read(layout: &Layout) -> Result<Option<Stored>, Fault> {
     };
     let logged = log.entries.last().map(|last| (last.term(), last.index()));
     let (term, index) = logged.unwrap_or_default().max((applied.1, applied.0));
+    let members: Vec<_> = members.into_values().collect();
     Ok(Some(Stored {
-        process: process(layout, log.identity, &members),
-        members: members.into_values().collect(),
+        process: process(config, log.identity, &members),
+        members,
         witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),
         last: Position { term, index },
         committed,

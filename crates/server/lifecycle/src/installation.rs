@@ -8,7 +8,10 @@ use crate::startup::Fence;
 /// The installation of the member that runs as the process `pid`.
 pub(crate) fn of(config: &Config, pid: Option<u32>) -> Installation {
     let auto = &config.bootstrap.auto;
-    let mut installation = Installation::default();
+    let mut installation = Installation {
+        lacks_unit: pid.is_some() && !machine::host::runs_in_unit("etcd.service"),
+        ..Installation::default()
+    };
     match &config.managed_dir {
         // The service has this file in /etc/etcd.
         Some(dir) if dir.join("etcd.conf").exists() => {

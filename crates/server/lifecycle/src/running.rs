@@ -187,6 +187,7 @@ impl Running {
                 () = self.admission.report_outage(member, &clients, transport) => return,
             }
             member.placement.set_serving();
+            member.notices().clear(Topic::UNKNOWN_TO_PEER);
             member::cluster::read_replicas::warn_if_voter(member);
             if config.witness.allows_cold_start {
                 let message = "--witness-cold-start is still set, so a start from a restored disk \
@@ -214,7 +215,7 @@ impl Running {
                 () = admitted.notified() => {}
                 true = may_serve_early => {}
             }
-            service_discovery.serve(transport).await;
+            service_discovery.serve(member, transport).await;
             Some(())
         };
         let guard = self.guard.take().expect("a member serves once");

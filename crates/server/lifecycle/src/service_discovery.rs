@@ -7,6 +7,7 @@ use std::sync::Arc;
 use client::Credentials;
 use config::Config;
 use member::Member;
+use member::notices::Topic;
 use services::{Given, Host, Limits, OptionError, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
@@ -92,13 +93,17 @@ impl ServiceDiscovery {
 
     /// Accepts the server's connections to the member, and those of the catalog's clients. It never
     /// ends: the member goes on without the server.
-    pub(super) async fn serve(&self, transport: &Transport) {
+    pub(super) async fn serve(&self, member: &Member, transport: &Transport) {
         let mut connections = self.connections.lock().await;
         tokio::select! {
             () = accept_local(&mut connections, Protocols::Both, transport) => {}
             _ = self.server.accept() => {}
         }
-        tracing::error!("the DNS and catalog thread has exited; restart this member");
+        member.notices().report(
+            Topic::DNS,
+            "the DNS and catalog thread has exited; restart this member",
+            "",
+        );
         std::future::pending().await
     }
 }

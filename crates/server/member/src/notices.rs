@@ -40,6 +40,11 @@ impl Topic {
     pub const DROPPED_WRITES: Topic = Topic::recurring("dropped-writes");
     pub const AUDIT: Topic = Topic::recurring("audit-log");
     pub const CLOCK: Topic = Topic::recurring("clock-drift").advice();
+    pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
+    pub const DNS: Topic = Topic::lasting("dns");
+    pub const V2_EXPIRY: Topic = Topic::lasting("v2-expiry");
+    pub const WITNESS_NOTE: Topic = Topic::lasting("witness-note").advice();
+    pub const UNKNOWN_TO_PEER: Topic = Topic::lasting("unknown-to-peer");
     pub const FORCE: Topic = Topic::lasting("force-new-cluster");
     pub const COLD_START: Topic = Topic::lasting("witness-cold-start").advice();
     pub const READ_REPLICA: Topic = Topic::lasting("read-replica").advice();

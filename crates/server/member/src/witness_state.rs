@@ -12,6 +12,8 @@ use storage::disk::{Disk as _, Open, OsDisk};
 use transport::metrics::Counter;
 use witness::{Access, Error, Store, record};
 
+use crate::notices::{Notices, Topic};
+
 pub struct WitnessState {
     /// The protocol's requests to the store.
     pub requests: Counter,
@@ -84,14 +86,21 @@ impl WitnessState {
 pub fn last_release(member_dir: &Path) -> Option<Position> {
     let text = MarkerFile::Witness.read(&OsDisk, member_dir).transpose()?;
     let position = text.ok().and_then(|text| record::decode_release(&text));
-    if position.is_none() {
-        tracing::warn!(
-            path = %MarkerFile::Witness.path(member_dir).display(),
-            "cannot read the witness note, so this member must reach the other one before it can \
-             take over; delete the file if the witness record was not restored from a copy"
-        );
-    }
+
     position.or(Some(record::UNKNOWN_RELEASE))
+}
+
+/// Reports a note that [`last_release`] cannot read, until [`save_release`] replaces it.
+pub(crate) fn check_note(member_dir: &Path, notices: &Notices) {
+    if last_release(member_dir) != Some(record::UNKNOWN_RELEASE) {
+        return notices.clear(Topic::WITNESS_NOTE);
+    }
+    notices.report(
+        Topic::WITNESS_NOTE,
+        "cannot read the witness note, so this member must reach the other one before it can take \
+         over; delete the file if the witness record was not restored from a copy",
+        &MarkerFile::Witness.path(member_dir).display().to_string(),
+    );
 }
 
 /// Stores the note for [`last_release`], also on a full disk if there is an earlier one.

@@ -32,6 +32,12 @@ pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
+/// Whether this process belongs to the systemd unit `name`.
+pub fn runs_in_unit(name: &str) -> bool {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    groups.split(['/', '\n']).any(|group| group == name)
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

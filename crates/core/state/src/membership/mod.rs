@@ -121,7 +121,7 @@ pub(crate) fn learners_max_in(change: &ConfChange) -> usize {
 
 /// Default limit on the number of learners. Source: upstream `DefaultMaxLearners`, until 3.5
 /// `maxLearners`.
-pub(crate) const LEARNERS_MAX_DEFAULT: usize = 1;
+pub const LEARNERS_MAX_DEFAULT: usize = 1;
 
 /// Computes the id of a member: the first 8 bytes of SHA-1 over its sorted peer URLs, the cluster
 /// token and, for a member added to a running cluster, the time in seconds since 1970. For such a

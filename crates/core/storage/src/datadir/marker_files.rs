@@ -24,6 +24,8 @@ pub enum MarkerFile {
     Peers,
     /// The last release of the witness's record that this member attempted.
     Witness,
+    /// The boot and the directory in which the member last started.
+    LastStart,
     /// The clusters that this one was recovered or restored from.
     Ancestry,
     /// A change of this member that has begun. It is in the data directory.
@@ -41,6 +43,7 @@ impl MarkerFile {
             MarkerFile::OverQuota => "over-quota",
             MarkerFile::Peers => "peers",
             MarkerFile::Witness => "witness",
+            MarkerFile::LastStart => "last-start",
             MarkerFile::Ancestry => "ancestry",
             MarkerFile::Intent => "intent",
         }

@@ -28,6 +28,12 @@ impl<'a> Rules<'a> {
         views.any(|witness| witness.problem.is_none())
     }
 
+    /// Whether `recover` has replaced this cluster, according to the witness.
+    pub(super) fn is_witness_retired(&self) -> bool {
+        let mut views = self.voters.iter().filter_map(|voter| voter.witness());
+        views.any(|witness| witness.problem.as_deref() == Some("retired"))
+    }
+
     /// Whether either of two members would continue without the other.
     pub(super) fn can_fail_over(&self) -> bool {
         let ready = self.count_voters(|report| {

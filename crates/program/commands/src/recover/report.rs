@@ -8,6 +8,7 @@ use cluster::PeerStatus;
 use cluster::recover::{Choice, Facts, Local, Refusal};
 use config::Config;
 use lifecycle::recover::WitnessCheck;
+use member::cluster::addresses::dialable;
 use state::membership::Member;
 
 use super::Assessment;
@@ -15,7 +16,7 @@ use super::backups::Backups;
 use super::build::Former;
 use crate::backup::times::show;
 use crate::rejoin::local::LocalMember;
-use crate::rejoin::{dialable, texts};
+use crate::rejoin::texts;
 
 fn name(member: &Member) -> String {
     match member.name.as_str() {

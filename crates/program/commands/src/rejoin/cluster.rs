@@ -9,7 +9,7 @@ use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{self, Given as _};
-use client::{Endpoint, Error, TlsOptions};
+use client::{Endpoint, TlsOptions};
 use ctl::promotion::{Probe, Promotion};
 use ctl::quorum::Listing;
 use ctl::quorum::{Quorum, cause, may_pass, unreachable};
@@ -18,6 +18,8 @@ use proto::error;
 use proto::etcdserverpb as pb;
 use state::membership::Member;
 use tokio::runtime::Runtime;
+
+use super::error::Error;
 
 /// The flags of `etcdctl` that the command takes. None of them is an option of a member.
 const OF_ETCDCTL: [&str; 8] = [
@@ -102,17 +104,6 @@ fn session_of(given: &ArgMatches) -> Result<Session, CommandError> {
     Ok(session)
 }
 
-/// Why the cluster gave no listing.
-#[derive(Debug)]
-pub(crate) enum NoListing {
-    /// No endpoint could be connected to.
-    Unreachable(String),
-    /// A member was reached, and could not read.
-    NoQuorum(String),
-    /// A member has refused the user.
-    Refused(String),
-}
-
 /// The other members, as a client sees them.
 pub(crate) struct Cluster {
     quorum: Quorum,
@@ -157,8 +148,8 @@ impl Cluster {
     /// The members, which only a cluster with a quorum lists.
     ///
     /// # Errors
-    /// See [`NoListing`].
-    pub(crate) fn list(&mut self) -> Result<Listing, NoListing> {
+    /// No member is reachable, has a quorum, or accepts the user.
+    pub(crate) fn list(&mut self) -> Result<Listing, Error> {
         let mut listed = self.runtime.block_on(self.quorum.list());
         // If the lost member was the leader, the first read can end with the election.
         if (listed.as_ref()).is_err_and(|why| may_pass(why) && unreachable(why).is_none()) {
@@ -166,9 +157,9 @@ impl Cluster {
             listed = self.runtime.block_on(self.quorum.list());
         }
         listed.map_err(|why| match unreachable(&why) {
-            Some(why) => NoListing::Unreachable(why.to_owned()),
-            None if may_pass(&why) => NoListing::NoQuorum(why.to_string()),
-            None => NoListing::Refused(why.to_string()),
+            Some(why) => Error::Unreachable(why.to_owned()),
+            None if may_pass(&why) => Error::NoQuorum(why.to_string()),
+            None => Error::Denied(why.to_string()),
         })
     }
 
@@ -180,7 +171,7 @@ impl Cluster {
         &mut self,
         from: u64,
         targets: &[u64],
-    ) -> Result<Option<u64>, String> {
+    ) -> Result<Option<u64>, Error> {
         let (quorum, deadline) = (&mut self.quorum, Instant::now() + CHANGE_TIMEOUT);
         let (mut has_led, mut reason) = (false, "no new leader was elected".to_owned());
         for &target_id in targets
@@ -196,7 +187,7 @@ impl Cluster {
                     let request = pb::MoveLeaderRequest { target_id };
                     quorum.call_leader(&listing, &request).await?;
                 }
-                Ok::<_, Error>(status.leader)
+                Ok::<_, client::Error>(status.leader)
             });
             match leader {
                 Ok(leader) if ![0, from].contains(&leader) => return Ok(has_led.then_some(leader)),
@@ -205,27 +196,25 @@ impl Cluster {
             }
             std::thread::sleep(PAUSE);
         }
-        Err(format!(
-            "cannot transfer the leadership ({reason}); run `etcdctl move-leader`, and then this again"
-        ))
+        Err(Error::NotTransferred(reason))
     }
 
     /// Removes a member, unless it is gone.
     ///
     /// # Errors
     /// The cluster's reason.
-    pub(crate) fn remove(&mut self, id: u64) -> Result<(), String> {
+    pub(crate) fn remove(&mut self, id: u64) -> Result<(), Error> {
         let is_gone = |listing: &Listing| listing.member(id).is_none();
         let request = pb::MemberRemoveRequest { id };
         let removed = self.change(&request, is_gone);
-        removed.map(drop)
+        removed.map(drop).map_err(|why| Error::NotRemoved(id, why))
     }
 
     /// Adds a learner, unless a member has these peer URLs. Returns its id, and all members.
     ///
     /// # Errors
     /// The cluster's reason.
-    pub(crate) fn add_learner(&mut self, peer_urls: &[String]) -> Result<(u64, Listing), String> {
+    pub(crate) fn add_learner(&mut self, peer_urls: &[String]) -> Result<(u64, Listing), Error> {
         let id_in = |listing: &Listing| {
             let has_urls = |m: &&pb::Member| m.peer_ur_ls.iter().any(|url| peer_urls.contains(url));
             listing.members.iter().find(has_urls).map(|found| found.id)
@@ -234,7 +223,9 @@ impl Cluster {
             peer_ur_ls: peer_urls.to_vec(),
             is_learner: true,
         };
-        let listing = self.change(&request, |now| id_in(now).is_some())?;
+        let listing = self
+            .change(&request, |now| id_in(now).is_some())
+            .map_err(Error::NotAdded)?;
         Ok((id_in(&listing).expect("the change is done"), listing))
     }
 
@@ -267,7 +258,8 @@ impl Cluster {
             error::MEMBER_EXIST,
             error::PEER_URL_EXIST,
         ];
-        let may_pass = |why: &Error| may_pass(why) || passing.iter().any(|known| why.is(known));
+        let may_pass =
+            |why: &client::Error| may_pass(why) || passing.iter().any(|known| why.is(known));
         loop {
             let answer = match self.runtime.block_on(self.quorum.list()) {
                 Ok(listing) if is_done(&listing) => return Ok(listing),

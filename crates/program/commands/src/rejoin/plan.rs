@@ -1,12 +1,13 @@
 //! Finds the next step of `quorate rejoin` from the cluster's list and the directory, or refuses.
 
 use client::Url;
-use cluster::admission::{self, Candidate, Capacity, Refusal};
+use cluster::admission::{self, Candidate, Capacity};
 use config::Config;
 use ctl::quorum::Listing;
+use lifecycle::data_dir::Found;
 use proto::etcdserverpb::Member;
 
-use lifecycle::data_dir::Found;
+use super::error::{Content, Error};
 
 /// Where a run begins.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,8 +32,8 @@ pub(super) fn choose(
     listing: &Listing,
     capacity: Capacity<'_>,
     sets_aside: bool,
-) -> Result<Step, String> {
-    let dir = config.data_dir.display();
+) -> Result<Step, Error> {
+    let dir = config.data_dir.clone();
     let own = own_member(config, listing)?;
     let stored = found.identity;
     let stored = stored.filter(|stored| stored.cluster_id == listing.cluster_id);
@@ -48,48 +49,30 @@ pub(super) fn choose(
             }
         }
         (_, Some(other)) if own.is_none_or(|own| own.id != other.id) => {
-            return Err(format!(
-                "{dir} holds member {:x}, which has other peer URLs ({}); correct --data-dir and \
-                 --wal-dir, or --initial-advertise-peer-urls",
-                other.id,
-                other.peer_ur_ls.join(",")
+            return Err(Error::Directory(
+                dir,
+                Content::OtherUrls(other.id, other.peer_ur_ls.join(",")),
             ));
         }
         _ => {}
     }
     if answers {
         let urls = super::texts(&config.urls.advertise_peer).join(",");
-        return Err(format!(
-            "the member is alive: it responds at {urls}. To replace it anyway, stop it first"
-        ));
+        return Err(Error::Alive(urls));
     }
     if found.is_in_use {
-        return Err(format!("another process uses {dir}; stop it first"));
+        return Err(Error::InUse(dir));
     }
     if found.has_data && !sets_aside {
-        let option = "run this again with --set-aside, which keeps the data";
-        return Err(match (stored, found.identity) {
-            (Some(valid), _) => format!(
-                "{dir} holds member {:x}, which belongs to the cluster; start it as usual. If its \
-                 data is corrupt, {option}",
-                valid.id
-            ),
+        let content = match (stored, found.identity) {
+            (Some(valid), _) => Content::Valid(valid.id),
             (None, Some(old)) if old.cluster_id == listing.cluster_id => {
-                format!(
-                    "{dir} holds member {:x}, which was removed; {option}",
-                    old.member_id
-                )
+                Content::Removed(old.member_id)
             }
-            (None, Some(foreign)) => format!(
-                "{dir} holds a member of cluster {:x}, not of {:x}. If it is the right directory, \
-                 {option}",
-                foreign.cluster_id, listing.cluster_id
-            ),
-            (None, None) => format!(
-                "{dir} holds data without a log that can be read. If --data-dir and --wal-dir are \
-                 right, {option}"
-            ),
-        });
+            (None, Some(old)) => Content::OtherCluster(old.cluster_id, listing.cluster_id),
+            (None, None) => Content::Unreadable,
+        };
+        return Err(Error::Directory(dir, content));
     }
     let old = own.map(|own| own.id);
     let candidate = Candidate {
@@ -97,13 +80,7 @@ pub(super) fn choose(
         replaces: old,
         will_vote: !config.raft.read_replica,
     };
-    admission::next_step(capacity, candidate).map_err(|why| match why {
-Refusal::OtherLearner(_) => {
-let learners = listing.members.iter().filter(|m| m.is_learner && Some(m.id) != old);
-let ids: Vec<_> = learners.map(|learner| format!("{:x}", learner.id)).collect();
-format!("the cluster has reached its maximum number of learners; promote or remove {} first. {}", ids.join(" or "), member::cluster::read_replicas::LIMIT_ADVICE) }
-why => why.to_string(),
-})?;
+    admission::next_step(capacity, candidate)?;
     may_be_added(config, old, listing)?;
     Ok(Step::Replace(old))
 }
@@ -112,7 +89,7 @@ why => why.to_string(),
 pub(crate) fn own_member<'a>(
     config: &Config,
     listing: &'a Listing,
-) -> Result<Option<&'a Member>, String> {
+) -> Result<Option<&'a Member>, Error> {
     let sharing = |resolve: &dyn Fn(&str) -> Option<String>| -> Vec<&'a Member> {
         let is_own = |url: Url| {
             let mut own = config.urls.advertise_peer.chunks(1);
@@ -128,37 +105,28 @@ pub(crate) fn own_member<'a>(
     match found[..] {
         [] => Ok(None),
         [own] => Ok(Some(own)),
-        [one, other, ..] => Err(format!(
-            "--initial-advertise-peer-urls has URLs of two members, {:x} and {:x}; correct it",
-            one.id, other.id
-        )),
+        [one, other, ..] => Err(Error::AmbiguousUrls(one.id, other.id)),
     }
 }
 
 /// Refuses an addition that comes from a wrong configuration.
-fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<(), String> {
+fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<(), Error> {
     let others = || listing.members.iter().filter(|m| Some(m.id) != old);
     if old.is_some() {
         return Ok(());
     }
     if let Some(namesake) = others().find(|member| member.name == config.name) {
-        return Err(format!(
-            "member {0:x} has the name {1}, but other peer URLs ({2}). If it is the lost one, run \
-             `etcdctl member remove {0:x}` first; if not, correct --name",
-            namesake.id,
-            config.name,
-            namesake.peer_ur_ls.join(",")
-        ));
+        return Err(Error::NameTaken {
+            id: namesake.id,
+            name: config.name.clone(),
+            urls: namesake.peer_ur_ls.join(","),
+        });
     }
     // Such as the default. The learner would catch up all the same, on its own connections.
     if config.urls.advertise_peer.iter().all(Url::is_loopback)
         && !others().flat_map(urls_of).any(|url| url.is_loopback())
     {
-        return Err(
-            "--initial-advertise-peer-urls has only addresses that other machines \
-                    cannot reach; pass the member's options to this command"
-                .to_owned(),
-        );
+        return Err(Error::LoopbackUrls);
     }
     Ok(())
 }
@@ -215,7 +183,7 @@ mod tests {
             exempt: &[],
         };
         let step = choose(&config, &found, answers, &listing, capacity, sets_aside);
-        step.map_or_else(|why| why, |step| format!("{step:?}"))
+        step.map_or_else(|why| why.to_string(), |step| format!("{step:?}"))
     }
 
     #[test]
@@ -241,7 +209,7 @@ mod tests {
             ("vvv", None, "aside answers", "is alive"),
             ("vvl", own, "aside answers", "is alive"),
             ("vvv", own, "aside locked", "another process"),
-            ("vvvl", None, "", "promote or remove 4"),
+            ("vvvl", None, "", "member remove 4"),
             ("vvv", None, "default", "has the name m3"),
             ("vv-", None, "default", "other machines"),
         ] {

@@ -4,10 +4,10 @@ use cli::say;
 use cluster::identity::{Process, Relation, relate};
 use cluster::{RemoteCluster, Survey};
 use config::Config;
-use lifecycle::data_dir::Found;
+use lifecycle::data_dir::{self, Found};
 use lifecycle::registration::Registration;
-use member::neighbors::stored_ancestry;
 
+use super::error::Error;
 use super::steps::Peers;
 
 pub(crate) fn discard_flag() -> clap::Arg {
@@ -30,13 +30,9 @@ impl Surroundings {
         peers: &Peers,
     ) -> Result<Surroundings, String> {
         let mut members = found.content(config).members().to_vec();
-        let stored = found.identity.map(|stored| Process {
-            cluster_id: stored.cluster_id,
-            member_id: stored.member_id,
-            incarnation: 0,
-            member_ids: members.iter().map(|member| member.id).collect(),
-            ancestry: stored_ancestry(&lifecycle::member_dir(config)),
-        });
+        let stored = found
+            .identity
+            .map(|stored| data_dir::process(config, stored, &members));
         let own = stored.or_else(|| Registration::read(config)?.member);
         members.push(state::membership::Member {
             peer_urls: own.as_ref().map(|own| own.ancestry.former_urls.clone()),
@@ -80,7 +76,7 @@ impl Surroundings {
     }
 
     /// Says what joining `target` loses, and refuses to undo a recovery unless `discards_recovery`.
-    pub(crate) fn check(&self, target: &Process, discards_recovery: bool) -> Result<(), String> {
+    pub(crate) fn check(&self, target: &Process, discards_recovery: bool) -> Result<(), Error> {
         let Some(own) = &self.own else { return Ok(()) };
         let since = match own.ancestry.fork_from(target.cluster_id) {
             Some(fork) => format!("its recovery at revision {}", fork.revision),
@@ -92,11 +88,7 @@ impl Surroundings {
         );
         match relate(own, target) {
             Relation::Predecessor if !discards_recovery => {
-                return Err(format!(
-                    "this member belongs to the newer cluster: {losses}. To keep those writes, start this \
-                 member, stop the old members, and run this command on them instead. To lose \
-                 the writes, add --discard-recovery"
-                ));
+                return Err(Error::UndoesRecovery { losses });
             }
             Relation::Predecessor | Relation::Source | Relation::Rival => {
                 say!("Warning: {losses}.")

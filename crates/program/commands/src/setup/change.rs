@@ -75,7 +75,9 @@ pub(crate) fn set_aside(
              if they are lost, run `quorate recover{flag}`"
         ));
     };
-    surroundings.check(&target.process(), given.is_on("discard-recovery"))?;
+    surroundings
+        .check(&target.process(), given.is_on("discard-recovery"))
+        .map_err(|why| why.to_string())?;
     stop_service(installation)?;
     installation.as_user(|| {
         let lock = data_dir::lock(config)?;

@@ -11,6 +11,9 @@ use state::membership::Witness;
 use witness::{Error, SILENCE_MAX, Store};
 
 const POLL: Duration = Duration::from_secs(1);
+/// Time in which a holder with a responsive store updates its record.
+const REFRESH_TIME: Duration =
+    Duration::from_micros(REFRESH_US).saturating_add(POLL.saturating_mul(2));
 
 /// Evidence in the record against replacing the cluster.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,21 +59,39 @@ impl WitnessCheck {
             return Ok(check);
         };
         check.compare(config, record)?;
-        let is_held = !record.is_retired && record.in_sync.len() == 1;
-        let deadline = Instant::now() + Self::watch_time(config);
-        while is_held && Instant::now() < deadline {
-            tokio::time::sleep(POLL).await;
-            if let Ok((_, now)) = read(config, witness).await {
-                check.compare(config, &now.record)?;
-            }
+        if !record.is_retired && record.in_sync.len() == 1 {
+            check.watch(config, Self::watch_time(config)).await?;
         }
         Ok(check)
     }
 
+    /// Whether another process serves alone as the member `me`.
+    pub(crate) async fn finds_original(config: &Config, witness: &Witness, me: u64) -> bool {
+        let check = Self::without_watching(config, witness, me).await;
+        let is_held = |record: &Record| !record.is_retired && record.in_sync == [me];
+        if !check.record.as_ref().is_ok_and(is_held) {
+            return false;
+        }
+        tracing::info!(
+            "checking for {REFRESH_TIME:?} that no copy of this member uses the witness"
+        );
+        check.watch(config, REFRESH_TIME).await == Err(Objection::OriginalActive)
+    }
+
+    async fn watch(&self, config: &Config, time: Duration) -> Result<(), Objection> {
+        let deadline = Instant::now() + time;
+        while Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+            if let Ok((_, now)) = read(config, &self.witness).await {
+                self.compare(config, &now.record)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The time for which [`WitnessCheck::take`] watches a held record.
     pub fn watch_time(config: &Config) -> Duration {
-        let shortest = Duration::from_micros(REFRESH_US) + 2 * POLL;
-        shortest.max(SILENCE_MAX * config.waits.percent / 100)
+        REFRESH_TIME.max(SILENCE_MAX * config.waits.percent / 100)
     }
 
     /// Compares the current record with the first one.

@@ -10,6 +10,7 @@ use cluster::startup::{
 };
 use config::{Config, InitialCheck};
 use member::Member;
+use member::cluster::addresses::dialable;
 use member::cluster::corruption;
 use member::notices::Topic;
 use member::peer::client::survey::Query;
@@ -147,6 +148,7 @@ impl Guard {
 
     async fn ask_history(&self, member: &Member) -> Result<History, Vec<String>> {
         let (client, me) = (&member.peer_client, member.identity());
+        let notices = member.notices();
         // The witness votes only for a member that has every committed entry.
         let elected = async || {
             while !member.raft.leads_alone() {
@@ -155,7 +157,7 @@ impl Guard {
         };
         let ask = async || {
             tokio::select! {
-                history = peer_probe::history(client, me, &self.members, self.committed) => history,
+                history = peer_probe::history(client, notices, me, &self.members, self.committed) => history,
                 () = elected() => Ok(History::Shared),
             }
         };
@@ -221,8 +223,9 @@ impl Guard {
         let finding = match why {
             Refusal::FormerCluster => {
                 let others = self.former.iter();
-                let endpoints: Vec<_> =
-                    others.flat_map(|other| other.client_urls.clone()).collect();
+                let endpoints: Vec<_> = others
+                    .flat_map(|other| dialable(&other.client_urls, other.peer_urls()))
+                    .collect();
                 format!(
                     "this member ({}) has started alone, but it belongs to a cluster of {} \
                      members: its data directory was emptied, replaced or rolled back. Run \

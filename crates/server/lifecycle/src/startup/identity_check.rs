@@ -5,14 +5,14 @@ use std::time::Duration;
 use cluster::conflict;
 use cluster::identity::{Process, Relation};
 use member::cluster::addresses;
-use member::neighbors::stored_ancestry;
 use member::peer::client::survey::{Query, urls_of};
 use replica::boot::Booted;
 use state::membership::Member;
 use storage::wal::Identity;
 
-use super::{Starter, peer_probe};
-use crate::{StartError, conflicts, settings};
+use super::{Starter, marker_files, peer_probe};
+use crate::recover::{Objection, WitnessCheck};
+use crate::{StartError, conflicts, data_dir, settings};
 
 /// The longest delay of an ordinary start. The running member repeats the survey.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,12 +37,9 @@ impl Starter<'_> {
         };
         let survey = self.while_starting(me, self.peer_client.survey(urls_of(members), query))?;
         let process = Process {
-            cluster_id: me.cluster_id,
-            member_id: me.member_id,
             // This process responds only that it is starting, so any running member is another one.
             incarnation: settings::draw().max(1),
-            member_ids: members.iter().map(|member| member.id).collect(),
-            ancestry: stored_ancestry(&self.layout().member_dir()),
+            ..data_dir::process(config, me, members)
         };
         let mut found = conflict::neighbors(&process, members, &survey);
         // A copy without peers shares at most the backups with its original.
@@ -63,6 +60,31 @@ impl Starter<'_> {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Keeps a copy that cannot reach its original from taking the witness.
+    pub(super) fn protect_witness(
+        &self,
+        booted: &mut Booted,
+        me: Identity,
+    ) -> Result<(), StartError> {
+        let Some(witness) = &booted.witness else {
+            return Ok(());
+        };
+        if !self.is_listed_here(booted, me)? {
+            tracing::warn!(
+                "this member is not at its listed peer URL and may be a copy, so it uses the witness \
+                 only after it has reached the other member, or with --witness-cold-start"
+            );
+            booted.replica.suspect_copy();
+        } else if !marker_files::is_restart(self.config) {
+            // A clone in an isolated network has the listed address too.
+            let check = WitnessCheck::finds_original(self.config, witness, me.member_id);
+            if self.while_starting(me, check)? {
+                return Err(StartError::Data(Objection::OriginalActive.to_string()));
+            }
+        }
+        Ok(())
     }
 
     /// Whether this process runs where the cluster lists the member `own`. If not, it may be a copy.

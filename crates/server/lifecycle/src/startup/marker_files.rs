@@ -1,4 +1,4 @@
-//! Reads and writes the startup marker files: the fence, and the last use of `--force-new-cluster`.
+//! Reads and writes the startup marker files: the fence, and the circumstances of the last start.
 //!
 //! `docs/formats/notes.md` has their formats.
 
@@ -10,7 +10,7 @@ use config::Config;
 use state::membership::{id_from_hex, id_to_hex};
 use storage::datadir::Layout;
 use storage::datadir::marker_files::MarkerFile;
-use storage::disk::OsDisk;
+use storage::disk::{Disk as _, Open, OsDisk};
 use transport::url::show_list;
 
 const VERSION: &str = "1";
@@ -82,8 +82,8 @@ impl Fence {
     }
 }
 
-/// The marker file's lines: version, peer URLs, boot ID, and the inode, which differs in a copy.
-fn forced_now(config: &Config) -> [String; 4] {
+/// The lines that describe a start: version, peer URLs, boot ID, and the inode, which differs in a copy.
+fn this_start(config: &Config) -> [String; 4] {
     let boot = machine::host::boot_id().unwrap_or_default();
     let inode = crate::member_dir(config)
         .metadata()
@@ -106,7 +106,7 @@ pub(super) fn force(config: &Config) -> Force {
     let last = last.ok().flatten().unwrap_or_default();
     let mut lines = last.lines();
     let [is_known, has_same_urls, is_same_boot, is_in_place] =
-        forced_now(config).map(|line| lines.next() == Some(line.as_str()));
+        this_start(config).map(|line| lines.next() == Some(line.as_str()));
     match is_known && (has_same_urls || is_in_place) {
         true => Force::Leftover {
             is_after_reboot: !is_same_boot,
@@ -120,10 +120,29 @@ pub(super) fn force(config: &Config) -> Force {
 pub(super) fn record_force(config: &Config) {
     let dir = crate::member_dir(config);
     let recorded = match config.force_new_cluster {
-        true => MarkerFile::Forced.write(&OsDisk, &dir, &(forced_now(config).join("\n") + "\n")),
+        true => MarkerFile::Forced.write(&OsDisk, &dir, &(this_start(config).join("\n") + "\n")),
         false => MarkerFile::Forced.remove(&OsDisk, &dir),
     };
     if let Err(why) = recorded {
         tracing::warn!(error = %why, "cannot record the use of --force-new-cluster");
     }
+}
+
+/// Whether the member has started from this directory since the machine booted. A copy has not.
+pub(super) fn is_restart(config: &Config) -> bool {
+    let last = MarkerFile::LastStart.read(&OsDisk, &crate::member_dir(config));
+    last.ok()
+        .flatten()
+        .is_some_and(|last| last.lines().eq(this_start(config)))
+}
+
+/// Needs no sync, because the marker counts only until a reboot.
+pub(super) fn record_start(config: &Config) {
+    let path = MarkerFile::LastStart.path(&crate::member_dir(config));
+    let text = this_start(config).join("\n") + "\n";
+    // Without the marker, the next start only takes longer.
+    let _ = OsDisk.open(&path, Open::Create).and_then(|file| {
+        file.write_at(0, text.as_bytes())?;
+        file.set_len(text.len() as u64)
+    });
 }

@@ -151,16 +151,11 @@ impl Starter<'_> {
         };
         let (mut booted, repaired) = self.open_data(&beginning, &mut facts)?;
         self.check_identity(&booted, beginning.identity)?;
-        if booted.witness.is_some() && !self.is_listed_here(&booted, beginning.identity)? {
-            tracing::warn!(
-                "this member is not at its listed peer URL and may be a copy, so it uses the witness \
-                 only after it has reached the other member, or with --witness-cold-start"
-            );
-            booted.replica.suspect_copy();
-        }
+        self.protect_witness(&mut booted, beginning.identity)?;
         Fence::remove(config).map_err(StartError::Data)?;
         if is_first {
             marker_files::record_force(config);
+            marker_files::record_start(config);
         }
         addresses::warn_if_outdated(config, beginning.identity.member_id, &booted.members);
         facts.directory = stored(&booted, beginning.identity, false);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster::startup::{History, Presence};
 use cluster::{PeerStatus, Survey, Voters};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use member::notices::{Notices, Topic};
 use member::peer::client::{Coverage, PeerClient, RequestError};
 use state::membership::Member;
 use storage::wal::Identity;
@@ -75,6 +76,7 @@ pub(super) fn other_urls<'a>(
 /// None has responded. The reason for each.
 pub(super) async fn history(
     client: &PeerClient,
+    notices: &Notices,
     me: Identity,
     members: &[Member],
     committed: (u64, u64),
@@ -100,12 +102,12 @@ pub(super) async fn history(
         match reply {
             Ok(coverage) => coverages.push(coverage),
             // No evidence for a fence: that member may be behind, or in the wrong cluster itself.
-            Err(why) if why.is_unknown_sender() => tracing::warn!(
-                "peer-urls" = urls.join(","),
-                error = %why,
+            Err(why) if why.is_unknown_sender() => notices.report(
+                Topic::UNKNOWN_TO_PEER,
                 "another member does not know this one. If the cluster was restored or replaced \
                  without this member, stop it, run `quorate rejoin --set-aside` with its options, \
-                 and start it again"
+                 and start it again",
+                &format!("{}: {why}", urls.join(",")),
             ),
             // etcd, or an earlier release.
             Err(why @ RequestError::Refused { .. }) if !why.is_starting(me.cluster_id) => {}

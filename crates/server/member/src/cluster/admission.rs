@@ -96,7 +96,7 @@ pub(super) fn next_step(member: &Member, candidate: Candidate) -> Result<Step, a
     let capacity = Capacity {
         members: &view.members().list(),
         has_witness: view.members().witness().is_some(),
-        learners_max: member.settings().learners_max,
+        learners_max: read_replicas::limit(member),
         exempt: &read_replicas::exempt(member),
     };
     admission::next_step(capacity, candidate)

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::Backoff;
 use config::{Checks, InitialCheck};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -29,10 +30,10 @@ use crate::{Member, Verdict, reads};
 
 /// Interval at which the leader looks whether the v2 index can be settled.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval at which a member looks whether a comparison is due, and its first pause after an
-/// inconclusive one. The pause doubles up to [`RETRY_MAX`].
+/// Interval at which a member looks whether a comparison is due.
 const POLL: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Pauses after inconclusive comparisons.
+const RETRY: Backoff = Backoff::new(POLL, Duration::from_secs(60));
 /// Without `--corrupt-check-time`, the leader rests so many times as long as its digest took.
 const REST_FACTOR: u32 = 200;
 /// Longest time for which clients wait for the first comparison, unless members disagree.
@@ -98,7 +99,7 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
     };
     // The time of the next attempt, while this member has no conclusive comparison of its own.
     let mut owed = (checks.initial_corrupt != InitialCheck::Off).then(|| Instant::now() + POLL);
-    let (mut retry, mut last, mut compared) = (POLL, Instant::now(), None);
+    let (mut retry, mut last, mut compared) = (RETRY, Instant::now(), None);
     // The operator vouches for this member's data.
     if checks.initial_corrupt == InitialCheck::Off {
         member.verdicts.forget();
@@ -140,20 +141,18 @@ async fn schedule(member: &Arc<Member>, checks: &Checks) {
             .map(|(_, mark)| *mark);
         match found {
             Some((found, _)) if found.agreement == Agreement::Agrees && !is_keys_only => {
-                (owed, retry) = (found.renumbering.map(|_| last), POLL);
+                (owed, retry) = (found.renumbering.map(|_| last), RETRY);
             }
             // An alarm says the rest.
             Some(_) if member.verdicts.last().is_none() && member.verdict() == Verdict::Differs => {
                 owed = None;
             }
             _ if owed.is_some() || member.verdicts.last().is_some() => {
-                owed = Some(last + retry);
                 // Clients may be waiting for the end of a dispute.
-                retry = (2 * retry).min(if member.verdicts.is_disputed() {
-                    2 * POLL
-                } else {
-                    RETRY_MAX
-                });
+                if member.verdicts.is_disputed() {
+                    retry = RETRY;
+                }
+                owed = Some(last + retry.pause());
             }
             _ => {}
         }

@@ -4,6 +4,7 @@
 //! once that has connected to its process.
 
 use proto::error::{Code, RpcError};
+use state::membership::LEARNERS_MAX_DEFAULT;
 
 use crate::Member;
 use crate::notices::Topic;
@@ -12,10 +13,6 @@ pub(crate) const NOT_PROMOTABLE: RpcError = RpcError {
     code: Code::FailedPrecondition,
     text: "etcdserver: cannot promote a read replica; restart it without --read-replica first",
 };
-
-/// Advice for a learner that takes the place of a joining member.
-pub const LIMIT_ADVICE: &str =
-    "If it is a read replica, start it, or raise --max-learners on every member";
 
 /// Whether the member `id`, which may be this one, is known to be a read replica.
 pub(crate) fn contains(member: &Member, id: u64) -> bool {
@@ -52,6 +49,14 @@ pub(crate) fn exempt(member: &Member) -> Vec<u64> {
         .copied()
         .filter(|id| contains(member, *id))
         .collect()
+}
+
+/// The limit for learners that are not [`exempt`]. `--max-learners` applies from cluster version 3.6.
+pub(crate) fn limit(member: &Member) -> usize {
+    match member.view.load().cluster_version().is_at_least(3, 6) {
+        true => member.settings().learners_max,
+        false => LEARNERS_MAX_DEFAULT,
+    }
 }
 
 /// The limit for a change that adds a learner.

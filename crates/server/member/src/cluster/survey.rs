@@ -20,6 +20,7 @@ pub fn own_status(member: &Member) -> RemoteCluster {
         last: Position { term, index },
         has_leader: raft.leader != 0 && !raft.is_learner,
         exempt_learners: read_replicas::exempt(member).len() as u64,
+        learners_max: Some(read_replicas::limit(member) as u64),
         witness: view
             .members()
             .witness()

@@ -251,7 +251,11 @@ impl ReplicaHandle {
             && member.view.load().v2().expiring() > 0
         {
             let reason = String::from_utf8_lossy(&refusal.cause);
-            tracing::warn!(%reason, "expiry of v2 keys is suspended");
+            member
+                .notices()
+                .report(Topic::V2_EXPIRY, "expiry of v2 keys is suspended", &reason);
+        } else {
+            member.notices().clear(Topic::V2_EXPIRY);
         }
         Some(Input::V2Entries { are_allowed })
     }

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use witness::{Error, Explanation, SILENCE_MAX, Store};
 
 use crate::Member;
-use crate::witness_state::{reserve_note, save_release};
+use crate::witness_state::{check_note, reserve_note, save_release};
 
 /// At most this many distinct errors of the store are logged in each [`ERROR_WINDOW`].
 const ERRORS_MAX: usize = 8;
@@ -155,6 +155,7 @@ async fn serve(mut jobs: mpsc::UnboundedReceiver<Job>) {
         if current.is_none() {
             reserve_note(&job.member.settings().member_dir, witness.id);
         }
+        check_note(&job.member.settings().member_dir, job.member.notices());
         let open = || (witness.id, job.member.witness.open(&witness.url));
         job.outcome = match &mut current.get_or_insert_with(open).1 {
             Ok(store) => {

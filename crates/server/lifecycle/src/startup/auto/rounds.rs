@@ -10,7 +10,6 @@ use cluster::startup::LISTEN;
 use cluster::{Applicant, Backoff, RemoteCluster, Survey};
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::intent::Intent;
-use member::neighbors::stored_ancestry;
 use member::notices::Topic;
 use member::peer::Waiting;
 use member::peer::client::survey::Query;
@@ -204,12 +203,7 @@ impl<'a> Rounds<'a> {
         let Some(stored) = self.stored else {
             return Registration::read(self.starter.config)?.member;
         };
-        Some(Process {
-            cluster_id: stored.cluster_id,
-            member_id: stored.member_id,
-            ancestry: stored_ancestry(&self.starter.layout().member_dir()),
-            ..Process::default()
-        })
+        Some(data_dir::process(self.starter.config, stored, &[]))
     }
 
     /// Classifies the directory. `None`: it is unreadable; opening it repairs or reports that.

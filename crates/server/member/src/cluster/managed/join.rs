@@ -13,7 +13,7 @@ use transport::{dial, dns, go_errors};
 
 use super::{Failure, records};
 use crate::Member;
-use crate::cluster::{admission, read_replicas, survey};
+use crate::cluster::{admission, survey};
 use crate::managed::Managed;
 
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -147,11 +147,7 @@ impl From<admission::Refusal> for Failure {
             admission::Refusal::Rule(Refusal::ThirdVoter) => Failure::Rejected(format!(
                 "{why}. To replace a lost member, add --replace NAME instead"
             )),
-            admission::Refusal::Rule(Refusal::OtherLearner(id)) => Failure::Unavailable(format!(
-                "member {id:x} is still joining. If it has been abandoned, run \
-             `etcdctl member remove {id:x}` on a member. {}",
-                read_replicas::LIMIT_ADVICE
-            )),
+
             _ => Failure::Unavailable(why.to_string()),
         }
     }

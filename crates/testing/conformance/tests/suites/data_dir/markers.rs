@@ -6,6 +6,7 @@
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::process::Command;
 
 use conformance::cluster::{TIMEOUT, admin};
 use conformance::programs::{self, Program};
@@ -14,6 +15,8 @@ use conformance::wait;
 use tempfile::TempDir;
 
 const RELEASES: &[&str] = &["017664bb"];
+/// The first release with an ancestry, an intent and `cluster.json`. Its fixture has only those.
+const WITH_IDENTITY: &str = "3464b834";
 /// The directory in which the scenarios were written.
 const ORIGIN: &str = "/srv/fixture";
 /// The witness's store, as recorded in the membership.
@@ -40,6 +43,17 @@ fn a_witness_record_lets_its_holder_serve_alone_unless_the_holder_released_it() 
         let holder = scenario.member("m1", "m1").start();
         assert_has_data(&holder);
         admin::put(holder.socket(), "alone", Vec::new()).expect("a put");
+
+        // Its peer URL is relative, so the clone has the same address and reaches only the store.
+        let clone = Scenario::unpack(scenario.commit, "witness");
+        fs::remove_dir_all(clone.path("m1")).expect("the old data");
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([scenario.path("m1"), clone.path("m1")])
+            .status();
+        assert!(copied.expect("cp").success());
+        assert_refused(clone.member("m1", "m1"), "so this data is a copy");
+        admin::put(holder.socket(), "still alone", Vec::new()).expect("a put");
         drop(holder);
 
         // The marker was the only reason for the refusal.
@@ -201,6 +215,35 @@ fn an_interrupted_recovery_finishes_when_it_is_repeated() {
             );
         }
     }
+}
+
+#[test]
+fn an_ancestry_names_the_revision_of_the_recovery() {
+    let scenario = Scenario::unpack(WITH_IDENTITY, "ancestry");
+    let recovered = scenario.member("m1", "m1").start();
+    assert_has_data(&recovered);
+    assert_refused(scenario.member("m2", "m2"), "any writes after revision 2");
+}
+
+#[test]
+fn a_member_that_has_left_founds_no_cluster() {
+    let scenario = Scenario::unpack(WITH_IDENTITY, "left");
+    assert_refused(
+        scenario.member("m2", "m2"),
+        "this member has left its cluster",
+    );
+}
+
+#[test]
+fn a_founder_without_data_waits_for_its_recorded_peers() {
+    let scenario = Scenario::unpack(WITH_IDENTITY, "registered");
+    scenario.relocate("m1/etcd.conf");
+    let [client, peer, other] = free_ports();
+    scenario.replace("m1/etcd.conf", ":12379", &format!(":{client}"));
+    scenario.replace("m1/etcd.conf", ":12380", &format!(":{peer}"));
+    scenario.replace("m1/cluster.json", ":22380", &format!(":{other}"));
+    let founder = scenario.launch().bare().flags(["init", "--dir=m1"]).spawn();
+    wait_log(&founder, "no member of its cluster responds");
 }
 
 /// One directory of an unpacked fixture.

@@ -153,6 +153,7 @@ fn run_join(world: &mut World, member: usize, flags: &str) -> Outcome {
 fn run_rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
     let mut words = owned(&command.split(' ').skip(1).collect::<Vec<_>>());
     let begun = Instant::now();
+    let mut removed_replica = None;
     loop {
         let mut line = [words.clone(), world.options(member)].concat();
         // `--dir` provides the credentials.
@@ -177,6 +178,13 @@ fn run_rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
             }
             // The message of the member can't know the addresses of the others.
             1 if asks_for("--endpoints") => words.push(world.endpoints(&world.sound())),
+            // At cluster version 3.5, a read replica takes the only place for a learner.
+            1 if world.settings.stays_at_3_5
+                && removed_replica.is_none()
+                && said.contains("--max-learners") =>
+            {
+                removed_replica = Some(make_room(world, member, said)?);
+            }
             1 if asks_for("--set-aside") => {
                 world
                     .journal
@@ -198,7 +206,22 @@ fn run_rejoin(world: &mut World, member: usize, command: &str) -> Outcome {
     if !world.cluster[member].is_started() {
         world.start(member);
     }
-    world.await_keys(member).map(drop)
+    world.await_keys(member)?;
+    removed_replica.map_or(Ok(()), |replica| run_rejoin(world, replica, REPLACE))
+}
+
+/// Runs the command in a refusal, which must remove the read replica. Returns that replica.
+fn make_room(world: &mut World, member: usize, refusal: &str) -> Outcome<usize> {
+    let replica = *world.settings.replicas().first().ok_or(refusal)?;
+    let command = command_in(refusal, "etcdctl member remove").ok_or(refusal)?;
+    require(
+        command.ends_with(&format!(" {:x}", world.id(replica)?)),
+        refusal,
+    )?;
+    let words: Vec<_> = command.split(' ').skip(1).collect();
+    world.etcdctl(world.other_than(member), &words, Some("member not found"))?;
+    world.stop(replica)?;
+    Ok(replica)
 }
 
 /// A member at new addresses either announces them itself, or logs the command that does.
