@@ -61,6 +61,8 @@ pub struct Params {
     pub segments: SegmentsOptions,
     /// A new random number at each start. Request ids begin there ([`crate::ids`]).
     pub drawn: u64,
+    /// Called with the segment, the offset and the last remaining index if the WAL's tail is discarded.
+    pub on_torn_tail: fn(&str, u64, u64),
 }
 
 impl Params {
@@ -78,6 +80,7 @@ impl Params {
             wal: wal::Options::default(),
             segments: SegmentsOptions::default(),
             drawn,
+            on_torn_tail: |_, _, _| {},
         }
     }
 }
@@ -121,6 +124,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         })?;
     }
     let (mut wal, mut log) = data_dir.open_wal(params.wal.clone(), Some(params.identity))?;
+    if let wal::Tail::Torn { segment, byte } = &log.tail {
+        (params.on_torn_tail)(segment, *byte, log.last_index);
+    }
     let store_dir = params.layout.store_dir();
     let (catalog, recovered) = Catalog::open(disk.clone(), &store_dir)?;
     let replaces_log = recovered.as_ref().is_some_and(Recovered::replaces_log);

@@ -64,10 +64,8 @@ pub struct Config {
     pub log_limits: LogLimits,
     /// A checkpoint is due after this time, if anything changed, ...
     pub checkpoint_every_us: u64,
-    /// ... or after this many bytes of applied entries.
+    /// ... or after this many bytes of applied entries. A quarter suffices after a tenth of that time.
     pub checkpoint_bytes: u64,
-    /// Whether a quarter of these bytes suffices after a tenth of that time.
-    pub early_checkpoints: bool,
     /// Limit on the entries that wait for the WAL, a quorum, the apply worker or the end of a
     /// checkpoint. At the limit, proposals wait, and entries of a leader are dropped.
     pub backlog_bytes_max: u64,
@@ -95,7 +93,6 @@ impl Config {
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
             checkpoint_bytes: 4 << 20,
-            early_checkpoints: true,
             backlog_bytes_max: 64 << 20,
             held_bytes_max: HELD_BYTES_MAX,
             duties: duties::Config::new(member),

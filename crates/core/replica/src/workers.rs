@@ -7,6 +7,7 @@
 mod apply;
 mod log;
 mod store;
+mod wal_hold;
 
 pub(crate) use apply::entry_bytes;
 pub use apply::{
@@ -15,3 +16,4 @@ pub use apply::{
 };
 pub use log::{LogDone, LogJob, LogWorker};
 pub use store::{StoreDone, StoreError, StoreJob, StoreWorker};
+pub use wal_hold::WalHold;

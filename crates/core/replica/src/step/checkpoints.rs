@@ -26,7 +26,7 @@ impl CheckpointClock {
     /// A heavy load reaches the full size first, and so needs no additional syncs.
     fn is_due(&self, now_us: u64, config: &Config) -> bool {
         let elapsed_us = now_us.saturating_sub(self.started_us);
-        let is_early = config.early_checkpoints && elapsed_us >= config.checkpoint_every_us / 10;
+        let is_early = elapsed_us >= config.checkpoint_every_us / 10;
         let bytes_max = config.checkpoint_bytes / if is_early { 4 } else { 1 };
         self.is_urgent || elapsed_us >= config.checkpoint_every_us || self.bytes >= bytes_max
     }
@@ -86,17 +86,8 @@ mod tests {
 
     #[test]
     fn the_size_of_a_checkpoint_follows_the_write_rate() {
-        for (early_checkpoints, kib_per_s, due_ms) in [
-            (true, 10, 5_000),
-            (true, 512, 2_000),
-            (true, 4_096, 500),
-            (false, 4_096, 1_000),
-            (true, 40_960, 100),
-        ] {
-            let config = Config {
-                early_checkpoints,
-                ..Config::new(MemberId(1))
-            };
+        for (kib_per_s, due_ms) in [(10, 5_000), (512, 2_000), (4_096, 500), (40_960, 100)] {
+            let config = Config::new(MemberId(1));
             let is_due = |ms: &u64| {
                 let clock = CheckpointClock {
                     bytes: kib_per_s * 1024 * ms / 1000,

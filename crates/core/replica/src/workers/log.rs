@@ -1,8 +1,12 @@
 //! The log worker: makes all waiting jobs durable with one write and one sync.
 
+use std::sync::Arc;
+
 use proto::raftpb;
 use storage::fault::{Fault, FaultKind};
 use storage::wal::{Batch, Marker, Spare, SpareJob, Wal};
+
+use super::wal_hold::{DelayedRelease, WalHold};
 
 /// Entries and hard state to make durable, and the messages that wait for that.
 #[derive(Debug, Default)]
@@ -42,6 +46,8 @@ pub struct LogWorker {
     /// Index up to which segments may go. Its marker is appended, but the disk was full before they
     /// were released.
     cut: Option<u64>,
+    /// `None` without backups.
+    delayed: Option<DelayedRelease>,
     /// Results so far of jobs that were given together with the held ones.
     done: LogDone,
 }
@@ -53,8 +59,18 @@ impl LogWorker {
             held: Vec::new(),
             release: None,
             cut: None,
+            delayed: None,
             done: LogDone::default(),
         }
+    }
+
+    /// Keeps old segments as `hold` requests. `checkpoint` is the applied index at startup.
+    pub fn set_hold(&mut self, hold: Arc<WalHold>, checkpoint: u64) {
+        self.delayed = Some(DelayedRelease {
+            hold,
+            cut: 0,
+            first_checkpoint: checkpoint,
+        });
     }
 
     /// Makes the jobs durable, in order. `None` while the disk is full: the worker keeps the jobs
@@ -99,7 +115,7 @@ impl LogWorker {
     /// Restarts the log, as the first job requests. False if the disk is full.
     fn restart(&mut self) -> Result<bool, Fault> {
         let mut taken = self.append_restart();
-        if self.is_full(&taken) && self.give_back()? > 0 {
+        if self.is_full(&taken) && self.give_back(true)? > 0 {
             taken = self.append_restart();
         }
         let written = taken.and_then(|()| self.sync());
@@ -134,7 +150,7 @@ impl LogWorker {
             for job in &mut self.held[..count] {
                 self.release = job.release.take().or(self.release.take());
             }
-            if self.give_back()? > 0 {
+            if self.give_back(true)? > 0 {
                 written = self.write(count);
             }
         }
@@ -164,14 +180,20 @@ impl LogWorker {
             self.done.messages.extend(job.messages);
             self.release = job.release.or(self.release.take());
         }
-        self.give_back()?;
+        self.give_back(false)?;
         Ok(())
     }
 
     /// Cuts the log to the newest checkpoint, if possible, and returns the number of segments
     /// dropped. If the marker finds no room, the next jobs try again, because no call waits for it.
-    fn give_back(&mut self) -> Result<usize, Fault> {
-        let released = self.cut_to_checkpoint();
+    fn give_back(&mut self, is_disk_full: bool) -> Result<usize, Fault> {
+        let mut released = self.cut_to_checkpoint();
+        let lacks_room = self.is_full(&released);
+        if let Some(delayed) = &self.delayed
+            && (released.is_ok() || lacks_room)
+        {
+            released = delayed.run(&mut self.wal, is_disk_full || lacks_room);
+        }
         if self.is_full(&released) {
             return Ok(0);
         }
@@ -197,7 +219,13 @@ impl LogWorker {
             return Ok(0);
         };
         self.sync()?;
-        let released = self.wal.release(index)?;
+        let released = match &mut self.delayed {
+            Some(delayed) => {
+                delayed.cut = delayed.cut.max(index);
+                0
+            }
+            None => self.wal.release(index)?,
+        };
         self.cut = None;
         Ok(released)
     }
@@ -289,7 +317,6 @@ impl Run {
 mod tests {
     use super::*;
     use std::path::Path;
-    use std::sync::Arc;
     use storage::disk::MemDisk;
     use storage::disk::memory::DiskFull;
     use storage::wal::{Identity, Options};
@@ -394,6 +421,50 @@ mod tests {
         assert_eq!(done.expect("room again").number, held);
         assert!(!log.is_held());
         assert_eq!(last_index(&disk), held);
+    }
+
+    fn terms(disk: &MemDisk, first: u64, last: (u64, u64)) -> Option<Vec<u64>> {
+        let entries = storage::wal::read_range(disk, Path::new(DIR), first, last, 1 << 20);
+        Some(entries.ok()?.iter().map(raftpb::Entry::term).collect())
+    }
+
+    #[test]
+    fn a_hold_keeps_entries_within_its_budget_until_the_disk_is_full() {
+        let (disk, hold) = (MemDisk::new(), Arc::new(WalHold::default()));
+        let mut log = log(&disk);
+        log.set_hold(hold.clone(), 0);
+        let mut write = |indexes: std::ops::RangeInclusive<u64>| {
+            for index in indexes {
+                let done = log.run([entries(index, index..=index, 1000), checkpoint(index)]);
+                assert!(done.expect("no fault").is_some(), "no room for {index}");
+            }
+        };
+        let has = |first, last| terms(&disk, first, (last, 1)).is_some();
+        hold.set(10, 1 << 20);
+        write(1..=40);
+        assert!(has(10, 40) && !has(5, 40));
+        hold.set(10, 4 * 4096);
+        write(41..=41);
+        assert!(has(30, 41) && !has(20, 41));
+        hold.set(30, 1 << 20);
+        fill(&disk);
+        write(42..=80);
+        assert!(!has(30, 80));
+    }
+
+    #[test]
+    fn a_range_has_no_replaced_entries_and_does_not_span_a_snapshot() {
+        let (disk, hold) = (MemDisk::new(), Arc::new(WalHold::default()));
+        let mut log = log(&disk);
+        hold.set(0, 1 << 20);
+        log.set_hold(hold, 0);
+        for jobs in history() {
+            log.run(jobs).expect("room");
+        }
+        assert_eq!(terms(&disk, 8, (11, 3)), Some(vec![1, 1, 2, 3]));
+        assert_eq!(terms(&disk, 21, (22, 3)), Some(vec![3, 3]));
+        assert_eq!(terms(&disk, 8, (22, 3)), None);
+        assert_eq!(last_index(&disk), 22);
     }
 
     /// Appends, a tail that a new leader replaces, a checkpoint, and a snapshot.

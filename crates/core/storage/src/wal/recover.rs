@@ -25,6 +25,7 @@
 //! corrupted exactly as if it were torn (a whole sector lost; in a recycled segment less is
 //! enough). As soon as the next commit index is written after the record, rule 1 covers it.
 
+pub(super) mod range;
 pub(super) mod salvage;
 
 use std::io;
@@ -501,11 +502,14 @@ impl<'a> Scanner<'a> {
                 "the record at byte {at} says that this one had been synced"
             )),
             Found::TooMuch => corruption("the following bytes may contain records"),
-            Found::Remains => Ok(Tail::Torn {
+            // A header with a corrupt tag still names its predecessor.
+            Found::Nothing if bad.is_none_or(|bad| bad.previous != segment.chain.previous) => {
+                Ok(Tail::Clean)
+            }
+            Found::Remains | Found::Nothing => Ok(Tail::Torn {
                 segment: segment.name.clone(),
                 byte: segment.end,
             }),
-            Found::Nothing => Ok(Tail::Clean),
         }
     }
 

@@ -1,5 +1,7 @@
 //! Writes the log: append, roll to the next segment, release old segments, and manage spares.
 
+mod covered;
+
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
