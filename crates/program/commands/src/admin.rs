@@ -174,11 +174,8 @@ pub(crate) fn argument(call: &Invocation<'_>, what: &str) -> Result<String, Comm
 /// Reads a flag such as `90d` or `1h30m`.
 pub(crate) fn seconds(given: &ArgMatches, flag: &str) -> Result<u64, String> {
     let text = given.text(flag).trim();
-    let days = text
-        .strip_suffix('d')
-        .and_then(|days| days.parse::<u16>().ok());
-    let seconds = days.map(|days| u64::from(days) * ca::DAY);
-    let seconds = seconds.or_else(|| Some(flags::parse_duration(text).ok()?.as_secs()));
+    let nanos = go::read_duration_with_days(text).ok();
+    let seconds = nanos.and_then(|nanos| u64::try_from(nanos / 1_000_000_000).ok());
     seconds.filter(|seconds| *seconds > 0).ok_or(format!(
         "invalid --{flag} {text:?}: expected a duration such as 30m, 12h or 90d"
     ))

@@ -23,6 +23,10 @@ pub struct Backups {
     pub verifies: bool,
     pub keep_daily: u64,
     pub keep_weekly: u64,
+    /// Whether `keep_log`, `keep_daily` and `keep_weekly` were given.
+    pub explicit_retention: [bool; 3],
+    pub wal_bytes_max: u64,
+    pub allows_unencrypted: bool,
 }
 
 impl Backups {
@@ -44,6 +48,10 @@ impl Backups {
             verifies: given.flag("backup-verify"),
             keep_daily: given.uint("backup-keep-daily"),
             keep_weekly: given.uint("backup-keep-weekly"),
+            explicit_retention: ["backup-keep-log", "backup-keep-daily", "backup-keep-weekly"]
+                .map(|name| given.is_given(name)),
+            wal_bytes_max: given.uint("backup-max-wal-bytes"),
+            allows_unencrypted: given.flag("backup-allow-unencrypted"),
         }
     }
 }

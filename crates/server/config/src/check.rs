@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use super::env_file::{EnvFile, PATH, PLACES};
 use super::finding::Report;
 use super::given::{self, Flags, Given};
-use super::{Config, Env, Exit, Level, Outcome, load, read, table, yaml};
+use super::{Config, Env, Exit, Level, LogRecord, Outcome, load, read, table, yaml};
 
 /// The settings of `etcd.service` that bear on a member's options. Without the service it is empty.
 #[derive(Debug, Default)]
@@ -71,6 +71,28 @@ pub fn read_for_tool(
     let config = read_file(path, process, unit, &mut report)?;
     let config = config.ok_or_else(|| verdict(path, &report))?;
     Ok((config, Some(path.to_owned())))
+}
+
+/// The warnings that a service would log when it reads this file, apart from [`Config::not_yet`].
+pub fn warnings_of(path: &str) -> Vec<LogRecord> {
+    let mut report = Report::default();
+    let config = read_file(
+        path,
+        &Env::without_variables(),
+        &Service::default(),
+        &mut report,
+    );
+    let not_yet: Vec<_> = config.iter().flatten().flat_map(Config::not_yet).collect();
+    report
+        .notes
+        .retain(|note| note.level != Level::Info && !not_yet.contains(&note.message));
+    report.notes
+}
+
+/// The variables of an environment file, as systemd reads them. An unreadable file has none.
+pub fn variables_of(path: &str) -> Vec<(String, String)> {
+    let bytes = machine::text_file::read(path).unwrap_or_default();
+    EnvFile::new(path, &bytes).environment()
 }
 
 impl Service {

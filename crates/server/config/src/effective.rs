@@ -125,7 +125,7 @@ pub struct Config {
     pub bitnami: Option<crate::Bitnami>,
     /// The waits that no option changes.
     pub waits: crate::Waits,
-    given: Given,
+    pub(crate) given: Given,
 }
 
 /// Addresses to listen on and to advertise.

@@ -144,7 +144,7 @@ impl Report {
     }
 
     /// Adds a warning that a member starts, but not as meant.
-    pub(super) fn lint(&mut self, note: LogRecord) {
+    pub fn lint(&mut self, note: LogRecord) {
         self.has_lints = true;
         self.notes.push(note);
     }

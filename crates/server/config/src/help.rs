@@ -149,6 +149,19 @@ YAML is parsed as in etcd: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF
 document is read, keys are case-insensitive, and the last duplicate wins. Durations are integer
 nanoseconds or strings such as `10m`.
 
+Every size accepts a unit: `kB`, `MB`, `GB` and `TB`, or `KiB`, `MiB`, `GiB` and `TiB`; the `B` is
+optional. Every duration accepts `ns`, `us`, `ms`, `s`, `m`, `h` and `d`. etcd accepts neither `d` nor
+a unit on a numeric option, so avoid them while you may roll back.
+
+## Shared options
+
+Options marked *Shared* should be equal on all members. They are not replicated: `quorate status`
+reports each difference with the lines to set, and `quorate join` copies them unless `--set` gives
+another value. Members of earlier releases report only their backup URL and whether they encrypt.
+
+Secrets never leave a member. For credentials files and `--auth-token`, `status` compares only
+whether they are set, and `join` names what you must copy.
+
 ## Check a file
 
 ```
@@ -210,8 +223,13 @@ fn document_row(row: &Row) -> String {
     let remark = remark(row.status)
         .map(|remark| format!(" *{remark}*"))
         .unwrap_or_default();
+    let shared = if row.sharing == table::Sharing::PerMember {
+        ""
+    } else {
+        " *Shared.*"
+    };
     format!(
-        "| `{}` | {} | {} | {releases} | {yaml} | {}{remark} |\n",
+        "| `{}` | {} | {} | {releases} | {yaml} | {}{remark}{shared} |\n",
         row.name,
         row.kind.title(),
         code(row.default),

@@ -33,6 +33,20 @@ pub(crate) struct Row {
     pub yaml: &'static str,
     /// Whether values must not be logged.
     pub secret: bool,
+    /// Whether the members should agree on it.
+    pub sharing: Sharing,
+}
+
+/// Whether an option should be equal on all members, and how `status` and `join` treat it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    PerMember,
+    /// The value is compared and copied.
+    Equal,
+    /// The path of a secret file. The path is copied, and only its presence is compared.
+    SecretFile,
+    /// Not copied, and only its presence is compared.
+    Secret,
 }
 
 /// Effect of an option. When it becomes available, only its status must change, to
@@ -171,11 +185,16 @@ impl Row {
             help,
             yaml: name,
             secret: false,
+            sharing: Sharing::PerMember,
         }
     }
 
     const fn yaml(self, yaml: &'static str) -> Self {
         Row { yaml, ..self }
+    }
+
+    const fn shared(self, sharing: Sharing) -> Self {
+        Row { sharing, ..self }
     }
 
     const fn secret(self) -> Self {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use go::{quote, read_duration, read_int, show_duration};
+use go::{quote, read_duration_with_days, read_int, show_duration};
 use logging::{Format, LogConfig, Output, Rotation};
 use state::version::Version;
 use transport::tls::CIPHER_SUITES;
@@ -451,7 +451,7 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>, Vec<Finding>
         Some(hours) => hours
             .checked_mul(3_600_000_000_000)
             .ok_or_else(|| format!("{text} hours is out of range")),
-        None => read_duration(&text),
+        None => read_duration_with_days(&text),
     };
     match nanos {
         Ok(0) => Ok(None),

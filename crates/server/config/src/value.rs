@@ -2,7 +2,7 @@
 //!
 //! Error texts are Go's, because etcd prints them. Start with [`Kind::read`].
 
-use go::{NumberError, read_bool, read_duration, read_int, read_uint, show_duration};
+use go::{NumberError, read_bool, read_duration_with_days, read_int, read_uint, show_duration};
 use transport::url::{self, Url};
 
 /// Kind of an option's value.
@@ -20,7 +20,15 @@ pub(crate) enum Kind {
     Uint32,
     /// A number of bytes with an optional unit, such as `512MiB`.
     Size,
-    /// A Go duration such as `1m30s`.
+    /// The same, or a negative number.
+    SignedSize,
+    /// A number of MiB, or a size with a unit.
+    Megabytes,
+    /// A number of milliseconds, or a duration with a unit.
+    Millis,
+    /// A number of seconds, or a duration with a unit.
+    Seconds,
+    /// A Go duration such as `1m30s`, or one with days such as `7d`.
     Duration,
     /// URLs separated by commas, sorted and without duplicates. An empty text keeps the default.
     Urls,
@@ -78,8 +86,13 @@ impl Kind {
                 .map(Value::Uint)
                 .map_err(|e| e.flag_text().to_owned()),
             Kind::Uint32 => read_uint32(text),
-            Kind::Size => read_size(text).map_or_else(|| Kind::Uint.read(text), Ok),
-            Kind::Duration => read_duration(text)
+            Kind::Size | Kind::Megabytes | Kind::Millis | Kind::Seconds => Kind::Uint
+                .read(text)
+                .or_else(|why| self.read_with_unit(text).ok_or(why)),
+            Kind::SignedSize => Kind::Int
+                .read(text)
+                .or_else(|why| self.read_with_unit(text).ok_or(why)),
+            Kind::Duration => read_duration_with_days(text)
                 .map(Value::Duration)
                 .map_err(|_| "parse error".to_owned()),
             Kind::Urls => url::read_list(text).map(Value::Urls),
@@ -95,6 +108,24 @@ impl Kind {
         }
     }
 
+    /// Converts a size or duration with a unit to the plain number that etcd expects.
+    pub(crate) fn read_with_unit(self, text: &str) -> Option<Value> {
+        let count_of = |unit_nanos: u64| {
+            let nanos = u64::try_from(read_duration_with_days(text).ok()?).ok()?;
+            nanos
+                .is_multiple_of(unit_nanos)
+                .then_some(Value::Uint(nanos / unit_nanos))
+        };
+        match self {
+            Kind::Size => read_size(text).map(Value::Uint),
+            Kind::SignedSize => read_size(text)?.try_into().ok().map(Value::Int),
+            Kind::Megabytes => Some(Value::Uint(read_size(text)?.div_ceil(1 << 20))),
+            Kind::Millis => count_of(1_000_000),
+            Kind::Seconds => count_of(1_000_000_000),
+            _ => None,
+        }
+    }
+
     /// Name of the kind in the documentation.
     #[cfg(test)]
     pub(crate) fn title(self) -> String {
@@ -104,7 +135,10 @@ impl Kind {
             Kind::Int => "int".into(),
             Kind::Uint => "uint".into(),
             Kind::Uint32 => "uint32".into(),
-            Kind::Size => "size".into(),
+            Kind::Size | Kind::SignedSize => "size".into(),
+            Kind::Megabytes => "MiB or size".into(),
+            Kind::Millis => "ms or duration".into(),
+            Kind::Seconds => "seconds or duration".into(),
             Kind::Duration => "duration".into(),
             Kind::Urls | Kind::Origins => "URLs".into(),
             Kind::Strings | Kind::List => "list".into(),
@@ -138,7 +172,7 @@ fn read_uint32(text: &str) -> Result<Value, String> {
 }
 
 /// Parses a number with a unit in any case: `Mi` and `MiB` are binary, `M` and `MB` decimal.
-fn read_size(text: &str) -> Option<Value> {
+fn read_size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let unit = unit.trim().to_ascii_lowercase();
     let factor: u64 = match unit.as_str() {
@@ -154,7 +188,7 @@ fn read_size(text: &str) -> Option<Value> {
         _ => return None,
     };
     let bytes = (number.parse::<f64>().ok()? * factor as f64).ceil();
-    (bytes < u64::MAX as f64).then_some(Value::Uint(bytes as u64))
+    (bytes < u64::MAX as f64).then_some(bytes as u64)
 }
 
 fn read_origins(text: &str) -> Result<Value, String> {
@@ -240,6 +274,25 @@ mod tests {
         }
         for text in ["", "Mi", "-1Gi", "1.5", "1,5Gi", "1Mbit", "16777216Ti"] {
             assert!(Kind::Size.read(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn units_extend_the_numbers_that_etcd_accepts() {
+        for (kind, text, expected) in [
+            (Kind::SignedSize, "8Gi", Some("8589934592")),
+            (Kind::SignedSize, "-1", Some("-1")),
+            (Kind::SignedSize, "0b11", Some("3")),
+            (Kind::SignedSize, "9000000Ti", None),
+            (Kind::Megabytes, "1GiB", Some("1024")),
+            (Kind::Millis, "1.5s", Some("1500")),
+            (Kind::Millis, "-1s", None),
+            (Kind::Seconds, "1d", Some("86400")),
+            (Kind::Seconds, "1ms", None),
+            (Kind::Duration, "1d12h", Some("36h0m0s")),
+        ] {
+            let value = kind.read(text).ok().map(|value| value.to_string());
+            assert_eq!(value.as_deref(), expected, "{text}");
         }
     }
 

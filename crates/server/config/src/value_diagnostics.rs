@@ -22,8 +22,13 @@ pub(super) fn of_refusal(row: &Row, text: &str) -> Option<Cause> {
         Kind::Int | Kind::Uint | Kind::Uint32 => {
             "must be an integer in the option's range, without a unit".to_owned()
         }
-        Kind::Size => "must be a number of bytes, or a size such as 512MiB or 2GB".to_owned(),
-        Kind::Duration => "must be a number with a unit: ns, us, ms, s, m or h".to_owned(),
+        Kind::Megabytes => "must be a number of MiB, or a size such as 2GiB".to_owned(),
+        Kind::Millis => "must be whole milliseconds, such as 500 or 2s".to_owned(),
+        Kind::Seconds => "must be whole seconds, such as 300 or 5m".to_owned(),
+        Kind::Size | Kind::SignedSize => {
+            "must be a number of bytes, or a size such as 512MiB or 2GB".to_owned()
+        }
+        Kind::Duration => "must be a number with a unit: ns, us, ms, s, m, h or d".to_owned(),
         Kind::Text | Kind::Any | Kind::Strings | Kind::List => return None,
     };
     Some(strange_character(text).unwrap_or((0, wanted)))

@@ -18,6 +18,15 @@ const UNITS: [(&str, u64); 8] = [
 
 /// Go's `time.ParseDuration`, in nanoseconds, with its error texts.
 pub fn read_duration(text: &str) -> Result<i64, String> {
+    read_with(text, &[])
+}
+
+/// As [`read_duration`], with the additional unit `d` for 24 hours.
+pub fn read_duration_with_days(text: &str) -> Result<i64, String> {
+    read_with(text, &[("d", 86_400_000_000_000)])
+}
+
+fn read_with(text: &str, more_units: &[(&str, u64)]) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
@@ -36,7 +45,11 @@ pub fn read_duration(text: &str) -> Result<i64, String> {
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {}", quote(text)));
         }
-        let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
+        let Some((_, scale)) = UNITS
+            .iter()
+            .chain(more_units)
+            .find(|(name, _)| *name == unit)
+        else {
             let (unit, text) = (quote(unit), quote(text));
             return Err(format!("time: unknown unit {unit} in duration {text}"));
         };

@@ -19,7 +19,7 @@ mod tests;
 pub mod url;
 
 pub use booleans::{parse_bool, read_bool};
-pub use durations::{read_duration, show_duration, show_elapsed};
+pub use durations::{read_duration, read_duration_with_days, show_duration, show_elapsed};
 pub use lists::read_csv;
 pub use mime::media_type;
 pub use numbers::{NumberError, parse_int, parse_uint, read_int, read_uint};

@@ -1,15 +1,16 @@
 //! Options removed before etcd 3.7. Most are still accepted, so that old configurations work.
 
 use super::Row;
+use super::Sharing::Equal;
 use super::Status::{Gate, Ignored, Renamed, Works};
-use crate::value::Kind::{self, Any, Bool, Choice, Duration, Int, Text, Uint};
+use crate::value::Kind::{self, Any, Bool, Choice, Duration, Int, Megabytes, Text, Uint};
 
 const LONG_AGO: &str = "it has had no effect since etcd 2";
 
 #[rustfmt::skip]
 pub(super) const ACCEPTED: &[Row] = &[
     Row::new("enable-v2", Bool, "true", "2345", Works,
-        "Serve the v2 API under /v2 while v3 authentication is disabled."),
+        "Serve the v2 API under /v2 while v3 authentication is disabled.").shared(Equal),
     Row::new("v2-deprecation", Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
         "write-only", "567", Ignored("the v2 deprecation stage does not affect Quorate's store"),
         "Deprecation stage of the v2 API."),
@@ -54,7 +55,7 @@ pub(super) const LONG_IGNORED: &[Row] = &[
 #[rustfmt::skip]
 pub(super) const EXPERIMENTAL: &[Row] = &[
     renamed("experimental-backend-bbolt-freelist-type", Text, "map", "4", "backend-bbolt-freelist-type"),
-    renamed("experimental-bootstrap-defrag-threshold-megabytes", Uint, "0", "56", "bootstrap-defrag-threshold-megabytes"),
+    renamed("experimental-bootstrap-defrag-threshold-megabytes", Megabytes, "0", "56", "bootstrap-defrag-threshold-megabytes"),
     gate("experimental-compact-hash-check-enabled", "56", "CompactHashCheck"),
     renamed("experimental-compact-hash-check-time", Duration, "1m0s", "56", "compact-hash-check-time"),
     renamed("experimental-compaction-batch-limit", Int, "0", "456", "compaction-batch-limit"),

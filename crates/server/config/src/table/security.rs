@@ -1,17 +1,18 @@
 //! Rows of options for TLS, origins, host names and authentication.
 
 use super::Row;
+use super::Sharing::{Equal, Secret};
 use super::Status::Works;
-use crate::value::Kind::{Bool, Duration, List, Origins, Strings, Text, Uint};
+use crate::value::Kind::{Bool, Duration, List, Origins, Seconds, Strings, Text, Uint};
 
 #[rustfmt::skip]
 pub(super) const SECURITY: &[Row] = &[
     Row::new("managed-dir", Text, "", "", Works,
         "Directory that `quorate init` or `quorate join` has set up. The member renews the certificates in it, and enables authentication at every start."),
     Row::new("managed-cert-lifetime", Duration, "2160h0m0s", "", Works,
-        "Validity of the certificates in --managed-dir, from 10s to 87600h. They are renewed after half of it."),
+        "Validity of the certificates in --managed-dir, from 10s to 87600h. They are renewed after half of it.").shared(Equal),
     Row::new("client-cert-optional", Bool, "false", "", Works,
-        "While authentication is enabled, also accept TLS clients without a certificate. They log in with a password."),
+        "While authentication is enabled, also accept TLS clients without a certificate. They log in with a password.").shared(Equal),
     Row::new("cert-file", Text, "", "234567", Works,
         "TLS certificate file for the client URLs.").yaml("client-transport-security.cert-file"),
     Row::new("key-file", Text, "", "234567", Works,
@@ -59,7 +60,7 @@ pub(super) const SECURITY: &[Row] = &[
     Row::new("cipher-suites", List, "", "234567", Works,
         "Comma-separated TLS 1.2 cipher suites, by IANA name; empty selects secure defaults."),
     Row::new("tls-min-version", Text, "TLS1.2", "567", Works,
-        "Minimum TLS version: TLS1.2 or TLS1.3."),
+        "Minimum TLS version: TLS1.2 or TLS1.3.").shared(Equal),
     Row::new("tls-max-version", Text, "", "567", Works,
         "Maximum TLS version: TLS1.2, TLS1.3, or empty for the latest supported."),
     Row::new("cors", Origins, "*", "234567", Works,
@@ -71,11 +72,11 @@ pub(super) const SECURITY: &[Row] = &[
 #[rustfmt::skip]
 pub(super) const AUTH: &[Row] = &[
     Row::new("auth-token", Text, "simple", "234567", Works,
-        "Auth token type: simple, or jwt,pub-key=..,priv-key=..,sign-method=..,ttl=.."),
+        "Auth token type: simple, or jwt,pub-key=..,priv-key=..,sign-method=..,ttl=..").shared(Secret),
     Row::new("bcrypt-cost", Uint, "10", "4567", Works,
-        "bcrypt cost for password hashes, from 4 to 31."),
-    Row::new("auth-token-ttl", Uint, "300", "4567", Works,
-        "Lifetime of simple tokens, in seconds."),
+        "bcrypt cost for password hashes, from 4 to 31.").shared(Equal),
+    Row::new("auth-token-ttl", Seconds, "300", "4567", Works,
+        "Lifetime of simple tokens, in seconds.").shared(Equal),
     Row::new("root-password", Text, "", "", Works,
         "If authentication is disabled at startup, enable it with this root password before serving clients.").secret(),
     Row::new("root-password-file", Text, "", "", Works,

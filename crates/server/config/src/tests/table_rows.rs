@@ -58,6 +58,8 @@ const OURS: &[&str] = &[
     "backup-keep-log",
     "backup-keep-daily",
     "backup-keep-weekly",
+    "backup-max-wal-bytes",
+    "backup-allow-unencrypted",
     "witness-credentials-file",
     "witness-use-metadata",
     "witness-cold-start",

@@ -74,7 +74,7 @@ const FILES: &[(&str, Option<(&str, i64)>)] = &[
     ("quota-backend-bytes: 9223372036854775808\n", None),
     ("quota-backend-bytes: 1:30\n", None),
     ("quota-backend-bytes: '5'\n", None),
-    ("quota-backend-bytes: 8G\n", None),
+    ("quota-backend-bytes: 8X\n", None),
     ("quota-backend-bytes: .inf\n", None),
     ("quota-backend-bytes: !!int x\n", None),
     ("name: *n\n", None),
@@ -103,6 +103,13 @@ fn what_etcd_reads_is_read_the_same() {
         let expected = expected.map(|(name, quota)| (name.to_owned(), quota));
         assert_eq!(name_and_quota(file.as_bytes()), expected, "{file:?}");
     }
+}
+
+#[test]
+fn unlike_in_etcd_a_size_may_have_a_unit() {
+    let read =
+        name_and_quota(b"quota-backend-bytes: 8Gi\nelection-timeout: 2s\nbackup-keep-log: 7d\n");
+    assert_eq!(read, Some(("default".to_owned(), 8 << 30)));
 }
 
 #[test]

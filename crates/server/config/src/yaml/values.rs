@@ -1,6 +1,6 @@
 //! Converts the values of the configuration file to those of options.
 
-use go::{quote, read_duration};
+use go::{quote, read_duration_with_days};
 
 use super::document::{Content, Node, ScalarType};
 use crate::finding::{Finding, Position, Source};
@@ -21,6 +21,7 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
     };
     let signed = number.and_then(|number| i64::try_from(number).ok());
     let unsigned = number.and_then(|number| u64::try_from(number).ok());
+    let with_unit = || row.kind.read_with_unit(&node.scalar()?.text);
     match row.kind {
         Kind::Bool => boolean(node)
             .map(Value::Bool)
@@ -37,10 +38,20 @@ pub(super) fn convert(row: &'static Row, node: &Node) -> Result<Value, Finding> 
             .map(Value::Uint)
             .or_else(|| row.kind.read(&node.scalar()?.text).ok())
             .ok_or_else(|| wrong("a number of bytes, or a size such as 512MiB")),
+        Kind::SignedSize => signed
+            .map(Value::Int)
+            .or_else(with_unit)
+            .ok_or_else(|| wrong("an integer, or a size such as 8GiB")),
+        Kind::Megabytes | Kind::Millis | Kind::Seconds => unsigned
+            .map(Value::Uint)
+            .or_else(with_unit)
+            .ok_or_else(|| wrong("a non-negative integer")),
         Kind::Duration => match node.scalar() {
-            Some(scalar) if scalar.meaning == ScalarType::Text => read_duration(&scalar.text)
-                .map(Value::Duration)
-                .map_err(|why| refused(row, &scalar.text, format!("{}: {why}", row.yaml))),
+            Some(scalar) if scalar.meaning == ScalarType::Text => {
+                read_duration_with_days(&scalar.text)
+                    .map(Value::Duration)
+                    .map_err(|why| refused(row, &scalar.text, format!("{}: {why}", row.yaml)))
+            }
             _ => signed
                 .map(Value::Duration)
                 .ok_or_else(|| wrong("nanoseconds or a duration such as 10m")),
