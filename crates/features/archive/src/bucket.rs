@@ -13,6 +13,7 @@ use object_store::{GetOptions, ObjectStoreExt as _};
 use tokio::runtime::Runtime;
 
 use crate::client::{Client, hidden, panicked};
+use crate::credentials::Strictness;
 use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
 use crate::wire::Expected;
@@ -53,7 +54,9 @@ pub(crate) struct Bucket {
     prefix: Path,
     access: Access,
     boundary: Boundary,
-    client: Mutex<Arc<Client>>,
+    strictness: Strictness,
+    /// An error pauses all requests until the settings are usable.
+    client: Mutex<Result<Arc<Client>, String>>,
     /// Set once the bucket asks for checksums. Some S3-compatible servers reject the header.
     needs_checksum: AtomicBool,
     first_page_retry: Retry,
@@ -69,14 +72,20 @@ impl Bucket {
         access: &Access,
         boundary: &Boundary,
         is_written: bool,
+        strictness: Strictness,
     ) -> Result<Bucket, String> {
         let owner = boundary.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .on_thread_start(move || owner.adopt_thread())
             .build();
+        let client = match Client::new(cloud, name, access, boundary, false, strictness) {
+            Err(why) if strictness == Strictness::Strict => return Err(why),
+            client => client.map(Arc::new),
+        };
         Ok(Bucket {
-            client: Mutex::new(Arc::new(Client::new(cloud, name, access, boundary, false)?)),
+            strictness,
+            client: Mutex::new(client),
             needs_checksum: AtomicBool::new(false),
             first_page_retry: if is_written {
                 Retry::Brief
@@ -98,6 +107,11 @@ impl Bucket {
         retry: Retry,
         request: impl AsyncFn(&Client) -> Result<T, Failure>,
     ) -> Result<T, StoreError> {
+        let is_paused = lock(&self.client).is_err();
+        if is_paused {
+            self.reload()
+                .map_err(|why| StoreError::other(format!("backups are paused: {why}")))?;
+        }
         let (start, mut retries, mut has_reloaded) = (Instant::now(), 0, false);
         loop {
             let failure = match self.attempt(&request) {
@@ -136,7 +150,7 @@ impl Bucket {
         &self,
         request: &impl AsyncFn(&Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let client = lock(&self.client).clone();
+        let client = lock(&self.client).clone().map_err(Failure::other)?;
         let runtime = self.runtime.as_ref().expect("until the drop");
         match self.boundary.run(|| runtime.block_on(request(&client))) {
             Ok(outcome) => outcome.map_err(|failure| Failure {
@@ -155,8 +169,9 @@ impl Bucket {
             &self.access,
             &self.boundary,
             needs_checksum,
+            self.strictness,
         )?;
-        *lock(&self.client) = Arc::new(client);
+        *lock(&self.client) = Ok(Arc::new(client));
         Ok(())
     }
 
@@ -183,6 +198,10 @@ impl Drop for Bucket {
 }
 
 impl Backend for Bucket {
+    fn check_settings(&self) -> Result<Option<&'static str>, String> {
+        lock(&self.client).clone().map(|client| client.warning)
+    }
+
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError> {
         let folder = Some(format!("{}/", self.prefix)).filter(|folder| folder != "/");
         let (folder, mut options) = (folder.as_deref(), PaginatedListOptions::default());

@@ -7,7 +7,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
 use object_store::list::PaginatedListStore;
 use object_store::{ObjectStore, RetryConfig};
 
-use crate::credentials::{Settings, names};
+use crate::credentials::{Settings, Strictness, names};
 use crate::location::Cloud;
 use crate::wire::Wire;
 use crate::{Access, s3, validate};
@@ -20,6 +20,7 @@ impl<T: ObjectStore + PaginatedListStore> Objects for T {}
 pub(crate) struct Client {
     pub(crate) store: Box<dyn Objects>,
     pub(crate) secrets: Vec<String>,
+    pub(crate) warning: Option<&'static str>,
 }
 
 /// Gives a builder the settings that it knows.
@@ -96,8 +97,9 @@ impl Client {
         access: &Access,
         boundary: &Boundary,
         needs_checksum: bool,
+        strictness: Strictness,
     ) -> Result<Client, String> {
-        let mut settings = Settings::read(cloud, access)?;
+        let mut settings = Settings::read(cloud, access, strictness)?;
         validate::settings(&settings)?;
         names::check_support(&settings, access)?;
         if cloud == Cloud::S3 {
@@ -138,7 +140,11 @@ impl Client {
             format!("{why}; check {usual}")
         };
         let store = store.map_err(explain)?;
-        Ok(Client { store, secrets })
+        Ok(Client {
+            store,
+            secrets,
+            warning: s3::warning(settings),
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use object_store::{GetOptions, PutMode, PutOptions, UpdateVersion};
 use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, hidden};
+use crate::credentials::Strictness;
 use crate::failure::{Cause, Failure};
 use crate::location::Cloud;
 use crate::pause::Pause;
@@ -65,7 +66,7 @@ impl ConditionalObject {
             return Err("a directory does not support conditional writes".into());
         };
         Ok(ConditionalObject {
-            client: Client::new(*cloud, name, access, boundary, false)?,
+            client: Client::new(*cloud, name, access, boundary, false, Strictness::Strict)?,
             cloud: *cloud,
             path: Path::parse(prefix).map_err(|why| why.to_string())?,
         })

@@ -27,9 +27,18 @@ impl std::fmt::Debug for Access {
     }
 }
 
+/// The reaction to a setting that cannot be obeyed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Strictness {
+    #[default]
+    Strict,
+    /// Ignores it, unless it may concern the destination or encryption.
+    Lenient,
+}
+
 /// Values by names in lower case, with the cloud's prefix. It has no `Debug`, so that it can't be logged.
 #[derive(Default)]
-pub(crate) struct Settings(pub(crate) BTreeMap<String, String>);
+pub(crate) struct Settings(pub(crate) BTreeMap<String, String>, Strictness);
 
 impl Cloud {
     pub(crate) fn prefix(self) -> &'static str {
@@ -62,8 +71,12 @@ const ALIASES: [(&str, &str); 4] = [
 const PROXY_NAMES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"];
 
 impl Settings {
-    pub(crate) fn read(cloud: Cloud, access: &Access) -> Result<Settings, String> {
-        let mut settings = Settings::default();
+    pub(crate) fn read(
+        cloud: Cloud,
+        access: &Access,
+        strictness: Strictness,
+    ) -> Result<Settings, String> {
+        let mut settings = Settings(BTreeMap::new(), strictness);
         for (name, value) in &access.variables {
             if name.to_ascii_lowercase().starts_with(cloud.prefix()) {
                 settings.set(name, value);
@@ -88,6 +101,9 @@ impl Settings {
             return Err("AWS_PROFILE needs a credentials file or AWS_SHARED_CREDENTIALS_FILE; ~/.aws is not read".to_owned());
         }
         settings.add_config_file()?;
+        if strictness == Strictness::Lenient {
+            names::drop_harmless(&mut settings);
+        }
         // The library also prefers a service account.
         if settings
             .0
@@ -122,7 +138,7 @@ impl Settings {
         let Some(path) = path.filter(|path| path.try_exists().unwrap_or(true)) else {
             return Ok(());
         };
-        let defaults = file::parse(Cloud::S3, &read_text(path)?, self.profile());
+        let defaults = file::parse(Cloud::S3, &read_text(path)?, self.profile(), self.1);
         let defaults = defaults.map_err(|why| format!("{}: {why}", path.display()))?;
         let explicit = std::mem::replace(self, defaults);
         if explicit.has("aws_default_region") {
@@ -185,7 +201,7 @@ impl Settings {
             return Ok(());
         }
         let profile = self.profile();
-        let found = file::parse(cloud, text, profile)?;
+        let found = file::parse(cloud, text, profile, self.1)?;
         if found.0.is_empty() {
             let wanted = cloud.usual_variables();
             return Err(match cloud {

@@ -24,6 +24,8 @@ const UNFINISHED: &str = ".tmp";
 const ABANDONED: Duration = Duration::from_secs(3_600);
 /// Timelines are one level down. Listing one more level reveals a nested repository.
 const DEPTH_MAX: usize = 2;
+/// On a shared disk, a WAL sync waits for at most this much of an object.
+const SYNC_BYTES: usize = 1 << 20;
 
 /// A backend that stores each object as a file below `root`.
 pub(crate) struct Directory {
@@ -200,7 +202,10 @@ impl Directory {
             Err(why) if why.kind() == ErrorKind::AlreadyExists => options.open(&unfinished)?,
             created => created.inspect(|file| share(file, dir, 0o660))?,
         };
-        let written = file.write_all(bytes).and_then(|()| file.sync_data());
+        let written = bytes.chunks(SYNC_BYTES).try_for_each(|slice| {
+            file.write_all(slice)?;
+            file.sync_data()
+        });
         if let Err(why) = written.and_then(|()| fs::rename(&unfinished, &path)) {
             let _ = fs::remove_file(&unfinished);
             return Err(why);

@@ -110,7 +110,9 @@ impl Failure {
             (_, "NoSuchBucket" | "ContainerNotFound") => None,
             (_, "ExpiredToken") => Some(Cause::TokenExpired),
             (409, "ConditionalRequestConflict") if is_object => Some(Cause::Collided),
-            (412, _) | (409, "BlobAlreadyExists") if is_object => Some(Cause::ConditionFailed),
+            (304 | 412, _) | (409, "BlobAlreadyExists") if is_object => {
+                Some(Cause::ConditionFailed)
+            }
             (409 | 423 | 429 | 503, _) if is_object => Some(Cause::Busy),
             (404, _) if is_object => Some(Cause::NoSuchObject),
             (400, _)

@@ -75,6 +75,13 @@ impl Recipient {
     }
 }
 
+impl std::fmt::Display for Recipient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let prefix = bech32::Hrp::parse_unchecked(PUBLIC);
+        bech32::encode_to_fmt::<bech32::Bech32, _>(f, prefix, &self.0).map_err(|_| std::fmt::Error)
+    }
+}
+
 impl Identity {
     /// A new key.
     #[must_use]

@@ -39,6 +39,11 @@ pub use store::{Archive, Listing};
 /// Storage for a backup repository: a directory or a bucket. Object names are relative to its URL,
 /// and error texts address the operator.
 trait Backend: Send + Sync {
+    /// See [`Archive::check_settings`].
+    fn check_settings(&self) -> Result<Option<&'static str>, String> {
+        Ok(None)
+    }
+
     fn list(&self, visit: Visit<'_>) -> Result<(), StoreError>;
 
     /// See [`backup::Store::check_access`].

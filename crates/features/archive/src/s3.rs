@@ -21,6 +21,16 @@ pub(crate) fn resolve(settings: &mut Settings, bucket: &str) -> Result<(), Strin
     encryption(settings)
 }
 
+/// For resolved settings. Obeying this one would change the host that existing backups go to.
+pub(crate) fn warning(settings: &Settings) -> Option<&'static str> {
+    let is_ignored = settings.flag("aws_s3_force_path_style") == Some(false)
+        && settings.flag(VIRTUAL_HOSTED) == Some(false);
+    is_ignored.then_some(
+        "AWS_S3_FORCE_PATH_STYLE=false has no effect; remove it, or set \
+         AWS_S3_ADDRESSING_STYLE=virtual for virtual-hosted requests",
+    )
+}
+
 fn amazon_endpoint(settings: &Settings, service: &str) -> String {
     let region = settings
         .first(&["aws_region", "aws_default_region"])

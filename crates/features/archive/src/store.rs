@@ -12,6 +12,7 @@ use bytes::Bytes;
 use contain::Boundary;
 
 use crate::bucket::Bucket;
+use crate::credentials::Strictness;
 use crate::directory::Directory;
 use crate::{Access, Backend, Identity, Location, Recipient, age, lock};
 
@@ -58,7 +59,40 @@ impl Archive {
         access: &Access,
         recipients: Vec<Recipient>,
     ) -> Result<Archive, String> {
-        Archive::open(vec![location], access, Some(recipients), Vec::new())
+        Archive::open(
+            vec![location],
+            access,
+            Some(recipients),
+            Vec::new(),
+            Strictness::Strict,
+        )
+    }
+
+    /// For a member that must start although [`Archive::writer`] has failed. It ignores harmless
+    /// settings. With any other mistake, each request fails without being sent.
+    ///
+    /// # Errors
+    /// The URL is invalid, or the system lacks resources.
+    pub fn lenient_writer(
+        location: Location,
+        access: &Access,
+        recipients: Vec<Recipient>,
+    ) -> Result<Archive, String> {
+        Archive::open(
+            vec![location],
+            access,
+            Some(recipients),
+            Vec::new(),
+            Strictness::Lenient,
+        )
+    }
+
+    /// Returns a warning about an accepted setting, if there is one.
+    ///
+    /// # Errors
+    /// The reason that an [`Archive::lenient_writer`] sends no requests.
+    pub fn check_settings(&self) -> Result<Option<&'static str>, String> {
+        self.0.backends[0].1.check_settings()
     }
 
     /// For a tool. An object is read from the first of the copies that has it whole. Makes no request.
@@ -70,7 +104,7 @@ impl Archive {
         access: &Access,
         identities: Vec<Identity>,
     ) -> Result<Archive, String> {
-        Archive::open(copies, access, None, identities)
+        Archive::open(copies, access, None, identities, Strictness::Strict)
     }
 
     fn open(
@@ -78,6 +112,7 @@ impl Archive {
         access: &Access,
         recipients: Option<Vec<Recipient>>,
         identities: Vec<Identity>,
+        strictness: Strictness,
     ) -> Result<Archive, String> {
         let boundary = Boundary::new("backups");
         let open = |location: Location| {
@@ -97,6 +132,7 @@ impl Archive {
                         access,
                         &boundary,
                         recipients.is_some(),
+                        strictness,
                     );
                     Arc::new(bucket.map_err(|why| format!("{location}: {why}"))?)
                 }
@@ -161,6 +197,7 @@ impl Archive {
     pub fn recipients_sum(&self) -> u32 {
         let mut keys: Vec<_> = self.0.recipients.iter().map(|key| key.0).collect();
         keys.sort_unstable();
+        keys.dedup();
         crc32c::crc32c(keys.as_flattened())
     }
 

@@ -144,7 +144,7 @@ fn credentials_files_are_read_as_people_save_them() {
             file: Some(file.path().into()),
             uses_metadata: false,
         };
-        let values: Vec<_> = Settings::read(Cloud::S3, &access).unwrap().0.into_values().collect();
+        let values: Vec<_> = Settings::read(Cloud::S3, &access, Default::default()).unwrap().0.into_values().collect();
         assert_eq!(values, ["id", "a/b+c="]);
     }
 }
@@ -152,7 +152,7 @@ fn credentials_files_are_read_as_people_save_them() {
 #[test]
 fn a_credentials_file_may_name_the_proxy() {
     let access = access(&[("HTTPS_PROXY", "a:1"), ("NO_PROXY", "b")], false);
-    let mut settings = Settings::read(Cloud::Azure, &access).unwrap();
+    let mut settings = Settings::read(Cloud::Azure, &access, Default::default()).unwrap();
     settings
         .add(Cloud::Azure, "export HTTPS_PROXY='c:1'")
         .unwrap();
@@ -597,7 +597,7 @@ fn changed_settings_never_panic() {
                 .ok()
                 .is_none_or(|backend| !backend.to_string().contains('\n'))
         );
-        let _ = Settings(std::collections::BTreeMap::new()).add(Cloud::S3, &text);
+        let _ = Settings::default().add(Cloud::S3, &text);
         assert!(crate::page::sanitize(bytes).unwrap_or_default().len() <= text.len());
         assert!(!reason(bytes).contains('\n'));
     });

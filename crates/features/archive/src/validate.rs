@@ -56,7 +56,7 @@ pub(crate) fn settings(settings: &Settings) -> Result<(), String> {
     })
 }
 
-fn mistake(name: &str, value: &str) -> Option<&'static str> {
+pub(crate) fn mistake(name: &str, value: &str) -> Option<&'static str> {
     let is_among = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
     // The library reports a file that it can't read.
     let file = Path::new(value);

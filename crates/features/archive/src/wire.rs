@@ -210,7 +210,7 @@ fn checked_body(
             "{server} returned {what}; check the server's address and port, and the region"
         ))
     };
-    if status.is_redirection() {
+    if status.is_redirection() && status != StatusCode::NOT_MODIFIED {
         let target = answer.headers().get(header::LOCATION);
         // Only the server, because the query may have a token.
         let target = target.and_then(|url| parse_server(url.to_str().ok()?));
@@ -250,4 +250,18 @@ fn region_advice(answer: &Response<Bytes>) -> Option<String> {
     let region = answer.headers().get("x-amz-bucket-region")?.to_str().ok()?;
     let applies = (300..=400).contains(&answer.status().as_u16()) && validate::is_name(region);
     applies.then(|| format!("; the bucket needs AWS_REGION={region:.64}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_304_is_a_failed_condition() {
+        let server = parse_server("https://s.invalid").unwrap();
+        let response = Response::builder().status(304).body(Bytes::new()).unwrap();
+        let failure =
+            checked_body(&server, &Uri::from_static("/b/record"), &response, true).unwrap_err();
+        assert_eq!(failure.cause, Some(crate::failure::Cause::ConditionFailed));
+    }
 }

@@ -1,10 +1,15 @@
 //! Parses a file of `NAME=value` lines, or a file of AWS profiles. Errors show no value.
 
-use super::{PROXY_NAMES, Settings, canonical, names};
+use super::{PROXY_NAMES, Settings, Strictness, canonical, names};
 use crate::location::Cloud;
 
 /// Returns the settings outside of any section, and those of `profile`.
-pub(super) fn parse(cloud: Cloud, text: &str, profile: &str) -> Result<Settings, String> {
+pub(super) fn parse(
+    cloud: Cloud,
+    text: &str,
+    profile: &str,
+    strictness: Strictness,
+) -> Result<Settings, String> {
     let (mut found, mut section) = (Settings::default(), None);
     // The service and the indentation of a line such as `s3 =`, which opens nested settings.
     let mut block: Option<(String, usize)> = None;
@@ -45,6 +50,9 @@ pub(super) fn parse(cloud: Cloud, text: &str, profile: &str) -> Result<Settings,
         } else if unquote(value) == Ok("") {
             block = block.or(section.map(|_| (lower, indent)));
         } else if (has_prefix || section.is_some()) && !names::is_irrelevant(&name) {
+            if strictness == Strictness::Lenient && !names::may_be_critical(&name) {
+                continue;
+            }
             // A name without an underscore may be a stray secret.
             let shown = if written.contains('_') {
                 written

@@ -1,5 +1,5 @@
 //! Sorts settings into obeyed, rejected and irrelevant. A setting that would change the destination,
-//! the identity or the protection of backups is never ignored. `docs/backup-storage.md` lists them.
+//! the identity or the encryption of backups is never ignored. `docs/backup-storage.md` lists them.
 //!
 //! The tables omit the cloud's prefix. A trailing `*` matches any suffix.
 
@@ -48,6 +48,44 @@ const UNSUPPORTED: [(&[&str], &str); 6] = [
         "a role can be assumed only with AWS_WEB_IDENTITY_TOKEN_FILE",
     ),
     (&["http2_only"], "requests use HTTP/1.1"),
+];
+
+/// The unsupported settings that concern neither the destination nor encryption.
+const HARMLESS: &[&str] = &[
+    "storage_class",
+    "acl",
+    "object_lock_*",
+    "http2_only",
+    "allow_invalid_certificates",
+];
+
+/// The same for supported settings with an invalid value.
+const TUNING: &[&str] = &[
+    "signature_version",
+    "checksum_algorithm",
+    "request_payer",
+    "timeout",
+    "unsigned_payload",
+    "default_content_type",
+    "imdsv1_fallback",
+];
+
+const CRITICAL_WORDS: [&str; 15] = [
+    "crypt",
+    "server_side",
+    "_sse",
+    "kms",
+    "customer",
+    "ssl",
+    "tls",
+    "_end",
+    "point",
+    "_ur",
+    "host",
+    "region",
+    "bucket",
+    "account",
+    "proxy",
 ];
 
 /// Unsupported sources of credentials. An explicit key takes precedence, as in the clouds' tools.
@@ -126,6 +164,22 @@ pub(crate) fn is_known(name: &str) -> bool {
 
 pub(super) fn is_irrelevant(name: &str) -> bool {
     is_among(name, IRRELEVANT)
+}
+
+/// Whether an unknown name may concern the destination or encryption.
+pub(super) fn may_be_critical(name: &str) -> bool {
+    CRITICAL_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Removes the rejected settings without which the same data still goes to the same place.
+pub(super) fn drop_harmless(settings: &mut Settings) {
+    let has_key = settings.has("aws_access_key_id");
+    settings.0.retain(|name, value| {
+        let is_harmless = is_among(name, HARMLESS)
+            || has_key && is_among(name, &["source_profile", "credential_source"])
+            || is_among(name, TUNING) && crate::validate::mistake(name, value).is_some();
+        !is_harmless
+    });
 }
 
 /// Rejects the first setting that would otherwise be ignored.

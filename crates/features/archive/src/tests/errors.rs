@@ -291,6 +291,7 @@ fn a_listing_skips_ahead_and_completes_if_the_server_ignores_that() {
             &access(&variables, false),
             &boundary,
             true,
+            Default::default(),
         )
         .unwrap();
         let listed = bucket.list(&mut |name, _| {

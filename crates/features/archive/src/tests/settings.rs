@@ -21,7 +21,12 @@ fn file(text: &str) -> (NamedTempFile, String) {
 
 /// Makes no request.
 fn resolved(line: &str) -> Settings {
-    let mut settings = Settings::read(Cloud::S3, &access(&variables(line), false)).unwrap();
+    let mut settings = Settings::read(
+        Cloud::S3,
+        &access(&variables(line), false),
+        Default::default(),
+    )
+    .unwrap();
     crate::s3::resolve(&mut settings, "b").unwrap();
     settings
 }
@@ -279,4 +284,46 @@ fn encryption_web_identity_and_pod_identity_reach_the_request() {
             .unwrap_err()
             .contains("DISABLED")
     );
+}
+
+#[test]
+fn a_lenient_writer_pauses_only_for_the_destination_and_encryption() {
+    let location = || crate::Location::parse("s3://bucket/path").unwrap();
+    for (line, is_paused) in [
+        ("AWS_STORAGE_CLASS=GLACIER", false),
+        ("AWS_TIMEOUT=soon", false),
+        ("AWS_FAVORITE_COLOR=blue", false),
+        ("AWS_USE_FIPS_ENDPOINT=true", true),
+        ("AWS_ENDPIONT_URL=https://s.invalid", true),
+        ("AWS_SERVER_SIDE_ENCRYPTION=yes", true),
+        ("AWS_ACL=public-read\nAWS_KMS_KEY=1", true),
+    ] {
+        let (_file, path) = file(&format!("{}\n{line}", KEYS.replace(' ', "\n")));
+        let access = Access {
+            file: Some(path.into()),
+            ..Access::default()
+        };
+        assert!(
+            Archive::writer(location(), &access, Vec::new()).is_err(),
+            "{line}"
+        );
+        let archive = Archive::lenient_writer(location(), &access, Vec::new()).unwrap();
+        assert_eq!(archive.check_settings().is_err(), is_paused, "{line}");
+    }
+}
+
+#[test]
+fn a_path_style_setting_without_effect_names_the_right_one() {
+    let warning = |more| {
+        crate::s3::warning(&resolved(&format!(
+            "AWS_ENDPOINT_URL=https://s.invalid AWS_S3_FORCE_PATH_STYLE={more}"
+        )))
+    };
+    assert!(
+        warning("false")
+            .unwrap()
+            .contains("AWS_S3_ADDRESSING_STYLE=virtual")
+    );
+    assert_eq!(warning("true"), None);
+    assert_eq!(warning("false AWS_S3_ADDRESSING_STYLE=virtual"), None);
 }
