@@ -37,6 +37,23 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, time_ms: u64, entry: &Entry) {
     fits.expect("a vector grows");
 }
 
+/// A field after those of `raftpb.Entry`, which earlier releases skip.
+#[derive(prost::Message)]
+struct Extension {
+    /// The entry may have been acknowledged before its recorded time.
+    #[prost(bool, tag = "1000")]
+    is_late: bool,
+}
+
+/// As [`put_entry`], if `time_ms` is only an upper bound.
+pub(crate) fn put_late_entry(out: &mut Vec<u8>, time_ms: u64, entry: &Entry) {
+    let extension = Extension { is_late: true };
+    encode_varint(time_ms, out);
+    encode_varint((entry.encoded_len() + extension.encoded_len()) as u64, out);
+    entry.encode(out).expect("a vector grows");
+    extension.encode(out).expect("a vector grows");
+}
+
 pub(crate) fn put_row(out: &mut Vec<u8>, bucket: &str, key: &[u8], value: &[u8]) {
     for field in [bucket.as_bytes(), key, value] {
         encode_varint(field.len() as u64, out);
@@ -56,12 +73,28 @@ pub(crate) fn open(content: &[u8]) -> io::Result<Reader<impl BufRead>> {
 impl<R: BufRead> Reader<R> {
     /// The next entry and its time.
     pub(crate) fn entry(&mut self) -> io::Result<Option<(u64, Entry)>> {
+        let Some((time_ms, bytes)) = self.encoded_entry()? else {
+            return Ok(None);
+        };
+        Ok(Some((time_ms, Entry::decode(bytes)?)))
+    }
+
+    /// The same, and whether the time is only an upper bound.
+    pub(crate) fn flagged_entry(&mut self) -> io::Result<Option<(u64, Entry, bool)>> {
+        let Some((time_ms, bytes)) = self.encoded_entry()? else {
+            return Ok(None);
+        };
+        let is_late = Extension::decode(&bytes[..])?.is_late;
+        Ok(Some((time_ms, Entry::decode(bytes)?, is_late)))
+    }
+
+    fn encoded_entry(&mut self) -> io::Result<Option<(u64, Bytes)>> {
         if self.0.fill_buf()?.is_empty() {
             return Ok(None);
         }
         let (time_ms, mut bytes) = (self.number()?, Vec::new());
         self.field(&mut bytes)?;
-        Ok(Some((time_ms, Entry::decode(Bytes::from(bytes))?)))
+        Ok(Some((time_ms, bytes.into())))
     }
 
     /// The value of the next row. Its bucket and its key replace the arguments.

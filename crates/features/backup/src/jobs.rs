@@ -7,13 +7,14 @@ use bytes::Bytes;
 use state::ReadView;
 use storage::fault::Fault;
 
+use crate::backlog::{Backlog, LocalLog, flag_earlier_terms};
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::content::{self, Record, compress};
 use crate::recent_uploads::{RecentUploads, RepositoryScan};
 use crate::tail::UploadBatch;
 use crate::{
-    Finding, Hashes, History, Inventory, Kind, LogSegment, Object, Point, Problem, Report, Scope,
-    Sizes, Store, StoreError, StoreErrorKind, Timeline, Unreadable,
+    Finding, Hashes, History, Inventory, Kind, LogSegment, Object, Point, Policy, Problem, Report,
+    Scope, Sizes, Store, StoreError, StoreErrorKind, Timeline, Unreadable,
 };
 
 /// The latest small log segments. They are uploaded again as one, so that a restore needs few
@@ -24,12 +25,19 @@ pub(crate) struct Run {
     frames: Vec<Bytes>,
 }
 
+/// The entries of an [`Upload`].
+pub(crate) enum Entries {
+    /// With the term in which this member leads.
+    InMemory(UploadBatch, u64),
+    InWal(Backlog),
+}
+
 /// The upload of the next entries.
 pub struct Upload {
     pub(crate) epoch: u64,
     pub(crate) timeline: Timeline,
     pub(crate) segment: LogSegment,
-    pub(crate) cut: UploadBatch,
+    pub(crate) entries: Entries,
     pub(crate) run: Run,
     pub(crate) sizes: Sizes,
     /// Those that the store lacks.
@@ -45,24 +53,47 @@ pub struct Uploaded {
     pub(crate) finding: u64,
     /// This segment supersedes the smaller ones once it is stored.
     pub(crate) is_joined: bool,
-    pub(crate) outcome: Result<Object, StoreError>,
+    /// `None`: the WAL lacks the entries.
+    pub(crate) outcome: Option<Result<Object, StoreError>>,
 }
 
 impl Upload {
     /// Makes one request, and before it one for each finding.
-    pub fn run(self, store: &dyn Store) -> Uploaded {
+    pub fn run(self, store: &dyn Store, log: &dyn LocalLog) -> Uploaded {
         let Upload {
             mut run,
-            segment,
+            mut segment,
             sizes,
             ..
         } = self;
-        let frame = compress(&self.cut.chunks);
-        drop(self.cut.chunks);
-        // The names must show a jump of the clock.
-        if self.cut.is_after_jump {
-            run = Run::default();
-        }
+        // The names must show a jump of the clock, so no merged segment may span one.
+        let stands_alone = matches!(self.entries, Entries::InWal(_));
+        let frame = match self.entries {
+            Entries::InMemory(mut cut, term) => {
+                if cut.is_after_jump {
+                    run = Run::default();
+                }
+                for chunk in &mut cut.chunks {
+                    flag_earlier_terms(chunk, term);
+                }
+                compress(&cut.chunks)
+            }
+            Entries::InWal(backlog) => {
+                run = Run::default();
+                let Some((encoded, mark)) = backlog.read(log) else {
+                    return Uploaded {
+                        epoch: self.epoch,
+                        segment,
+                        run,
+                        finding: 0,
+                        is_joined: false,
+                        outcome: None,
+                    };
+                };
+                segment.last.mark = mark;
+                compress(&[encoded])
+            }
+        };
         let bytes = run.frames.iter().map(Bytes::len).sum::<usize>() + frame.len();
         let is_large = frame.len() >= sizes.run_bytes / 2;
         let is_full =
@@ -82,7 +113,7 @@ impl Upload {
             .try_for_each(|finding| put(Kind::Finding(*finding), compress(&[b""])).map(drop))
             .and_then(|()| put(Kind::Log(named), content));
         match outcome {
-            Ok(_) if is_full => run = Run::default(),
+            Ok(_) if is_full || stands_alone => run = Run::default(),
             Ok(_) => {
                 run.first.get_or_insert(segment);
                 run.frames.push(frame);
@@ -97,7 +128,7 @@ impl Upload {
             run,
             finding: self.findings.last().map_or(0, |finding| finding.index),
             is_joined: joined.is_some(),
-            outcome,
+            outcome: Some(outcome),
         }
     }
 }
@@ -125,6 +156,12 @@ pub trait Host {
     /// # Errors
     /// The member has no quorum.
     fn catch_up(&self) -> Result<(), String>;
+
+    /// Asks each of the other voters for its policy. `None` stands for one that reports none.
+    ///
+    /// # Errors
+    /// The member has stopped.
+    fn other_policies(&self) -> Result<Vec<Option<Policy>>, String>;
 
     /// Whether a long task is still wanted.
     fn goes_on(&self) -> bool;
@@ -230,7 +267,7 @@ pub(crate) enum Outcome {
     Checked(Result<Option<Inventory>, StoreError>),
     /// The next check shows whether it has worked.
     Marked,
-    Scanned(Result<RepositoryScan, String>),
+    Scanned(Result<(RepositoryScan, Vec<Option<Policy>>), String>),
     FullBackupStored(Point, Result<Vec<Object>, FailedFullBackup>),
     RestoreTested(Result<Vec<Problem>, String>),
     Hashed(Result<(), String>),
@@ -256,7 +293,10 @@ impl Task {
             Work::RepositoryScan(scope, written) => {
                 // After that, an index in the listing that the member lacks is of another history.
                 let listed = written.scan(store, scope).map_err(String::from);
-                Outcome::Scanned(listed.and_then(|listed| host.catch_up().map(|()| listed)))
+                Outcome::Scanned(listed.and_then(|listed| {
+                    host.catch_up()?;
+                    Ok((listed, host.other_policies()?))
+                }))
             }
             Work::FullBackup(job) => Outcome::FullBackupStored(job.at, job.run(store, host)),
             Work::Hashes(..) if host.differs() => Outcome::Hashed(Ok(())),

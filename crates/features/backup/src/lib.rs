@@ -11,15 +11,18 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
+mod backlog;
 mod cleanup;
 mod conflict;
 mod content;
 mod evidence;
+mod gaps;
 mod inventory;
 mod jobs;
 mod listing;
 mod name;
 mod plan;
+mod policy;
 mod recent_uploads;
 mod replay;
 mod retention;
@@ -29,19 +32,24 @@ mod tail;
 mod tests;
 mod uploader;
 mod verify;
+mod waypoints;
 
+pub use backlog::LocalLog;
 pub use conflict::Conflict;
 pub use content::Hashes;
+pub use gaps::{Gap, LateWrites, late_writes};
 pub use inventory::{ClockJump, FullBackup, History, Inventory, Listed, Span};
 pub use jobs::{Done, Host, Task, Upload, Uploaded, Verdict};
 pub use listing::{OBJECT_BYTES, Omitted, Scope, Visit};
 pub use name::{Finding, Kind, LogSegment, Object, Point, Timeline};
 pub use plan::{Occurrence, Plan, Refusal, RestoreTarget, TargetPoint, TimeFormatter, plan};
+pub use policy::Policy;
 pub use replay::{Failure, Problem, Progress, RestoreContext, Restored, restore, try_key};
 pub use retention::Retention;
 pub use store::{Contents, Store, StoreError, StoreErrorKind, Unreadable};
 pub use uploader::{Now, Options, Sizes, Status, Uploader, UploaderEvent};
 pub use verify::{Report, Verified, verify};
+pub use waypoints::Waypoint;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;

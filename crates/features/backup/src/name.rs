@@ -5,6 +5,8 @@ use std::fmt;
 use cluster::{identity, restore};
 use proto::raftpb::Entry;
 
+use crate::Retention;
+
 /// The format version, which prefixes each timeline's directory name.
 pub(crate) const VERSION: u64 = 1;
 
@@ -165,6 +167,11 @@ pub enum Kind {
         index: u64,
         term: u64,
     },
+    /// The retention that later leaders must observe. The highest `sequence` counts.
+    Retention {
+        sequence: u64,
+        periods: Retention,
+    },
     /// Written before the log that has its alarm. [`crate::History::findings`] needs it to be the last kind.
     Finding(Finding),
 }
@@ -185,6 +192,8 @@ impl Kind {
     pub(crate) fn last_index(&self) -> u64 {
         match self {
             Kind::Log(segment) => segment.last.index,
+            // A listing never omits it as old.
+            Kind::Retention { .. } => u64::MAX,
             kind => kind.index(),
         }
     }
@@ -199,6 +208,7 @@ impl Kind {
             | Kind::Stale { index, .. } => index,
             Kind::Log(segment) => segment.first,
             Kind::Finding(finding) => finding.index,
+            Kind::Retention { .. } => 0,
         }
     }
 }
@@ -277,6 +287,14 @@ impl Object {
             ("proof", &[index, time_ms], _) => Kind::RestoreTest { index, time_ms },
             ("expired", &[index], _) => Kind::Expired { index },
             ("stale", &[index, term], _) => Kind::Stale { index, term },
+            ("retention1", &[sequence, log_ms, days, weeks], _) => Kind::Retention {
+                sequence,
+                periods: Retention {
+                    log_ms,
+                    days,
+                    weeks,
+                },
+            },
             ("finding", &[index, high, low], _) => Kind::Finding(Finding {
                 index,
                 member: high << 32 | low,
@@ -321,6 +339,10 @@ impl fmt::Display for Object {
             Kind::RestoreTest { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
             Kind::Expired { index } => write!(f, "expired-{index:012}"),
             Kind::Stale { index, term } => write!(f, "stale-{index:012}-{term}"),
+            Kind::Retention { sequence, periods } => {
+                let [log_ms, days, weeks] = periods.periods();
+                write!(f, "retention1-{sequence:012}-{log_ms}-{days}-{weeks}")
+            }
             Kind::Finding(Finding { index, member }) => {
                 write!(f, "finding-{index:012}-{}-{}", member >> 32, *member as u32)
             }

@@ -7,7 +7,7 @@ use crate::{DAY_MS, FullBackup, HOUR_MS, History, Inventory, Kind, Object, Timel
 
 /// The retention periods. Each timeline always keeps its last two full backups and the log after
 /// them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Retention {
     /// To any moment.
     pub log_ms: u64,
@@ -23,6 +23,31 @@ impl Retention {
         days: 0,
         weeks: 0,
     };
+
+    /// The fields, in their order.
+    #[must_use]
+    pub fn periods(self) -> [u64; 3] {
+        [self.log_ms, self.days, self.weeks]
+    }
+
+    /// Caps each period at the largest number that an object's name can have.
+    #[must_use]
+    pub fn from_periods(periods: [u64; 3]) -> Retention {
+        let [log_ms, days, weeks] = periods.map(|period| period.min(i64::MAX as u64));
+        Retention {
+            log_ms,
+            days,
+            weeks,
+        }
+    }
+
+    pub(crate) fn longest(self, other: Retention) -> Retention {
+        Retention {
+            log_ms: self.log_ms.max(other.log_ms),
+            days: self.days.max(other.days),
+            weeks: self.weeks.max(other.weeks),
+        }
+    }
 
     /// The deletions of the leader that writes `own`.
     pub(crate) fn cleanup(&self, inventory: &Inventory, own: Timeline, now_ms: u64) -> Cleanup {
@@ -89,6 +114,9 @@ impl Retention {
         let mut parts: BTreeMap<(u64, u32), (Option<bool>, u64)> = BTreeMap::new();
         let (marked, end) = (history.expired(), history.restorable().unwrap_or_default());
         let expired = if anchor > 0 { floor } else { marked.min(floor) };
+        let recorded = history
+            .recorded_retention()
+            .map_or(0, |(sequence, _)| sequence);
         let restore_test = history.restore_test().unwrap_or_default();
         let (mut surplus, covered) = (Vec::new(), covered(history));
         for (object, listed) in &history.objects {
@@ -109,6 +137,7 @@ impl Retention {
                 Kind::Hashes(at) => at.index < floor,
                 Kind::RestoreTest { index, time_ms } => (index, time_ms) < restore_test,
                 Kind::Expired { index } => index < marked,
+                Kind::Retention { sequence, .. } => sequence < recorded,
                 Kind::Stale { term, .. } => term <= end.term,
                 // It is kept as long as any full backup that it may concern.
                 Kind::Finding(finding) => {
@@ -129,18 +158,17 @@ impl Retention {
     }
 }
 
-/// The timelines in which the writer of `own` may delete: that one, and those that it was restored
-/// from, unless they were written after the restore. Any other may be a running cluster's, or the
-/// only copy of data that this cluster has lost.
+/// The timelines in which the writer of `own` may delete: that one, and those whose cluster it
+/// has replaced, unless they were written afterwards. A mere restore may be a drill, whose source
+/// is idle but still running.
 fn managed(inventory: &Inventory, own: Timeline) -> Vec<(Timeline, &History)> {
     let mut managed = Vec::from_iter(inventory.timelines.get(&own).map(|history| (own, history)));
     for (&timeline, history) in inventory.timelines.range(..own).rev() {
-        if let Some(&(restored_cluster_id, later)) = managed.last()
-            && timeline.cluster_id != restored_cluster_id.cluster_id
-            && timeline.is_related_to(restored_cluster_id.cluster_id)
+        if let Some(&(successor, later)) = managed.last()
+            && timeline.is_replaced_by(successor)
             && let (Some(extent), Some(end)) = (later.extent(), history.tip())
             && inventory
-                .conflict((restored_cluster_id, extent), (timeline, end))
+                .conflict((successor, extent), (timeline, end))
                 .is_none()
         {
             managed.push((timeline, history));

@@ -55,6 +55,10 @@ fn names_of_markers_keep_their_meaning() {
         inventory.timelines.pop_first().unwrap().1
     };
     assert_eq!(with("expired-000000000004").expired(), 4);
+    assert_eq!(
+        with("retention1-000000000002-86400000-7-5").recorded_retention(),
+        Some((2, Retention::from_periods([DAY_MS, 7, 5])))
+    );
     assert!(with("stale-000000000013-3").is_stale());
     assert!(!with("stale-000000000013-2").is_stale());
 }
@@ -217,4 +221,16 @@ fn an_inventory_keeps_its_bound_in_any_order_and_loses_only_the_oldest_points() 
             assert!(inventory.is_intact());
         }
     }
+}
+
+#[test]
+fn the_flag_of_a_late_entry_keeps_its_encoding() {
+    let entry = Entry {
+        index: Some(3),
+        ..Entry::default()
+    };
+    let mut encoded = Vec::new();
+    content::put_late_entry(&mut encoded, 9, &entry);
+    assert_eq!(encoded, [9, 5, 0x18, 3, 0xc0, 0x3e, 1]);
+    assert_eq!(Reader(&encoded[..]).entry().unwrap(), Some((9, entry)));
 }

@@ -10,6 +10,7 @@
 mod cursor;
 mod findings;
 mod reconcile;
+mod resume;
 mod schedule;
 mod standby;
 mod states;
@@ -21,10 +22,12 @@ use std::sync::Arc;
 use proto::raftpb::Entry;
 use state::ReadView;
 
+use crate::jobs::Entries;
 use crate::tail::Tail;
+use crate::waypoints::Waypoints;
 use crate::{
-    Conflict, Finding, LogSegment, Point, Problem, Retention, StoreErrorKind, Timeline, Upload,
-    Uploaded,
+    Conflict, Finding, Gap, LogSegment, Point, Policy, Problem, Retention, StoreErrorKind,
+    Timeline, Upload, Uploaded, Waypoint,
 };
 use findings::Findings;
 use schedule::Schedule;
@@ -35,7 +38,7 @@ use states::{Leadership, State};
 const EXPEDITED_MS: u64 = 800;
 /// The longest pause after a failure.
 const PAUSE_MS_MAX: u64 = 8_000;
-/// A follower keeps entries of this age only up to [`Sizes::segment_bytes`].
+/// A follower keeps uploaded entries, and those of this age, only up to [`Sizes::segment_bytes`].
 const STALE_MS: u64 = 60_000;
 /// A failure that lasts is logged this often, and so is a change that waits this long.
 const REMIND_MS: u64 = 60_000;
@@ -68,13 +71,30 @@ pub struct Options {
     pub previous_timeline: Option<(Timeline, u64)>,
     pub tests_restores: bool,
     pub retention: Retention,
+    /// See [`Policy::explicit_retention`].
+    pub explicit_retention: [bool; 3],
+    /// Without recipients, the member may continue encrypted backups in plain text.
+    pub allows_unencrypted: bool,
+    /// Entries that are no longer in memory are read from the WAL.
+    pub reads_wal: bool,
     pub sizes: Sizes,
+}
+
+impl Options {
+    #[must_use]
+    pub fn policy(&self) -> Policy {
+        Policy {
+            recipients: self.recipients,
+            retention: self.retention,
+            explicit_retention: self.explicit_retention,
+        }
+    }
 }
 
 /// Bounds. Those in bytes are before compression, except for `run_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Limit on entries that await upload. Beyond it, a new full backup replaces them.
+    /// Limit on entries that await upload in memory.
     pub tail_bytes: usize,
     pub segment_bytes: usize,
     pub part_bytes: usize,
@@ -142,6 +162,10 @@ pub struct Status {
     pub corruption: Option<Problem>,
     /// Time since the first failure of a full backup that is still due, or 0.
     pub full_backup_overdue_ms: u64,
+    /// The newest gap within the retention of the log.
+    pub gap: Option<Gap>,
+    /// The recorded retention, if it exceeds the options of all voters.
+    pub retention_override: Option<Retention>,
     /// Number of objects at the last listing.
     pub objects: u64,
     /// Surplus objects that the last cleanup had to leave.
@@ -175,6 +199,11 @@ impl Lane {
 pub struct Uploader {
     options: Options,
     tail: Tail,
+    waypoints: Waypoints,
+    /// Up to this index, the waypoints of the previous process have better times than the tail.
+    recalled: u64,
+    /// See [`Uploader::position`].
+    position: u64,
     /// The data at the end of the tail.
     view: Arc<ReadView>,
     findings: Findings,
@@ -210,7 +239,12 @@ impl Uploader {
     pub fn new(options: Options, view: Arc<ReadView>, now: Now) -> Uploader {
         let mut findings = Findings::default();
         findings.of_view(&view);
+        let mut waypoints = Waypoints::default();
+        waypoints.push(Waypoint::detached(point_of(&view, now)));
         Uploader {
+            waypoints,
+            recalled: 0,
+            position: 0,
             options,
             findings,
             tail: Tail::new(point_of(&view, now), 0),
@@ -244,7 +278,12 @@ impl Uploader {
         if !entries.is_empty() {
             let is_change = view.differs_from(&self.view);
             self.findings.of_entries(&self.view, entries);
+            let before = self.tail.total_bytes;
             let jump = self.tail.push(entries, view.revision(), is_change, now);
+            self.waypoints.push(Waypoint {
+                at: self.tail.last,
+                bytes: self.tail.total_bytes - before,
+            });
             if self.state.leadership().is_some() {
                 self.events.truncate(64);
                 self.events.extend(jump.map(UploaderEvent::ClockWentBack));
@@ -256,6 +295,7 @@ impl Uploader {
             self.tail.trim(|bytes, _| bytes > most);
         } else if view.applied().0 != self.tail.last.index {
             self.tail = Tail::new(point_of(&view, now), self.tail.total_bytes);
+            self.waypoints.push(Waypoint::detached(self.tail.last));
             self.findings.of_view(&view);
             self.behind_since = self
                 .behind_since
@@ -290,7 +330,9 @@ impl Uploader {
         if term.is_none() {
             let most = self.options.sizes.segment_bytes;
             let is_stale = |last: &Point| {
-                last.time_ms.abs_diff(now.wall_ms) > STALE_MS + self.options.upload_interval_ms
+                last.index <= self.position
+                    || last.time_ms.abs_diff(now.wall_ms)
+                        > STALE_MS + self.options.upload_interval_ms
             };
             self.tail.trim(|bytes, last| bytes > most && is_stale(last));
         }
@@ -334,27 +376,36 @@ impl Uploader {
 
     /// The next log segment to upload, if one is due.
     pub fn next_upload(&mut self, now: Now) -> Option<Upload> {
-        let (lane, sizes) = (&mut self.uploads, self.options.sizes);
-        let cursor = self.state.cursor_mut().filter(|_| !lane.is_busy)?;
-        if cursor.sent.index < self.tail.start.index {
-            let was_streaming = cursor.is_streaming();
-            cursor.skip(&self.tail);
-            if was_streaming && !cursor.is_streaming() {
-                self.events.push(UploaderEvent::Gap(cursor.restorable));
-            }
+        if self.uploads.is_busy {
+            return None;
         }
+        let term = self.state.leadership()?.term;
+        let backlog = self.next_backlog(now);
+        self.set_position(self.state.cursor()?.sent.index);
+        let (lane, sizes) = (&mut self.uploads, self.options.sizes);
+        let cursor = self.state.cursor_mut()?;
         let sent = cursor.sent.index;
         self.tail.trim(|_, last| last.index <= sent);
-        let is_large = self.tail.bytes >= sizes.segment_bytes.min(sizes.tail_bytes / 4);
+        let is_large =
+            backlog.is_some() || self.tail.bytes >= sizes.segment_bytes.min(sizes.tail_bytes / 4);
         let is_wanted = self.tail.changed.max(self.flush_to) > sent || is_large;
         let is_due = now.mono_ms >= lane.not_before || is_large && lane.failures == 0;
         if sent == self.tail.last.index || !is_wanted || !is_due {
             return None;
         }
         (lane.is_busy, lane.not_before) = (true, now.mono_ms + self.options.upload_interval_ms);
-        let cut = self.tail.cut(sent, sizes.segment_bytes);
-        assert!(cut.last.index > sent, "a piece has entries");
-        if cut.last.index < self.tail.last.index {
+        let (first_ms, last, entries) = match backlog {
+            Some(backlog) => {
+                let last = *backlog.points.last().expect("a backlog has entries");
+                (backlog.points[0].time_ms, last, Entries::InWal(backlog))
+            }
+            None => {
+                let cut = self.tail.cut(sent, sizes.segment_bytes);
+                (cut.first_ms, cut.last, Entries::InMemory(cut, term))
+            }
+        };
+        assert!(last.index > sent, "a piece has entries");
+        if last.index < self.tail.last.index {
             lane.not_before = 0;
         }
         Some(Upload {
@@ -362,12 +413,12 @@ impl Uploader {
             timeline: cursor.timeline,
             segment: LogSegment {
                 first: sent + 1,
-                first_ms: cut.first_ms,
-                last: cut.last,
+                first_ms,
+                last,
                 follows: cursor.sent.mark,
                 begins: cursor.begins,
             },
-            cut,
+            entries,
             run: std::mem::take(&mut cursor.run),
             sizes,
             findings: self.findings.after(cursor.stored_finding),
@@ -384,7 +435,10 @@ impl Uploader {
         let next = cursor.sent.index + 1;
         assert_eq!(uploaded.segment.first, next, "pieces leave no gap");
         cursor.run = uploaded.run;
-        match &uploaded.outcome {
+        let Some(outcome) = uploaded.outcome else {
+            return self.abandon_backlog(now);
+        };
+        match &outcome {
             Ok(object) => {
                 cursor.logged(uploaded.segment.last);
                 cursor.written.push(*object);
@@ -400,7 +454,7 @@ impl Uploader {
             // A cleanup may free space, or the directory may have been emptied.
             Err(_) => self.schedule.scan_at = 0,
         }
-        let failure = uploaded.outcome.err().map(String::from);
+        let failure = outcome.err().map(String::from);
         self.ended(|this| &mut this.uploads, failure, now);
     }
 
@@ -505,6 +559,10 @@ impl Uploader {
             corruption: cursor.and_then(|cursor| cursor.corruption.clone()),
             full_backup_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
+            gap: self.schedule.gap.filter(|gap| {
+                now.wall_ms.saturating_sub(gap.until.time_ms) <= self.options.retention.log_ms
+            }),
+            retention_override: self.schedule.retention_override,
             objects: self.schedule.objects,
             undeletable: self.schedule.undeletable,
             conflicts: self.schedule.conflicts.len() as u64,

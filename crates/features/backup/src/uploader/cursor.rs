@@ -30,7 +30,7 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    /// Goes on where `history` ends, if the tail reaches back that far.
+    /// Goes on where `history` ends.
     pub(super) fn new(timeline: Timeline, history: &History, tail: &Tail, now: Now) -> Cursor {
         let full_backup = history.full_backups().pop();
         let (restorable, restore_test) = (history.restorable(), history.restore_test());
@@ -54,10 +54,7 @@ impl Cursor {
             stored_finding: finding,
         };
         cursor.require_full_backup(finding);
-        match history
-            .log_end()
-            .filter(|end| end.index >= tail.start.index)
-        {
+        match history.log_end() {
             Some(end) => {
                 let is_reached = restorable.is_some_and(|point| point.index >= end.index);
                 (cursor.sent, cursor.begins) = (end, false);
@@ -65,7 +62,7 @@ impl Cursor {
                     cursor.require_full_backup(end.index);
                 }
             }
-            None => cursor.skip(tail),
+            None => cursor.skip(0, tail),
         }
         cursor.assert_invariants();
         cursor
@@ -125,11 +122,11 @@ impl Cursor {
         is_new && self.is_suspect()
     }
 
-    /// Gives up the entries that the tail has lost.
-    pub(super) fn skip(&mut self, tail: &Tail) {
+    /// Continues after a full backup at or after `min_index`, or else at the end of the tail.
+    pub(super) fn skip(&mut self, min_index: u64, tail: &Tail) {
         let full_backup = self
             .full_backup
-            .filter(|full_backup| full_backup.index >= tail.start.index);
+            .filter(|full_backup| full_backup.index >= min_index);
         self.sent = full_backup.unwrap_or(tail.last);
         (self.begins, self.run) = (true, Run::default());
         self.require_full_backup(self.sent.index);

@@ -4,8 +4,19 @@
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
 use super::{Now, State, Uploader, UploaderEvent};
+use crate::policy::Pause;
 use crate::recent_uploads::RepositoryScan;
-use crate::{DAY_MS, History, Inventory, Kind, Problem, Retention, Span, Timeline};
+use crate::{DAY_MS, History, Inventory, Kind, Policy, Problem, Retention, Span, Timeline};
+
+/// Time between listings while a shorter retention awaits the agreement of all voters.
+const RETENTION_RECHECK_MS: u64 = 600_000;
+
+/// The reason that a leader uploads nothing.
+pub(super) enum Obstacle {
+    /// The repository is another cluster's.
+    Foreign(String),
+    Paused(Pause),
+}
 
 impl Uploader {
     pub(super) fn is_sole_member(&self) -> bool {
@@ -27,9 +38,13 @@ impl Uploader {
         timeline::choose(&timeline::tips(inventory, &mut self.tail), writer)
     }
 
-    /// # Errors
-    /// The repository is another cluster's.
-    pub(super) fn scanned(&mut self, scan: RepositoryScan, now: Now) -> Result<(), String> {
+    /// `others` are the policies of the other voters.
+    pub(super) fn scanned(
+        &mut self,
+        scan: RepositoryScan,
+        others: &[Option<Policy>],
+        now: Now,
+    ) -> Result<(), Obstacle> {
         let inventory = &scan.inventory;
         let choice = self.choose_timeline(inventory);
         let timeline = match choice {
@@ -37,15 +52,13 @@ impl Uploader {
                 timeline
             }
             Choice::Foreign(owner) => {
-                let leadership = self.state.leadership().expect("only a leader surveys");
-                self.enter(State::Listing(leadership));
-                self.behind_since.get_or_insert(now.mono_ms);
-                return Err(format!(
+                self.stop_uploading(now);
+                return Err(Obstacle::Foreign(format!(
                     "this repository has the backups of cluster {owner:x}, but this is cluster \
                      {:x}; nothing is uploaded. Give each cluster its own --backup-url. If \
                      `quorate recover` has replaced this cluster, stop its members instead",
                     self.options.cluster_id
-                ));
+                )));
             }
         };
         let none = History::default();
@@ -57,6 +70,18 @@ impl Uploader {
         {
             self.check_for_loss(inventory, history, now);
         } else {
+            match self
+                .options
+                .policy()
+                .check_encryption(others, inventory, timeline)
+            {
+                Ok(()) => {}
+                Err(Pause::NoKey) if self.options.allows_unencrypted => {}
+                Err(why) => {
+                    self.stop_uploading(now);
+                    return Err(Obstacle::Paused(why));
+                }
+            }
             self.start_uploading(timeline, history, now);
         }
         if let Choice::Assume(_) = choice {
@@ -64,8 +89,57 @@ impl Uploader {
             self.schedule.keep_all_until = now.mono_ms + DAY_MS;
         }
         self.report_conflicts(inventory, timeline, history);
-        self.plan_cleanup(&scan.into_listed(), timeline, now);
+        self.report_gap(inventory, timeline);
+        let retention = self.settle_retention(others, inventory, timeline);
+        self.plan_cleanup(&scan.into_listed(), timeline, retention, now);
+        if self.schedule.retention_override.is_some() {
+            self.schedule.scan_at = now.mono_ms + RETENTION_RECHECK_MS;
+        }
         Ok(())
+    }
+
+    fn stop_uploading(&mut self, now: Now) {
+        let leadership = self.state.leadership().expect("only a leader surveys");
+        self.enter(State::Listing(leadership));
+        self.behind_since.get_or_insert(now.mono_ms);
+    }
+
+    fn report_gap(&mut self, inventory: &Inventory, timeline: Timeline) {
+        let history = inventory.timelines.get(&timeline);
+        let log_end = history
+            .and_then(History::log_end)
+            .map_or(0, |end| end.index);
+        let cursor = self.state.cursor().expect("it has a timeline");
+        // A full backup may be ahead of a log that is still being uploaded.
+        let passed = if cursor.begins {
+            cursor.sent.index
+        } else {
+            log_end
+        };
+        let listed = inventory
+            .gaps(timeline)
+            .into_iter()
+            .rfind(|gap| gap.after.index < passed);
+        self.schedule.gap = listed.or(self.schedule.gap.filter(|_| !cursor.is_streaming()));
+    }
+
+    /// Returns the retention to apply, and has it recorded if it is new.
+    fn settle_retention(
+        &mut self,
+        others: &[Option<Policy>],
+        inventory: &Inventory,
+        timeline: Timeline,
+    ) -> Retention {
+        let policy = self.options.policy();
+        let periods = policy.effective_retention(others, inventory, timeline);
+        let history = inventory.timelines.get(&timeline);
+        let (sequence, recorded) = history.and_then(History::recorded_retention).unzip();
+        let sequence = sequence.map_or(1, |last| last + 1);
+        self.schedule.retention_record =
+            (recorded != Some(periods)).then_some(Kind::Retention { sequence, periods });
+        self.schedule.retention_override =
+            (periods != policy.configured_retention(others)).then_some(periods);
+        periods
     }
 
     fn start_uploading(&mut self, timeline: Timeline, history: &History, now: Now) {
@@ -75,7 +149,10 @@ impl Uploader {
         if let Some(finding) = finding {
             cursor.suspect(finding);
         }
-        let is_new = history.objects.is_empty();
+        let is_new = history
+            .objects
+            .keys()
+            .all(|object| matches!(object.kind, Kind::Retention { .. }));
         self.events.push(match is_new {
             true => UploaderEvent::Began(timeline),
             false => UploaderEvent::Continued(timeline),
@@ -131,9 +208,15 @@ impl Uploader {
         }
     }
 
-    fn plan_cleanup(&mut self, inventory: &Inventory, timeline: Timeline, now: Now) {
+    fn plan_cleanup(
+        &mut self,
+        inventory: &Inventory,
+        timeline: Timeline,
+        retention: Retention,
+        now: Now,
+    ) {
         let retention = match self.schedule.may_expire(now) {
-            true => self.options.retention,
+            true => retention,
             false => Retention::FOR_EVER,
         };
         let mut cleanup = retention.cleanup(inventory, timeline, now.wall_ms);

@@ -7,7 +7,10 @@ use state::ReadView;
 use super::Now;
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::jobs::{FailedFullBackup, FullBackupError};
-use crate::{Conflict, DAY_MS, HOUR_MS, Inventory, Point, Scope, StoreErrorKind, Timeline};
+use crate::{
+    Conflict, DAY_MS, Gap, HOUR_MS, Inventory, Kind, Point, Retention, Scope, StoreErrorKind,
+    Timeline,
+};
 
 /// Time between a change that leaves surplus objects and their removal.
 const TIDY_AFTER_MS: u64 = 20_000;
@@ -47,6 +50,11 @@ pub(super) struct Schedule {
     /// Those of the last listing, which have been logged.
     pub(super) conflicts: Vec<(Timeline, Conflict)>,
     pub(super) cleanup: Option<Cleanup>,
+    pub(super) gap: Option<Gap>,
+    /// A [`Kind::Retention`] that awaits its upload.
+    pub(super) retention_record: Option<Kind>,
+    /// See [`super::Status::retention_override`].
+    pub(super) retention_override: Option<Retention>,
     /// Whether the last cleanup deleted anything, and how many objects it left.
     can_delete: bool,
     pub(super) undeletable: u64,

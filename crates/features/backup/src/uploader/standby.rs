@@ -90,6 +90,7 @@ impl Uploader {
         if let Some((timeline, history)) = own
             && history.restorable().is_some()
             && !history.is_stale()
+            && (self.options.recipients != 0 || !matches!(history.encryption(), Some((true, _))))
         {
             let index = self.tail.last.index;
             self.state.standby().marker = Some((*timeline, Kind::Stale { index, term }));

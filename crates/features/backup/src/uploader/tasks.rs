@@ -1,10 +1,11 @@
 //! Schedules all work except log uploads: scans, full backups, hashes, restore tests and cleanups.
 
+use super::reconcile::Obstacle;
 use super::{Now, State, Uploader, UploaderEvent};
 use crate::cleanup::Cleaned;
 use crate::jobs::{FailedFullBackup, FullBackupJob, Outcome, Work};
 use crate::recent_uploads::RecentUploads;
-use crate::{Done, HOUR_MS, Kind, Object, Point, Problem, Scope, StoreErrorKind, Task};
+use crate::{Done, Gap, HOUR_MS, Kind, Object, Point, Problem, Scope, StoreErrorKind, Task};
 
 /// Hashes are recorded soon after a full backup, then at growing intervals.
 const HASHES_AFTER_MS: (u64, u64) = (5_000, 600_000);
@@ -44,6 +45,9 @@ impl Uploader {
         // First, because the store may be full.
         if let Some(cleanup) = schedule.cleanup.take() {
             return Some(Work::Remove(cleanup));
+        }
+        if let Some(record) = schedule.retention_record.take() {
+            return Some(Work::Mark(cursor.timeline, record));
         }
         let (timeline, at, view) = (cursor.timeline, self.tail.last, self.view.clone());
         let full_backup = cursor
@@ -123,11 +127,14 @@ impl Uploader {
         let failure = match done.outcome {
             Outcome::Checked(outcome) => return self.checked(outcome, now),
             Outcome::Marked => return,
-            Outcome::Scanned(Ok(scan)) => {
-                let refusal = self.scanned(scan, now).err();
-                pause_ms = refusal.as_ref().map_or(0, |_| FOREIGN_PAUSE_MS);
-                refusal
-            }
+            Outcome::Scanned(Ok((scan, others))) => match self.scanned(scan, &others, now) {
+                Ok(()) => None,
+                Err(Obstacle::Paused(why)) => Some(why.text().to_owned()),
+                Err(Obstacle::Foreign(why)) => {
+                    pause_ms = FOREIGN_PAUSE_MS;
+                    Some(why)
+                }
+            },
             Outcome::Scanned(Err(why)) => {
                 if self.uploads.failures == 0 {
                     self.schedule.scan_failed(why.clone(), now);
@@ -173,6 +180,8 @@ impl Uploader {
 
     pub(super) fn fell_behind(&mut self, good: Option<Point>, now: Now) {
         self.events.push(UploaderEvent::Gap(good));
+        let until = self.tail.last;
+        self.schedule.gap = good.map(|after| Gap { after, until });
         let since = good.map_or(now.mono_ms, |good| now.at(good.time_ms));
         self.behind_since = Some(self.behind_since.map_or(since, |old| old.min(since)));
     }

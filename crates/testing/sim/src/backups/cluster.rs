@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use backup::{
-    Done, Failure, History, Host, Now, Options, Report, RestoreContext, Status, Task, Upload,
-    Uploaded, Uploader, UploaderEvent, Verdict,
+    Done, Failure, History, Host, LocalLog, Now, Options, Point, Policy, Report, RestoreContext,
+    Status, Task, Upload, Uploaded, Uploader, UploaderEvent, Verdict,
 };
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
@@ -38,6 +38,9 @@ enum Lane<J, R> {
 
 pub(super) struct Node {
     pub(super) uploader: Uploader,
+    policy: Policy,
+    /// The first entry in its WAL.
+    pub(super) wal_first: usize,
     pub(super) applied: usize,
     pub(super) applied_ms: u64,
     /// The term that it believes to lead.
@@ -64,6 +67,8 @@ pub(super) struct Cluster {
     pub(super) leader: usize,
     /// Longest time before a job runs, and again before it returns.
     pub(super) lag_ms: u64,
+    /// The most applied entries that a WAL keeps for the uploads.
+    pub(super) wal_budget: usize,
     pub(super) events: Vec<UploaderEvent>,
     pub(super) rng: SeededRng,
     term: u64,
@@ -86,12 +91,27 @@ pub(super) fn with_context<T>(
     })
 }
 
+/// The part of the log that a member has on its disk.
+struct Wal<'a> {
+    log: &'a [Committed],
+    first: usize,
+}
+
+impl LocalLog for Wal<'_> {
+    fn read(&self, first: u64, last: &Point) -> Option<Vec<Entry>> {
+        let entries = self.log[first as usize..=last.index as usize].iter();
+        (first as usize >= self.first)
+            .then(|| entries.map(|committed| committed.entry.clone()).collect())
+    }
+}
+
 /// The simulated member, as backup tasks see it.
 struct BackupHost<'a> {
     store: &'a FaultyStore,
     member_id: u64,
     verdict: Verdict,
     has_quorum: bool,
+    others: Vec<Option<Policy>>,
     must_catch_up: Cell<bool>,
 }
 
@@ -114,6 +134,10 @@ impl Host for BackupHost<'_> {
     fn catch_up(&self) -> Result<(), String> {
         self.must_catch_up.set(self.has_quorum);
         self.has_quorum.then_some(()).ok_or("no quorum".to_owned())
+    }
+
+    fn other_policies(&self) -> Result<Vec<Option<Policy>>, String> {
+        Ok(self.others.clone())
     }
 
     fn goes_on(&self) -> bool {
@@ -166,6 +190,7 @@ impl Cluster {
             nodes: Vec::new(),
             leader: 0,
             lag_ms: 0,
+            wal_budget: usize::MAX,
             events: Vec::new(),
             rng,
             term: 0,
@@ -190,6 +215,8 @@ impl Cluster {
         };
         Node {
             uploader: Uploader::new(options, self.log[applied].view.clone(), self.now(skew_ms)),
+            policy: options.policy(),
+            wal_first: 1,
             applied,
             applied_ms: self.now_ms,
             leads: None,
@@ -204,7 +231,17 @@ impl Cluster {
 
     /// Starts a member anew from a checkpoint. Its jobs are lost.
     pub(super) fn restart(&mut self, node: usize, applied: usize) {
-        self.nodes[node] = self.node_at(applied, self.nodes[node].skew_ms);
+        self.cut_power(node, applied, 0);
+    }
+
+    /// The same, but the first `synced` waypoints survive.
+    pub(super) fn cut_power(&mut self, node: usize, applied: usize, synced: usize) {
+        let mut new = self.node_at(applied, self.nodes[node].skew_ms);
+        let old = &self.nodes[node];
+        new.uploader
+            .recall(old.uploader.waypoints_after(0).take(synced).copied());
+        new.wal_first = old.wal_first.min(applied + 1);
+        self.nodes[node] = new;
         if node == self.leader {
             self.elect(node);
         }
@@ -251,6 +288,9 @@ impl Cluster {
         };
         node.uploader.published(&entries, view, now);
         if node.applied < last {
+            if by_snapshot {
+                node.wal_first = last + 1;
+            }
             (node.applied, node.applied_ms) = (last, self.now_ms);
         }
     }
@@ -278,13 +318,35 @@ impl Cluster {
     fn turn(&mut self, number: usize) {
         let (now, now_ms) = (self.now(self.nodes[number].skew_ms), self.now_ms);
         let later = now_ms + self.rng.below(self.lag_ms + 1);
+        let others = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != number);
+        let others = others
+            .map(|(_, other)| (!other.is_cut_off).then_some(other.policy))
+            .collect();
+        let position = self.nodes[self.leader].uploader.position();
         let (node, store) = (&mut self.nodes[number], &self.store);
+        if self.options.reads_wal && !node.is_cut_off && position > 0 {
+            node.uploader.set_position(position);
+        }
+        let needed = node.applied.min(node.uploader.position() as usize);
+        node.wal_first = node
+            .wal_first
+            .max(needed)
+            .max(node.applied.saturating_sub(self.wal_budget));
+        let wal = Wal {
+            log: &self.log,
+            first: node.wal_first,
+        };
         node.uploader.lead(node.leads, now);
         let host = BackupHost {
             store,
             member_id: number as u64 + 1,
             verdict: node.verdict,
             has_quorum: !node.is_cut_off,
+            others,
             must_catch_up: Cell::new(false),
         };
         node.uploads = match std::mem::replace(&mut node.uploads, Lane::Idle) {
@@ -292,7 +354,7 @@ impl Cluster {
                 (node.uploader.next_upload(now)).map_or(Lane::Idle, |job| Lane::Runs(later, job))
             }
             Lane::Runs(due, job) if due <= now_ms && !store.hangs.get() => {
-                Lane::Returns(later, job.run(store))
+                Lane::Returns(later, job.run(store, &wal))
             }
             Lane::Returns(due, uploaded) if due <= now_ms => {
                 node.uploader.uploaded(uploaded, now);

@@ -38,6 +38,7 @@ pub fn run(seed: u64) -> Result<(), String> {
     let mut rng = SeededRng::new(seed, CONCERN);
     let options = Options {
         is_directory: seed.is_multiple_of(4),
+        reads_wal: !seed.is_multiple_of(3),
         ..options(&mut rng)
     };
     let quirks = seed
@@ -45,6 +46,9 @@ pub fn run(seed: u64) -> Result<(), String> {
         .then(|| SeededRng::new(seed, CONCERN + 2));
     let store = FaultyStore::new(SeededRng::new(seed, CONCERN + 1));
     let mut cluster = Cluster::new(options, store, rng);
+    if seed.is_multiple_of(5) {
+        cluster.wal_budget = 40;
+    }
     let outcome = disturb(&mut cluster, quirks).and_then(|()| heal(&mut cluster));
     outcome.map_err(|why| {
         format!(
@@ -63,6 +67,9 @@ fn options(rng: &mut SeededRng) -> Options {
         upload_interval_ms: 800,
         is_directory: false,
         previous_timeline: None,
+        explicit_retention: [true; 3],
+        allows_unencrypted: false,
+        reads_wal: false,
         tests_restores: rng.chance(700),
         retention: Retention {
             log_ms: rng.between(0, 60_000),
@@ -126,6 +133,17 @@ fn write(cluster: &mut Cluster) {
     cluster.commit(&request);
 }
 
+/// Restarts all members from recent checkpoints, each with some of its waypoints.
+fn power_failure(cluster: &mut Cluster) {
+    for node in 0..cluster.nodes.len() {
+        let checkpoint = cluster.nodes[node]
+            .applied
+            .saturating_sub(cluster.rng.below(8) as usize);
+        let synced = *cluster.rng.pick(&[0, 5, usize::MAX]);
+        cluster.cut_power(node, checkpoint, synced);
+    }
+}
+
 /// Sometimes changes one of the ways in which a working store is imperfect.
 fn vary_store(store: &FaultyStore, rng: &mut SeededRng) {
     let is_on = rng.chance(300);
@@ -181,6 +199,7 @@ fn disturb(cluster: &mut Cluster, mut quirks: Option<SeededRng>) -> Result<(), S
                 .set([0, 20, 200][any as usize % 3]),
             22..25 => cluster.lag_ms = [0, 300, 3_000][any as usize % 3],
             25..28 => is_busy = !any.is_multiple_of(3),
+            28 if cluster.options.reads_wal => power_failure(cluster),
             _ if is_busy => (0..any % 3).for_each(|_| write(cluster)),
             _ => {}
         }

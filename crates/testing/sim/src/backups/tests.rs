@@ -8,6 +8,8 @@ use storage::catalog::Catalog;
 use super::*;
 
 mod corruption;
+mod policy;
+mod resume;
 mod stores;
 mod timelines;
 
@@ -32,6 +34,9 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
         upload_interval_ms: 800,
         is_directory: false,
         previous_timeline: None,
+        explicit_retention: [true; 3],
+        allows_unencrypted: false,
+        reads_wal: false,
         tests_restores: true,
         retention: Retention {
             log_ms: DAY_MS,
@@ -423,6 +428,10 @@ fn retention_goes_by_age_whoever_has_uploaded() {
         "{ages:?}"
     );
     assert!(history.spans().last().unwrap().from.time_ms < cluster.now_ms - DAY_MS);
+    assert_eq!(
+        inventory.gaps(*inventory.timelines.keys().next().unwrap()),
+        []
+    );
     assert!(inventory.is_intact() && objects(&cluster).len() < 150);
     for full_backup in history.full_backups() {
         check_restore(&cluster, TargetPoint::Index(full_backup.at.index)).unwrap();
@@ -594,9 +603,7 @@ fn a_founded_store_opens_with_the_same_keys() {
 fn other_keys_call_for_a_new_full_backup() {
     let mut cluster = cluster();
     for (recipients, expected) in [(0, 1), (5, 2), (5, 2), (6, 3)] {
-        cluster.options.recipients = recipients;
-        cluster.restart(0, cluster.log.len() - 1);
-        idle(&mut cluster, 3);
+        configure(&mut cluster, |options| options.recipients = recipients);
         assert_eq!(full_backups(&cluster), expected);
     }
 }

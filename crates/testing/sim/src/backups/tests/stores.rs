@@ -79,6 +79,8 @@ fn held_objects_stop_no_other_deletion_and_are_not_corruption() {
         work(&mut cluster, 30);
         let mut held = objects(&cluster);
         held.retain(|object| is_held(&object.kind));
+        // The record of the current retention never expires.
+        held.retain(|object| !matches!(object.kind, Kind::Retention { .. }));
         cluster.store.held.borrow_mut().extend(&held);
         work(&mut cluster, 200);
         assert!(objects(&cluster).len() < 110 + 2 * held.len());

@@ -62,13 +62,23 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
 }
 
 #[test]
-fn a_restored_cluster_expires_its_origin_only_if_that_has_stopped() {
+fn a_drill_deletes_nothing_of_an_idle_source() {
+    let mut source = cluster();
+    days(&mut source, 4);
+    let (before, timeline) = (objects(&source), source.status(0).timeline.unwrap());
+    let mut drill = cluster_on(source.store, timeline.restored_cluster_id(&[1]));
+    configure(&mut drill, |options| options.retention = KEEP_NOTHING);
+    days(&mut drill, 3);
+    assert!(objects(&drill).starts_with(&before));
+}
+
+#[test]
+fn a_recovered_cluster_expires_its_origin_only_if_that_has_stopped() {
     for is_running in [false, true] {
         let mut first = cluster();
         days(&mut first, 4);
         let timeline = first.status(0).timeline.unwrap();
-        let mut restored_cluster_id =
-            cluster_on(take_store(&mut first), timeline.restored_cluster_id(&[1]));
+        let mut restored_cluster_id = cluster_on(take_store(&mut first), timeline.successor(1));
         if is_running {
             hand_over(&mut restored_cluster_id, &mut first);
             work(&mut first, 10);
