@@ -31,7 +31,17 @@ fn wait_uploaded(server: &Server) -> Result<()> {
     })
 }
 
+pub fn latency(trial: &mut Trial) -> Result<()> {
+    compare(trial, "2,000 puts/s", Some(2_000.0), 1.1)
+}
+
 pub fn overhead_and_loss(trial: &mut Trial) -> Result<()> {
+    compare(trial, "Saturation", None, 1.2)
+}
+
+/// Runs puts with and without backups, in an order that alternates between rounds. Without a
+/// `rate`, it also measures the loss.
+fn compare(trial: &mut Trial, title: &str, rate: Option<f64>, p99_ratio: f64) -> Result<()> {
     let (dir, with_backups) = repository(trial)?;
     let mut specs = [with_backups, Spec::new("no backups", &trial.spec.command)];
     specs.rotate_left(usize::from(trial.round % 2));
@@ -42,17 +52,18 @@ pub fn overhead_and_loss(trial: &mut Trial) -> Result<()> {
             ..*trial
         };
         let cluster = side.cluster()?;
-        let mut options = side.options(cluster.target(), &cluster.pids());
-        for (title, rate) in [("2,000 puts/s", Some(2_000.0)), ("Saturation", None)] {
-            (options.rate, options.measure) = (rate, side.time(10.0));
-            side.run(
-                title,
-                Workload::Put,
-                &options,
-                &[(Cpu, Some(1.15)), (P99, Some(1.2))],
-            )?;
-        }
         if side.is_quorate() {
+            wait_uploaded(&cluster.servers()[cluster.agreed_leader()?])?;
+        }
+        let mut options = side.options(cluster.target(), &cluster.pids());
+        (options.rate, options.measure) = (rate, side.time(10.0));
+        side.run(
+            title,
+            Workload::Put,
+            &options,
+            &[(Cpu, Some(1.15)), (P99, Some(p99_ratio))],
+        )?;
+        if side.is_quorate() && rate.is_none() {
             loss(trial, cluster, dir.path())?;
         }
     }

@@ -48,7 +48,7 @@ enum Servers {
 type Section = (&'static str, Servers, fn(&mut Trial) -> Result<()>);
 
 /// The sections in order of importance. The first [`PUBLISHED`] run by default.
-const SECTIONS: [Section; 24] = [
+const SECTIONS: [Section; 25] = [
     ("rates", All, rates::rates),
     ("txn-put", All, rates::txn_put),
     ("largest", Once, nodes::largest),
@@ -69,6 +69,7 @@ const SECTIONS: [Section; 24] = [
     ("v2-proxy", All, proxies::v2),
     ("grpc-proxy", All, proxies::grpc),
     ("store", Once, store::run),
+    ("backup-latency", Alone, backups::latency),
     ("backups", Alone, backups::overhead_and_loss),
     ("restore", Alone, backups::restores),
     ("console", Alone, console::run),
