@@ -50,11 +50,23 @@ pub struct JoinResponse {
     /// Whether the responding member has `--backup-url`.
     #[serde(default)]
     pub has_backups: bool,
+    #[serde(default)]
+    pub inherited: Inherited,
     /// Whether the cluster has a witness, which limits it to two voters.
     #[serde(default)]
     pub has_witness: bool,
     /// Only after a commit.
     pub authority: Option<Authority>,
+}
+
+/// The options that a new member takes from the one that admits it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inherited {
+    /// Variables and their values.
+    pub options: Vec<(String, String)>,
+    /// Variables that the operator must copy, because their values may be secret.
+    pub withheld: Vec<String>,
 }
 
 /// A member of the cluster.

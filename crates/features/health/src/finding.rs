@@ -94,7 +94,9 @@ templates! {
     ClientCertificateExpired => "The client certificate of {0} has expired.",
     ClientCertificateExpiring => "The client certificate of {0} expires within {1} day(s).",
     BackupsDisabled => "Backups are disabled.",
-    BackupsInconsistent => "The members have different backup settings.",
+    BackupsInconsistent => "{0} has different backup settings: {1}.",
+    SettingsDiffer => "{0} has different settings: {1}.",
+    BackupsGap => "The backups have a gap: no point between {1} and {2} can be restored.",
     BackupsFailing => "Backups are failing on {0}: {1}",
     BackupsConflict => "{0} has found a conflicting timeline in the backup repository.",
     BackupsBehind => "Backups from {0} are {1} seconds behind.",
@@ -216,6 +218,10 @@ templates! {
     CheckRenewal => "Automatic renewal is failing. Check the member's log, disk and clock.",
     RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
     ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
+    AlignSettings => "Unless you are changing these options on every member, restart {0} with: {2}",
+    PreventGaps => "Later points are restorable from the next full backup, which is automatic. \
+        To outlast longer outages, raise --backup-max-wal-bytes and keep disk space free.",
+    ResumeBackups => "Correct the setting and restart {0}. Uploads then resume from the WAL.",
     CheckRepository => "Check that the member can write to the backup repository. Uploads resume \
         automatically.",
     VerifyBackups => "The leader takes a new full backup. Check the repository's storage, then \

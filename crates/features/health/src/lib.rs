@@ -24,8 +24,8 @@ pub use finding::{Finding, Kind, Remedy, Severity, shell_quote};
 pub use installation::{Installation, Setup};
 pub use metrics::Metrics;
 pub use overview::{
-    Alarm, Backups, Id, Member, Neighbor, Notice, Overview, Relation, Report, Sample, SlowRequest,
-    Waiting, Witness,
+    Alarm, BackupPolicy, Backups, HIDDEN, Id, Member, Neighbor, Notice, Overview, Relation, Report,
+    Sample, SlowRequest, Waiting, Witness,
 };
 pub use probes::{Diagnosis, Failure, Local, MARKER, Probe, Read, diagnose};
 pub use rules::{Assessed, Assessment, Health, assess};

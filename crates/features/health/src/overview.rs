@@ -3,6 +3,7 @@
 //! The JSON is exchanged between releases. Make new fields optional, and keep the former name of a
 //! renamed one in [`crate::legacy_keys`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use cluster::identity;
@@ -191,7 +192,13 @@ pub struct Report {
     pub neighbors: Vec<Neighbor>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Notice>,
+    /// The options that should be equal on all members, by variable. Empty if unknown.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
+
+/// Stands for a value in [`Report::settings`] that is set, but secret or unknown.
+pub const HIDDEN: &str = "<not shown>";
 
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<Backups>>, D::Error> {
     Option::deserialize(from).map(Some)
@@ -243,6 +250,26 @@ pub struct Backups {
     /// The repository has a timeline with data that this cluster lacks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_conflicts: bool,
+    /// The log index after which uploads continue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<u64>,
+    /// Start and end of the newest range that cannot be restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<(String, String)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<BackupPolicy>,
+}
+
+/// The options by which a leader decides whether a change of keys or retention is deliberate.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupPolicy {
+    /// Checksum of the public keys, or 0 without any.
+    pub recipients: u32,
+    /// Milliseconds of log, days and weeks.
+    pub retention: [u64; 3],
+    /// Whether the operator has set each of these.
+    pub explicit_retention: [bool; 3],
 }
 
 /// A member's view of the witness, as of its last request to the store.

@@ -1,6 +1,7 @@
 //! The health rules.
 
 mod neighbors;
+mod settings;
 pub(crate) mod witness;
 
 use std::collections::BTreeMap;
@@ -113,6 +114,7 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
     }
     rules.client_certificates(now);
     rules.configuration();
+    rules.settings();
     Assessed {
         assessment: rules.result,
         overview,
@@ -503,6 +505,9 @@ impl<'a> Rules<'a> {
         if let Some(details) = &backups.corruption {
             self.add((Warning, BackupsCorrupt, VerifyBackups), about, &[details]);
         }
+        if let Some((after, until)) = &backups.gap {
+            self.add((Advice, BackupsGap, PreventGaps), about, &[after, until]);
+        }
         if backups.has_conflicts {
             self.add((Advice, BackupsConflict, SeeLog), about, &[]);
         }
@@ -511,6 +516,8 @@ impl<'a> Rules<'a> {
             let is_foreign = error.contains("has the backups of cluster");
             let remedy = if is_foreign {
                 SeparateRepository
+            } else if error.contains(" are paused") {
+                ResumeBackups
             } else {
                 CheckRepository
             };
@@ -533,21 +540,6 @@ impl<'a> Rules<'a> {
             if (voters, quorate) == (2, 2) {
                 self.add((Advice, NoWitness, AddWitness), None, &[]);
             }
-        }
-        // A read replica never leads, so it never uploads.
-        let settings = || {
-            self.reports()
-                .filter(|report| !report.is_read_replica)
-                .filter_map(|report| report.backups.as_ref())
-        };
-        let mut urls: Vec<_> = settings().flatten().map(|backups| &backups.url).collect();
-        let (some_enabled, some_disabled) = (!urls.is_empty(), settings().any(Option::is_none));
-        urls.retain(|url| !url.is_empty());
-        urls.dedup();
-        if urls.len() > 1 || some_enabled && some_disabled {
-            self.add((Warning, BackupsInconsistent, ConfigureBackups), None, &[]);
-        } else if some_disabled && self.has_quorum() {
-            self.add((Advice, BackupsDisabled, ConfigureBackups), None, &[]);
         }
     }
 }

@@ -57,6 +57,46 @@ fn summary(Assessed { assessment, .. }: &Assessed) -> String {
 }
 
 #[test]
+fn the_advice_for_different_settings_is_safe_to_follow() {
+    for (name, values, expected) in [
+        ("ETCD_MAX_TXN_OPS", ["9", "5", "5"], "Healthy m1:5"),
+        (
+            "ETCD_QUOTA_BACKEND_BYTES",
+            ["5", "5", "-1"],
+            "Degraded m1:-1 m2:-1",
+        ),
+        (
+            "ETCD_BACKUP_RECIPIENTS",
+            ["", "", "age1"],
+            "Degraded m1:age1 m2:age1",
+        ),
+        (
+            "ETCD_BACKUP_KEEP_DAILY",
+            ["7", "30", "7"],
+            "Degraded m1:30 m3:30",
+        ),
+        (
+            "ETCD_AUTH_TOKEN",
+            [HIDDEN, "", HIDDEN],
+            "Healthy m2:<as on m1>",
+        ),
+    ] {
+        let members = values.map(|value| {
+            let policy = json!({ "retention": [0, value.parse().unwrap_or(0_u64), 0] });
+            json!({ "settings": { name: value }, "backups": { "url": "a", "policy": policy } })
+                .to_string()
+        });
+        // Two more members report no settings.
+        let result = assess(cluster(&(members.join(",") + ",{},{}")), NOW).assessment;
+        let mut summary = format!("{:?}", result.health);
+        for Finding { values, .. } in &result.findings {
+            summary += &format!(" {}:{}", values[0], &values[2][name.len() + 1..]);
+        }
+        assert_eq!(summary, expected);
+    }
+}
+
+#[test]
 fn each_member_problem_has_its_finding() {
     #[rustfmt::skip]
     let table = [

@@ -188,6 +188,7 @@ async fn enroll(
         ca::protocol::check_name(name).map_err(|why| format!("--replace: {why}"))?;
         draft.name = name.to_owned();
     }
+    draft.keep_additions(installation);
     installation.check_empty(&draft.config(installation)?, false)?;
     let hash = Some(fingerprint(&token.secret));
     let earlier = installation
@@ -230,11 +231,14 @@ async fn enroll(
         state.endpoints.extend(member.client_urls);
     }
     draft.lifetime = admitted.lifetime;
+    let is_voter = !draft.config(installation)?.raft.read_replica;
+    draft.inherit(&admitted.inherited, is_voter, &installation.conf);
     let authority = admitted.authority.ok_or("the cluster has sent no CAs")?;
     authority.check()?;
     installation.store(&state)?;
     let config = setup::commit(installation, &draft, &authority)?;
-    if admitted.has_backups && config.backups.url.is_empty() {
+    // An earlier release sends no options.
+    if admitted.has_backups && is_voter && config.backups.url.is_empty() {
         eprintln!(
             "warning: the cluster's backups pause whenever this member leads. Copy the \
              ETCD_BACKUP_* options of another member to {}, and restart this one",

@@ -9,9 +9,13 @@ use backup::Retention;
 use config::Config;
 use member::backups::Settings;
 use services::OptionError;
+use storage::datadir::Layout;
 
 const UPLOAD_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(3_600);
+
+/// A start reads the whole WAL, and the uploader has a limited number of waypoints.
+const WAL_BYTES_MAX: u64 = 2 << 30;
 
 /// `None`: no backups are asked for.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
@@ -50,18 +54,43 @@ pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError>
     ))?;
     let keep_log =
         (given.keep_log).ok_or(OptionError("backup-keep-log", "it is negative".into()))?;
+    if given.wal_bytes_max > WAL_BYTES_MAX {
+        return Err(OptionError(
+            "backup-max-wal-bytes",
+            "it must be at most 2GiB".into(),
+        ));
+    }
+    let access = access(config);
+    let (archive, mistake) = match Archive::writer(location.clone(), &access, recipients.clone()) {
+        Ok(archive) => (archive, None),
+        Err(why) if is_in_cluster(config) => {
+            let archive = Archive::lenient_writer(location, &access, recipients);
+            (archive.map_err(of_url)?, Some(why))
+        }
+        Err(why) => return Err(of_url(why)),
+    };
     Ok(Some(Settings {
-        archive: Archive::writer(location, &access(config), recipients).map_err(of_url)?,
+        archive,
+        mistake,
         interval,
         upload_interval,
         member_dir: crate::member_dir(config),
         tests_restores: given.verifies,
-        retention: Retention {
-            log_ms: keep_log.as_millis() as u64,
-            days: given.keep_daily,
-            weeks: given.keep_weekly,
-        },
+        retention: Retention::from_periods([
+            keep_log.as_millis() as u64,
+            given.keep_daily,
+            given.keep_weekly,
+        ]),
+        explicit_retention: given.explicit_retention,
+        allows_unencrypted: given.allows_unencrypted,
+        wal_dir: Layout::new(&config.data_dir, config.wal_dir.clone()).wal_dir(),
+        wal_bytes_max: given.wal_bytes_max,
     }))
+}
+
+/// Whether a cluster may depend on this member, so that its backups must not keep it from starting.
+fn is_in_cluster(config: &Config) -> bool {
+    config.bootstrap.existing || crate::data_dir::inspect(config).is_ok_and(|found| found.has_data)
 }
 
 pub(super) fn access(config: &Config) -> Access {

@@ -32,6 +32,7 @@ mod repair;
 mod running;
 mod service_discovery;
 mod settings;
+mod shared_options;
 mod sibling_dirs;
 mod start;
 mod startup;

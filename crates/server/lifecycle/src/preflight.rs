@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use archive::Location;
 use config::{Config, Finding, Report};
-use logging::{Level, Output};
+use logging::{Level, LogRecord, Output};
 use services::OptionError;
 use storage::datadir::{DataDir, Layout, Permissions, State, conversion};
 use storage::disk::Disk as _;
@@ -91,6 +91,13 @@ impl Preflight<'_> {
         }
         if let Some(settings) = &checked.backups {
             self.backup_directory(settings.archive.location());
+            if let Some(why) = &settings.mistake {
+                let text = config.explain(&Finding::new("backup-url", why));
+                self.report.lint(LogRecord::new(Level::Warn, text));
+            }
+            if let Ok(Some(warning)) = settings.archive.check_settings() {
+                self.report.warn(warning.to_owned());
+            }
         }
         if let Some(file) = &config.witness.credentials_file
             && let Err(why) = std::fs::File::open(file)

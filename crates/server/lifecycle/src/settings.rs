@@ -64,8 +64,6 @@ pub(super) fn boot_params(
                 recovering: memory.share(4, usual.log_limits.recovering),
             },
             checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
-            // After a crash, entries before the last checkpoint cannot be uploaded.
-            early_checkpoints: config.backups.url.is_empty(),
             held_bytes_max: memory.share(8, usual.held_bytes_max),
             duties: duties::Config {
                 member,
@@ -121,8 +119,19 @@ pub(super) fn boot_params(
             open_files: file_limit().map_or(1, |files| (files / 8).min(4_096) as usize),
             ..segments
         },
+        on_torn_tail: log_torn_tail,
         ..boot::Params::new(layout, identity, drawn)
     }
+}
+
+fn log_torn_tail(segment: &str, offset: u64, last_index: u64) {
+    tracing::warn!(
+        segment,
+        offset,
+        "last-index" = last_index,
+        "discarded an invalid WAL tail. This is normal after a power failure or a full disk; \
+         otherwise check the disk, which may have corrupted an acknowledged write"
+    );
 }
 
 /// A random number from the operating system, by way of the keys of a hash map.
@@ -166,6 +175,8 @@ pub(super) fn settings(
         },
         incarnation: draw().max(1),
         repository: repository(config),
+        shared: crate::shared_options::published(config),
+        inherited: crate::shared_options::inherited(config),
         lineage: lineage(config),
         witness_access: witness_access(config),
         quota_shown: config.quota_bytes.unwrap_or(0),

@@ -114,7 +114,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let Opened {
         is_forming,
         beginning,
-        booted,
+        mut booted,
         repaired,
         guard,
     } = open_data(&Starter {
@@ -144,7 +144,10 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     clear_restore_test(&Layout::new(&config.data_dir, None).member_dir());
     let backups = checked.backups.map(|settings| {
         let view = booted.apply.published().view;
-        Backups::new(settings, beginning.identity.cluster_id, view, &memory)
+        let checkpoint = view.applied().0;
+        let backups = Backups::new(settings, beginning.identity.cluster_id, view, &memory);
+        booted.log.set_hold(backups.wal_hold(), checkpoint);
+        backups
     });
     let member = Member::new(member::Parts {
         cluster_id: beginning.identity.cluster_id,
@@ -372,6 +375,10 @@ fn spawn_tasks(
     tasks.spawn(
         "prior membership",
         bootstrap::answer_prior_membership(member.clone(), remotes),
+    );
+    tasks.spawn(
+        "backup monitor",
+        member::threads::backups::monitor(member.clone()),
     );
     tasks.spawn("sampling", member::overview::record_samples(member.clone()));
     tasks.spawn(

@@ -125,6 +125,9 @@ pub struct Settings {
     pub lineage: Option<u64>,
     /// A hash of the backup URL.
     pub repository: Option<u64>,
+    /// See [`health::Report::settings`].
+    pub shared: std::collections::BTreeMap<String, String>,
+    pub inherited: ca::protocol::Inherited,
     /// `None` without automatic membership.
     pub roster: Option<Arc<crate::roster::Roster>>,
     /// The sources of credentials for the witness's store.
@@ -173,6 +176,8 @@ impl Default for Settings {
             incarnation: 0,
             lineage: None,
             repository: None,
+            shared: Default::default(),
+            inherited: Default::default(),
             witness_access: witness::Access::default(),
             client_cert_optional: false,
             member_dir: PathBuf::new(),

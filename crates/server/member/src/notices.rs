@@ -47,6 +47,8 @@ impl Topic {
     pub const UNKNOWN_TO_PEER: Topic = Topic::lasting("unknown-to-peer");
     pub const FORCE: Topic = Topic::lasting("force-new-cluster");
     pub const COLD_START: Topic = Topic::lasting("witness-cold-start").advice();
+    pub const BUCKET_SETTING: Topic = Topic::lasting("bucket-setting").advice();
+    pub const RETENTION: Topic = Topic::lasting("backup-retention").advice();
     pub const READ_REPLICA: Topic = Topic::lasting("read-replica").advice();
     pub const PASSWORDS: Topic = Topic::lasting("password-hashes").advice();
 

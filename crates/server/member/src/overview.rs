@@ -100,6 +100,7 @@ pub fn report(member: &Member) -> Report {
         },
         neighbors: neighbors.collect(),
         notices: notices(member),
+        settings: member.settings().shared.clone(),
         is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),
         is_disputed: member.verdicts.is_disputed(),

@@ -369,7 +369,27 @@ impl Source {
         }
         let keys = restored.view().readable_key_count();
         say!("point:   {}, {keys} keys", restored.at.text(&show));
+        self.warn_of_late_writes(&plan, &restored);
         Ok(restored)
+    }
+
+    fn warn_of_late_writes(&self, plan: &Plan, restored: &Restored) {
+        let why = match backup::late_writes(&self.archive, plan, &restored.at) {
+            Ok(None) => return,
+            Ok(Some(late)) => format!(
+                "The next writes were uploaded after a restart, an election or an outage, so their \
+                 recorded times, from {} on, may be too late. --index {} includes them",
+                show(late.first_ms),
+                late.last
+            ),
+            Err(failure) => format!(
+                "The next entries cannot be checked: {}",
+                self.explain(&failure)
+            ),
+        };
+        eprintln!(
+            "warning: this point may lack writes that were acknowledged before that time. {why}"
+        );
     }
 
     pub(crate) fn explain(&self, failure: &Failure) -> String {

@@ -42,19 +42,20 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let (scratch, wanted) = (Scratch::temporary()?, source::timeline(given));
     if let [_] = urls[..] {
         let corrupt = "the backups are corrupt; if you have a copy of the repository, add it as a second --from";
-        test_restore(&all, wanted, &scratch, corrupt)?;
-        say!("The backups are intact.");
+        let gaps = test_restore(&all, wanted, &scratch, corrupt)?;
+        conclude(gaps, "The backups are intact.");
         return Ok(());
     }
     // A copy that is behind may lack what another one needs.
     let (mut failed, mut right, mut is_corrupt) = (Vec::new(), None, false);
+    let mut gaps = 0;
     for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
         say!("copy {url}");
         let own = listed.clone().map_err(CommandError::from);
         let copy = own.and_then(|inventory| all.alone(archive, inventory).with_timeline(wanted));
-        if let Err(why) =
-            copy.and_then(|copy| test_restore(&copy, wanted, &scratch, "it is corrupt"))
-        {
+        let tested = copy.and_then(|copy| test_restore(&copy, wanted, &scratch, "it is corrupt"));
+        gaps = gaps.max(*tested.as_ref().unwrap_or(&0));
+        if let Err(why) = tested {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
             is_corrupt |= listed.is_ok();
@@ -66,7 +67,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
         }
     }
     if failed.is_empty() {
-        say!("The backups are intact in each copy.");
+        conclude(gaps, "The backups are intact in each copy.");
         return Ok(());
     }
     let failed = failed.join(" and ");
@@ -88,15 +89,24 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     Err(format!("{failed} failed verification. Together the copies are complete, so pass all of them to a restore").into())
 }
 
-/// Prints the findings for one timeline or for all. `corrupt` is the error to return for
-/// corruption.
+fn conclude(gaps: usize, without_gaps: &str) {
+    match gaps {
+        0 => say!("{without_gaps}"),
+        _ => say!(
+            "No object is corrupt, but the backups have {gaps} gap(s) that cannot be restored."
+        ),
+    }
+}
+
+/// Prints the findings for one timeline or for all, and returns the number of gaps. `corrupt` is
+/// the error to return for corruption.
 fn test_restore(
     source: &Source,
     wanted: Option<u32>,
     scratch: &Scratch,
     corrupt: &str,
-) -> Result<(), CommandError> {
-    let (mut problems, mut locked) = (0, 0);
+) -> Result<usize, CommandError> {
+    let (mut problems, mut locked, mut gaps) = (0, 0, 0);
     // Numbers of the last timeline, and of the last one with a full backup.
     let (mut last, mut full_backup_stored) = (None, None);
     for (timeline, history) in &source.inventory.timelines {
@@ -129,8 +139,9 @@ fn test_restore(
             }
             locked += full_backup.locked;
         }
-        for pair in history.spans().windows(2) {
-            let (after, until) = (pair[0].to.text(&show), pair[1].from.text(&show));
+        for gap in source.inventory.gaps(*timeline) {
+            gaps += 1;
+            let (after, until) = (gap.after.text(&show), gap.until.text(&show));
             say!(
                 "  GAP     from {after}\n          to   {until}; no point in between can be restored"
             );
@@ -160,7 +171,7 @@ fn test_restore(
         }
         _ => match stale {
             Some(end) => Refusal::Stale(end).text(&show),
-            None => return Ok(()),
+            None => return Ok(gaps),
         },
     };
     Err(why.into())

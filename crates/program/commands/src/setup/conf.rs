@@ -1,5 +1,7 @@
 //! The text of a new member's `etcd.conf` and `etcdctl.conf`.
 
+mod inherit;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,6 +36,8 @@ pub(crate) struct Draft {
     /// Gives two clusters at the same address different ids.
     cluster_token: String,
     extra: BTreeMap<String, String>,
+    /// The variables in `extra` that come from an earlier `etcd.conf`, and not from `--set`.
+    kept: Vec<String>,
 }
 
 impl Draft {
@@ -45,6 +49,7 @@ impl Draft {
             lifetime: 90 * DAY,
             others: Vec::new(),
             cluster_token: ca::secret(),
+            kept: Vec::new(),
             extra: extra.collect::<Result<_, _>>()?,
         })
     }

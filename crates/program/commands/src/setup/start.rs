@@ -60,7 +60,8 @@ pub(crate) fn start(
         .spawn(beside);
     thread.map_err(|why| format!("cannot start a thread: {why}"))?;
     (allocator.use_small_pages)();
-    let ended = server::serve(allocator, with_credentials(config), &[]);
+    let warnings = config::warnings_of(&installation.conf.to_string_lossy());
+    let ended = server::serve(allocator, with_credentials(config), &warnings);
     match (1..=u8::MAX).find(|code| ExitCode::from(*code) == ended) {
         Some(code) => Err(CommandError::bare("", code)),
         None => Ok(()),

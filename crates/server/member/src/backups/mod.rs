@@ -2,6 +2,8 @@
 
 mod log_messages;
 mod timeline_file;
+mod wal;
+mod waypoint_file;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,13 +12,16 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use archive::{Archive, Location};
-use backup::{Now, Options, Retention, Sizes, Uploader, UploaderEvent};
+use backup::{Now, Options, Policy, Retention, Sizes, Uploader, UploaderEvent};
 use contain::Boundary;
 use proto::raftpb::Entry;
+use replica::workers::WalHold;
 use state::ReadView;
 
 use crate::memory::Memory;
 use timeline_file::TimelineFile;
+use wal::RetainedWal;
+pub(crate) use waypoint_file::WaypointFile;
 
 pub use backup::Status;
 
@@ -31,12 +36,23 @@ pub struct Settings {
     pub member_dir: PathBuf,
     pub tests_restores: bool,
     pub retention: Retention,
+    /// See [`Policy::explicit_retention`].
+    pub explicit_retention: [bool; 3],
+    pub allows_unencrypted: bool,
+    pub wal_dir: PathBuf,
+    pub wal_bytes_max: u64,
+    /// A mistake in the bucket's settings, which only a member of an existing cluster tolerates.
+    pub mistake: Option<String>,
 }
 
 /// The backups of a member.
 pub struct Backups {
     pub(crate) archive: Archive,
     timeline_file: TimelineFile,
+    pub(crate) wal: RetainedWal,
+    /// A setting of the bucket that has no effect.
+    pub(crate) ignored_setting: Option<String>,
+    policy: Policy,
     upload_interval: Duration,
     /// `None` after the end. Never locked during a request or a compression, and never poisoned: see
     /// [`Backups::with`].
@@ -77,6 +93,9 @@ impl Backups {
             previous_timeline: timeline_file.read(),
             tests_restores: settings.tests_restores,
             retention: settings.retention,
+            explicit_retention: settings.explicit_retention,
+            allows_unencrypted: settings.allows_unencrypted,
+            reads_wal: settings.wal_bytes_max > 0,
             sizes: Sizes {
                 tail_bytes: share(16, usual.tail_bytes),
                 segment_bytes: share(64, usual.segment_bytes),
@@ -85,7 +104,15 @@ impl Backups {
             },
         };
         settings.archive.set_memory_limit(memory.limit());
+        let ignored_setting = match settings.archive.check_settings() {
+            Ok(warning) => settings.mistake.or(warning.map(str::to_owned)),
+            // Each request reports it.
+            Err(_) => None,
+        };
         let backups = Backups {
+            wal: RetainedWal::new(settings.wal_dir, settings.wal_bytes_max, memory),
+            ignored_setting,
+            policy: options.policy(),
             archive: settings.archive,
             timeline_file,
             upload_interval: settings.upload_interval,
@@ -94,8 +121,15 @@ impl Backups {
             is_resting: AtomicBool::new(false),
             began: (Instant::now(), wall_ms()),
         };
-        *backups.lock() = Some(Uploader::new(options, Arc::new(view), backups.now()));
+        let mut uploader = Uploader::new(options, Arc::new(view), backups.now());
+        uploader.recall(WaypointFile::new(&settings.member_dir, cluster_id).read());
+        *backups.lock() = Some(uploader);
         Arc::new(backups)
+    }
+
+    /// For the log worker.
+    pub fn wal_hold(&self) -> Arc<WalHold> {
+        self.wal.hold.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Uploader>> {
@@ -219,6 +253,20 @@ impl Backups {
             verified_seconds: status.is_verified.then_some(seconds(status.unverified_ms)),
             error: status.last_error,
             has_conflicts: status.conflicts > 0,
+            position: self
+                .with(|uploader, _| uploader.position())
+                .filter(|index| *index > 0),
+            gap: status.gap.map(|gap| {
+                (
+                    gap.after.text(&log_messages::time),
+                    gap.until.text(&log_messages::time),
+                )
+            }),
+            policy: Some(health::BackupPolicy {
+                recipients: self.policy.recipients,
+                retention: self.policy.retention.periods(),
+                explicit_retention: self.policy.explicit_retention,
+            }),
             corruption: status
                 .corruption
                 .map(|problem| problem.text(&log_messages::time)),

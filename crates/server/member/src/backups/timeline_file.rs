@@ -1,6 +1,6 @@
 //! Remembers across restarts which timeline this member last wrote.
 //!
-//! The file is only a hint, so it is not synced. Without it, a member that can't compare its log with
+//! The file is only a hint. Without it, a member that can't compare its log with
 //! the repository may begin a new timeline.
 
 use std::path::{Path, PathBuf};
@@ -31,9 +31,10 @@ impl TimelineFile {
 
     pub(super) fn write(&self, timeline: Timeline, term: u64) {
         if self.read() != Some((timeline, term))
-            && let Err(error) = std::fs::write(
+            && let Err(error) = ca::write_file(
                 &self.path,
                 format!("{}{timeline}\n{term}\n", self.repository),
+                0o600,
             )
         {
             tracing::warn!(path = %self.path.display(), %error, "failed to record the backup timeline");

@@ -5,6 +5,8 @@ mod bucket;
 mod containment;
 mod corruption;
 mod restore;
+mod resume;
+mod settings;
 mod timelines;
 mod undo;
 
@@ -155,6 +157,17 @@ fn until_stored(server: SocketAddr) -> u64 {
 
 fn until_logged(server: &Server, line: &str) {
     wait::until(LIMIT, line, || server.log().contains(line));
+}
+
+/// Waits until `quorate status` prints `part`.
+fn until_status(repo: &Repository, server: &Server, part: &str) {
+    wait::until(LIMIT, part, || {
+        let mut status = Command::new(&repo.quorate.path);
+        status
+            .env_clear()
+            .args(["status", "-w", "json", "--endpoints", &server.address()]);
+        conformance::process::run(&mut status).out.contains(part)
+    });
 }
 
 /// Puts a key, and waits for its own piece of the log.

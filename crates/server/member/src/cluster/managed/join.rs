@@ -64,6 +64,7 @@ pub(crate) async fn admit(
         lifetime: managed.lifetime,
         has_witness: member.view.load().members().witness().is_some(),
         has_backups: member.backups.is_some(),
+        inherited: member.settings().inherited.clone(),
         authority: request.commit.then(|| (*managed.authority()).clone()),
     })
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use backup::{Failure, History, Host, Report, RestoreContext, Verdict};
+use backup::{Failure, History, Host, Policy, Report, RestoreContext, Verdict};
 use replica::Request;
 use storage::disk::{Disk as _, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
@@ -103,6 +103,10 @@ impl Host for BackupHost<'_> {
             }
         });
         answer?.map_err(str::to_owned)
+    }
+
+    fn other_policies(&self) -> Result<Vec<Option<Policy>>, String> {
+        self.in_core(async |member| super::peers::policies(member).await)
     }
 
     fn goes_on(&self) -> bool {

@@ -1,7 +1,9 @@
 //! Runs the jobs of backups: one thread sends the log, another one does all else. Neither is ever waited
-//! for, because a store may hang. A job that panics resets the uploader.
+//! for, because a store may hang. A job that panics resets the uploader. A third thread stores the
+//! waypoints, and decides how much of the WAL is kept.
 
 mod host;
+mod peers;
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -10,10 +12,11 @@ use std::time::Duration;
 
 use backup::Uploader;
 
-use crate::backups::Backups;
+use crate::backups::{Backups, WaypointFile};
 use crate::{Member, allocator_trim};
 
 pub use host::clear_restore_test;
+pub use peers::monitor;
 
 /// Sleep of a thread without work.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -48,12 +51,39 @@ pub fn start(member: &Arc<Member>) -> io::Result<()> {
             }
         })?;
     }
+    let mut file = WaypointFile::new(&member.settings().member_dir, member.cluster_id);
+    let (backups, member) = (backups.clone(), Arc::downgrade(member));
+    thread::Builder::new()
+        .name("backup-wal".into())
+        .spawn(move || {
+            // The member keeps the data directory locked during the write.
+            while member
+                .upgrade()
+                .map(|member| retain(&backups, &member, &mut file))
+                .is_some()
+            {
+                allocator_trim::give();
+                thread::sleep(PAUSE);
+            }
+        })?;
     Ok(())
+}
+
+/// Preserves what this member needs to resume the uploads.
+fn retain(backups: &Backups, member: &Member, file: &mut WaypointFile) {
+    if member.is_read_replica() {
+        backups.wal.keep_from(u64::MAX);
+    } else if let Some(position) = backups.with(|uploader, _| uploader.position()) {
+        backups.wal.keep_from(position);
+        if let Err(error) = file.update(backups) {
+            tracing::debug!(%error, "failed to store the backup waypoints");
+        }
+    }
 }
 
 fn upload(backups: &Backups, _: &Weak<Member>) -> Option<()> {
     let upload = backups.with(Uploader::next_upload)??;
-    let uploaded = nicely(backups, || upload.run(&backups.archive))?;
+    let uploaded = nicely(backups, || upload.run(&backups.archive, &backups.wal))?;
     backups.with(|uploader, now| uploader.uploaded(uploaded, now))
 }
 

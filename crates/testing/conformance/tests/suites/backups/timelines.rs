@@ -37,16 +37,22 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
     repo.refuses(&["restore", "--dry-run"], "choose one");
     repo.refuses(&["restore", "--dry-run", "--at", "now"], "choose one");
 
-    // A run without backups leaves a gap, so the logs can't be compared.
+    // Without the WAL, a run without backups leaves a gap, so the logs can't be compared.
     let mut first = start(Launch::new(&repo.quorate), "first");
     ok(repo.ctl(&first).run(&["put", "b", "2"]));
     first.stop_with_checkpoint();
-    let first = start(repo.launch(), "first");
+    let first = start(repo.launch().flags(["--backup-max-wal-bytes=0"]), "first");
     until_logged(&first, "the backups have a gap");
     until_stored(first.socket());
     assert_eq!(repo.restored_keys(&["--timeline", "1"]), "a 1 b 2");
     let report = repo.ok(&["verify"]);
     assert_eq!(report.matches("GAP").count(), 1, "{report}");
+    let verdict = report.lines().last().expect("a verdict");
+    assert!(
+        verdict.contains("1 gap") && !verdict.contains("intact"),
+        "{report}"
+    );
+    until_status(&repo, &first, "The backups have a gap");
 }
 
 #[test]

@@ -1,0 +1,60 @@
+//! Selects what other members may learn about the options that should be equal on all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use archive::{Location, Recipient};
+use ca::protocol::Inherited;
+use config::{Config, SharedOption, Sharing};
+
+const CLOUD_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+
+/// `None`: it is secret, or invalid and therefore possibly a misplaced secret.
+fn public_value(option: &SharedOption) -> Option<String> {
+    match option.variable.as_str() {
+        _ if option.value.is_empty() => Some(String::new()),
+        "ETCD_BACKUP_URL" => Some(match Location::parse(&option.value).ok()? {
+            Location::Directory(path) => Location::Directory(path.components().collect())
+                .to_string()
+                .replace('%', "%25"),
+            bucket => bucket.to_string(),
+        }),
+        "ETCD_BACKUP_RECIPIENTS" => {
+            let keys = Recipient::read_all(&option.value).ok()?;
+            let keys: BTreeSet<_> = keys.iter().map(Recipient::to_string).collect();
+            Some(Vec::from_iter(keys).join(","))
+        }
+        _ => (option.sharing == Sharing::Equal).then(|| option.value.clone()),
+    }
+}
+
+/// For the member's report.
+pub(super) fn published(config: &Config) -> BTreeMap<String, String> {
+    let publish = |option: SharedOption| {
+        let value = public_value(&option).unwrap_or(health::HIDDEN.to_owned());
+        (option.variable, value)
+    };
+    config.shared_options().into_iter().map(publish).collect()
+}
+
+/// For a joining member.
+pub(super) fn inherited(config: &Config) -> Inherited {
+    let mut inherited = Inherited::default();
+    for option in config.shared_options() {
+        if !option.is_inherited || option.value.is_empty() {
+            continue;
+        }
+        match (option.sharing, public_value(&option)) {
+            (Sharing::SecretFile, _) => inherited.options.push((option.variable, option.value)),
+            (_, Some(value)) => inherited.options.push((option.variable, value)),
+            (_, None) => inherited.withheld.push(option.variable),
+        }
+    }
+    if let Ok(Location::Bucket { .. }) = Location::parse(&config.backups.url) {
+        for (name, _) in &config.backups.variables {
+            if CLOUD_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+                inherited.withheld.push(name.clone());
+            }
+        }
+    }
+    inherited
+}
