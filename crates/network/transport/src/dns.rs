@@ -1,27 +1,18 @@
 //! The resolver of the whole program: addresses, names of addresses, and SRV records.
 //!
-//! It asks `/etc/hosts` first, then the servers in `/etc/resolv.conf`, as etcd's releases do. Both
-//! files are read for each lookup, and no answer is kept. Nothing may ask the C library instead
-//! (decision 0012). Texts of errors are Go's (`net.DNSError`).
+//! A name must lead to the same host as in etcd, so this follows the rules of Go's resolver, and
+//! uses its error texts (`net.DNSError`). The files in `/etc` are read for each lookup, and no
+//! answer is kept. Nothing may ask the C library instead (decision 0012).
 
-use std::io;
-use std::net::{IpAddr, SocketAddr, SocketAddrV6};
-use std::time::Duration;
+mod files;
+mod query;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+
+use hickory_proto::rr::{Name, RData, RecordType};
 
 use crate::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use hickory_resolver::config::{
-    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::{Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::{Hosts, TokioResolver};
-
-/// Time for a name server to answer before the next one is asked, too.
-const HEAD_START: Duration = Duration::from_millis(400);
+use files::Settings;
 
 /// Addresses of `host:port`, those of IPv4 first; never empty.
 ///
@@ -77,18 +68,25 @@ pub fn lookup_host(host: &str) -> BoxFuture<'_, Result<Vec<IpAddr>, String>> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
-        let unknown = || format!("lookup {host}: no such host");
-        let name = Name::from_str_relaxed(host).ok();
-        let name = name.filter(|_| !host.is_empty()).ok_or_else(unknown)?;
-        let listed = in_hosts_file(&name, &[RecordType::A, RecordType::AAAA]);
-        let mut found: Vec<IpAddr> = listed.iter().filter_map(RData::ip_addr).collect();
-        if found.is_empty() {
-            let answer = ask(host, &Question::Addresses(name)).await?;
-            found.extend(answer.iter().filter_map(RData::ip_addr));
+        let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let mut found =
+            files::hosts(|address, listed| listed.eq_ignore_ascii_case(&name).then_some(address));
+        // RFC 6761. A container may have no hosts file.
+        if name.rsplit('.').next() == Some("localhost") {
+            if found.is_empty() {
+                found = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+            }
+        } else if found.is_empty() || files::prefers_dns() {
+            match query::search(&Settings::read(), host, RecordType::A).await {
+                Ok(records) => found = records.iter().filter_map(RData::ip_addr).collect(),
+                Err(why) if found.is_empty() => return Err(why),
+                Err(_) => {}
+            }
         }
         if found.is_empty() {
-            return Err(unknown());
+            return Err(format!("lookup {host}: no such host"));
         }
+        found.sort_by_key(IpAddr::is_ipv6);
         Ok(found)
     })
 }
@@ -99,132 +97,21 @@ pub fn lookup_host(host: &str) -> BoxFuture<'_, Result<Vec<IpAddr>, String>> {
 /// No server can be asked, or the address has no name.
 pub fn lookup_names(address: IpAddr) -> BoxFuture<'static, Result<Vec<String>, String>> {
     Box::pin(async move {
-        let name = Name::from(address);
-        let mut found = in_hosts_file(&name, &[RecordType::PTR]);
-        if found.is_empty() {
-            found = ask(&name.to_ascii(), &Question::Names(address)).await?;
+        let listed = files::hosts(|listed, name| (listed == address).then(|| name.to_owned()));
+        if !listed.is_empty() {
+            return Ok(listed);
         }
+        if address.is_loopback() {
+            return Ok(vec!["localhost".to_owned()]);
+        }
+        let name = Name::from(address).to_ascii();
+        let found = query::search(&Settings::read(), &name, RecordType::PTR).await?;
         let names = found.iter().filter_map(|data| match data {
             RData::PTR(name) => Some(name.0.to_ascii().trim_end_matches('.').to_owned()),
             _ => None,
         });
         Ok(names.collect())
     })
-}
-
-fn in_hosts_file(name: &Name, kinds: &[RecordType]) -> Vec<RData> {
-    let text = std::fs::read("/etc/hosts").unwrap_or_default();
-    let mut hosts = Hosts::default();
-    // Only bytes that are no UTF-8 could make it fail.
-    let _ = hosts.read_hosts_conf(String::from_utf8_lossy(&text).as_bytes());
-    let mut found = Vec::new();
-    for kind in kinds {
-        if let Some(listed) = hosts.lookup_static_host(&Query::query(name.clone(), *kind)) {
-            found.extend(listed.answers().iter().map(|record| record.data.clone()));
-        }
-    }
-    found
-}
-
-enum Question {
-    Addresses(Name),
-    Names(IpAddr),
-    Srv,
-}
-
-/// Asks the servers of `/etc/resolv.conf` about `name`, in their order.
-///
-/// "No such host" counts only if all servers before have failed. The library would believe the
-/// fastest one, which may be a public fallback that lacks the internal names.
-///
-/// The future is boxed, so that the library's generic code is compiled here and not in each crate that awaits it.
-#[inline(never)]
-fn ask<'a>(name: &'a str, question: &'a Question) -> BoxFuture<'a, Result<Vec<RData>, String>> {
-    let send = move |resolver: TokioResolver| async move {
-        match question {
-            Question::Addresses(host) => resolver.lookup_ip(host.clone()).await.map(Lookup::from),
-            Question::Names(address) => resolver.reverse_lookup(*address).await,
-            Question::Srv => resolver.srv_lookup(name).await,
-        }
-    };
-    Box::pin(async move {
-        let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
-        let (config, options) = settings(&text);
-        let found = ask_servers(name, &config, &options, send).await?;
-        Ok(found
-            .answers()
-            .iter()
-            .map(|record| record.data.clone())
-            .collect())
-    })
-}
-
-async fn ask_servers<T, F: Future<Output = Result<T, NetError>>>(
-    name: &str,
-    config: &ResolverConfig,
-    options: &ResolverOpts,
-    question: impl Fn(TokioResolver) -> F,
-) -> Result<T, String> {
-    let servers = config.name_servers();
-    let mut asked = FuturesUnordered::new();
-    for (place, server) in servers.iter().enumerate() {
-        let (domain, search) = (config.domain().cloned(), config.search().to_vec());
-        let one = ResolverConfig::from_parts(domain, search, vec![server.clone()]);
-        let resolver = TokioResolver::builder_with_config(one, TokioRuntimeProvider::default());
-        let answer = resolver
-            .with_options(options.clone())
-            .build()
-            .map(&question);
-        asked.push(async move {
-            tokio::time::sleep(HEAD_START * place as u32).await;
-            (place, async { answer?.await }.await)
-        });
-    }
-    let mut failures = vec![None; servers.len()];
-    while let Some((place, answer)) = asked.next().await {
-        match answer {
-            Ok(found) => return Ok(found),
-            Err(why) => failures[place] = Some(why),
-        }
-        for (place, why) in failures.iter().map_while(Option::as_ref).enumerate() {
-            if why.is_no_records_found() || why.is_nx_domain() || place + 1 == servers.len() {
-                let server = servers[place].ip;
-                return Err(format!("lookup {name} on {server}:53: {}", reason(why)));
-            }
-        }
-    }
-    Err(format!("lookup {name}: no name server"))
-}
-
-/// Reads a `resolv.conf`, and skips its invalid parts. The default server is on this machine.
-fn settings(file: &[u8]) -> (ResolverConfig, ResolverOpts) {
-    let text = String::from_utf8_lossy(file);
-    let (file, errors) = resolv_conf::Config::parse_with_errors(text.as_bytes());
-    for error in errors {
-        tracing::warn!(%error, "ignored an invalid part of /etc/resolv.conf");
-    }
-    let mut servers: Vec<IpAddr> = file.nameservers.iter().map(Into::into).collect();
-    if servers.is_empty() {
-        servers.push(IpAddr::from([127, 0, 0, 1]));
-    }
-    // `--` is a placeholder, not a domain.
-    let name = |text: &String| Name::from_str_relaxed(text).ok().filter(|_| text != "--");
-    let config = ResolverConfig::from_parts(
-        file.get_system_domain().as_ref().and_then(name),
-        file.get_last_search_or_domain().filter_map(name).collect(),
-        servers
-            .into_iter()
-            .map(NameServerConfig::udp_and_tcp)
-            .collect(),
-    );
-    let mut options = ResolverOpts::default();
-    options.use_hosts_file = ResolveHosts::Never;
-    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    options.timeout = Duration::from_secs(file.timeout.max(1).into());
-    options.attempts = file.attempts as usize;
-    options.ndots = file.ndots as usize;
-    options.edns0 = file.edns0;
-    (config, options)
 }
 
 /// One host of a service. Source: RFC 2782.
@@ -250,7 +137,7 @@ pub fn lookup_srv<'a>(
 ) -> BoxFuture<'a, Result<Vec<Srv>, String>> {
     Box::pin(async move {
         let name = format!("_{service}._tcp.{domain}");
-        let answer = ask(&name, &Question::Srv).await?;
+        let answer = query::search(&Settings::read(), &name, RecordType::SRV).await?;
         let records = answer.iter().filter_map(|data| match data {
             RData::SRV(srv) => Some(Srv {
                 priority: srv.priority,
@@ -284,29 +171,8 @@ fn usable(records: impl Iterator<Item = Srv>) -> Result<Vec<Srv>, &'static str> 
     }
 }
 
-/// Go's words for a failed lookup.
-fn reason(why: &NetError) -> String {
-    if why.is_no_records_found() || why.is_nx_domain() {
-        return "no such host".to_owned();
-    }
-    match why {
-        NetError::Timeout => "i/o timeout".to_owned(),
-        NetError::Dns(DnsError::ResponseCode(ResponseCode::ServFail)) => {
-            "server misbehaving".to_owned()
-        }
-        NetError::Io(why) if why.kind() == io::ErrorKind::ConnectionRefused => {
-            "connection refused".to_owned()
-        }
-        other => other.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
-    use hickory_resolver::net::NoRecords;
-
     use super::*;
 
     fn srv(priority: u16, target: &str) -> Srv {
@@ -331,41 +197,6 @@ mod tests {
             let found = first_address(host_port).map(|address| address.to_string());
             assert_eq!(found.as_deref(), expected, "{host_port}");
         }
-    }
-
-    #[test]
-    fn mistakes_in_resolv_conf_leave_the_rest_in_force() {
-        let file = b"search a..b -- t.test # \xe4\noptions timeout:0 ndots:5 attempts:3 edns0";
-        let (config, options) = settings(file);
-        let search: Vec<String> = config.search().iter().map(Name::to_ascii).collect();
-        assert_eq!(search, ["t.test"]);
-        assert!(config.name_servers()[0].ip.is_loopback());
-        assert_eq!(options.timeout, Duration::from_secs(1));
-        assert_eq!(
-            (options.ndots, options.attempts, options.edns0),
-            (5, 3, true)
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_later_server_that_lacks_a_name_does_not_overrule_a_slow_one() {
-        let (config, options) = settings(b"nameserver 10.0.0.1\nnameserver 10.0.0.2");
-        let missing = || Err(NoRecords::new(Query::new(), ResponseCode::NXDomain).into());
-        let ask = async |slow, fast| {
-            let answers = RefCell::new(vec![(Duration::ZERO, fast), (3 * HEAD_START, slow)]);
-            let question = |_| {
-                let (time, answer) = answers.borrow_mut().pop().expect("one for each server");
-                async move {
-                    tokio::time::sleep(time).await;
-                    answer
-                }
-            };
-            ask_servers("a", &config, &options, question).await
-        };
-        assert_eq!(ask(Ok(1), missing()).await, Ok(1));
-        assert_eq!(ask(Err(NetError::Timeout), Ok(2)).await, Ok(2));
-        let why = ask(Err(NetError::Timeout), missing()).await;
-        assert_eq!(why, Err("lookup a on 10.0.0.2:53: no such host".into()));
     }
 
     #[test]

@@ -477,7 +477,11 @@ impl Recovery<'_> {
 /// Whether an advertised peer URL has an address of this machine.
 fn has_address(config: &Config) -> bool {
     let mut urls = config.urls.advertise_peer.iter();
-    urls.any(|url| url.is_socket() || TcpListener::bind((url.hostname(), 0)).is_ok())
+    urls.any(|url| {
+        url.is_socket()
+            || transport::dns::first_address(url.host_port())
+                .is_some_and(|address| TcpListener::bind((address.ip(), 0)).is_ok())
+    })
 }
 
 pub(crate) fn finish(swap: &Swap) -> Result<(), String> {
