@@ -11,6 +11,10 @@ static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
     api::heap::Allocator(allocator::Mimalloc);
 
 fn main() -> ExitCode {
+    if let Err(why) = machine::kernel::enable_fallbacks() {
+        eprintln!("Error: {why}");
+        return ExitCode::FAILURE;
+    }
     allocator::return_memory_soon();
     machine::memory::limit_malloc_arenas();
     contain::abort_on_other_panics();

@@ -34,6 +34,7 @@ pub(super) struct Failure {
 type Check = fn(&Config, &mut Checked) -> Result<(), Failure>;
 
 pub(super) const CHECKS: &[Check] = &[
+    |_, _| Ok(machine::kernel::check().map_err(StartError::System)?),
     |_, checked| {
         checked.file_limit = settings::file_limit().map_err(StartError::System)?;
         Ok(())

@@ -5,6 +5,7 @@
 #![deny(unsafe_code)]
 
 pub mod host;
+pub mod kernel;
 pub mod memory;
 pub mod network;
 pub mod open_files;

@@ -2,6 +2,7 @@
 
 use std::ffi::CString;
 use std::io;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::AsFd;
 
 use crate::os;
@@ -14,6 +15,22 @@ pub fn interface_index(name: &str) -> Option<u32> {
     #[allow(unsafe_code)]
     let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
     (index != 0).then_some(index)
+}
+
+/// The IPv6 addresses of this machine that will not last: temporary (RFC 8981), deprecated or
+/// duplicate ones. Linux only.
+#[must_use]
+pub fn transient_addresses() -> Vec<IpAddr> {
+    // `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_DEPRECATED`.
+    const TRANSIENT: u32 = 0x01 | 0x08 | 0x20;
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let address = u128::from_str_radix(fields.next()?, 16).ok()?;
+        let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
+        (flags & TRANSIENT != 0).then(|| Ipv6Addr::from(address).into())
+    };
+    let table = os::read_kernel_file("/proc/self/net/if_inet6").unwrap_or_default();
+    table.lines().filter_map(parse).collect()
 }
 
 /// Limits the unsent data that the kernel buffers for a TCP socket. Linux only.

@@ -6,6 +6,9 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::os;
 
+/// Whether a CPU profile may unwind the stack in a signal handler. On macOS that can crash.
+pub const CAN_PROFILE: bool = cfg!(target_os = "linux");
+
 /// The kernel's counters for this process. Zero where the platform has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {

@@ -105,6 +105,9 @@ async fn take_profile(member: &Member, query: &Query) -> Response<Body> {
         let text = format!("Could not enable CPU profiling: {why}");
         error(StatusCode::INTERNAL_SERVER_ERROR, &text)
     };
+    if !machine::process::CAN_PROFILE {
+        return failed(&"it requires Linux");
+    }
     let (memory, needed) = (&member.settings().memory, profile::needed_bytes());
     if memory.used() + needed > memory.limit() {
         let needed = needed >> 20;

@@ -1,12 +1,14 @@
 //! Linux: procfs, `prctl`, and credentials and priorities per thread.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::fd::BorrowedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::param::{clock_ticks_per_second, page_size};
@@ -29,11 +31,22 @@ pub(crate) fn boot_id() -> Option<String> {
 }
 
 pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
-    let count = rustix::io::retry_on_intr(|| getrandom(&mut *bytes, GetRandomFlags::empty()))?;
-    if count < bytes.len() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    match rustix::io::retry_on_intr(|| getrandom(&mut *bytes, GetRandomFlags::empty())) {
+        Ok(count) if count == bytes.len() => Ok(()),
+        _ => urandom()?.read_exact(bytes),
     }
-    Ok(())
+}
+
+/// The file stays open, so that a member that runs out of descriptors still gets random bytes.
+fn urandom() -> io::Result<&'static File> {
+    static DEVICE: OnceLock<File> = OnceLock::new();
+    if let Some(device) = DEVICE.get() {
+        return Ok(device);
+    }
+    // Unlike /dev/urandom, this blocks until the kernel has entropy.
+    File::open("/dev/random")?.read_exact(&mut [0])?;
+    let device = File::open("/dev/urandom")?;
+    Ok(DEVICE.get_or_init(|| device))
 }
 
 pub(crate) fn private_bytes() -> Option<u64> {

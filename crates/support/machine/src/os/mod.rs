@@ -22,5 +22,8 @@ mod portable;
 ))]
 pub(crate) use portable::*;
 
+#[cfg(target_os = "linux")]
+pub(crate) mod seccomp;
+
 #[cfg(test)]
 mod tests;

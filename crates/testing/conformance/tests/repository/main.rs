@@ -136,7 +136,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["cluster", "proto", "storage", "state", "replica", "backup"],
     ),
     // `sim` for its checker, which also judges what real clients saw.
-    ("conformance", &["proto", "sim"]),
+    ("conformance", &["machine", "proto", "sim"]),
     ("bench", &["http2", "proto"]),
     ("fuzz", &[]),
     ("model-check", &[]),
