@@ -70,10 +70,7 @@ pub(crate) fn local_session(config: &Config) -> Result<Session, CommandError> {
 }
 
 fn as_root(mut session: Session, config: &Config) -> Result<Session, CommandError> {
-    let urls = config.urls.advertise_client.iter();
-    session.options.endpoints = urls
-        .map(|url| Endpoint::in_list(&url.to_string()))
-        .collect();
+    session.options.endpoints = vec![Endpoint::in_list(&crate::setup::local_url(config))];
     session.options.tls = Some(root_tls(config).ok_or(NOT_MANAGED.to_owned())?);
     session.options.credentials = Credentials::None;
     Ok(session)

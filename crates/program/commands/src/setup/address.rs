@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use clap::ArgMatches;
 use cli::flags::Given as _;
+use config::Config;
 use nix::net::if_::InterfaceFlags;
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -37,10 +38,25 @@ impl Address {
         };
         let (client_port, peer_port) = (port("client-port")?, port("peer-port")?);
         let mut host = host(given.text("address"))?;
+        let transient = machine::network::transient_addresses();
         if host.is_empty() {
-            host = route.map_or_else(|| choose(interfaces()?), Ok)?.to_string();
+            host = choose(interfaces()?, &transient, route)?.to_string();
         }
-        let listen = host.parse().or_else(|_| listen_address_of(&host))?;
+        let listen = match host.parse() {
+            Ok(address) if is_foreign(address) => {
+                eprintln!(
+                    "warning: {address} is not an address of this machine. Assuming NAT: the member \
+                     listens on all interfaces, and both of its ports must be forwarded. \
+                     `quorate join --move --address ADDRESS` corrects a member's address"
+                );
+                wildcard(address)
+            }
+            Ok(address) => address,
+            Err(_) => listen_address_of(&host)?,
+        };
+        if transient.contains(&listen) {
+            eprintln!("warning: {listen} is a temporary address; the member fails when it expires");
+        }
         let mut clients = vec![SocketAddr::new(listen, client_port)];
         if is_service && !listen.is_unspecified() && listen != LOCALHOST {
             clients.push(SocketAddr::new(LOCALHOST, client_port));
@@ -68,6 +84,15 @@ impl Address {
         self.url(self.clients[0].port())
     }
 
+    /// The client URL for commands on this machine.
+    pub(super) fn local_url(&self) -> String {
+        let listener = self.clients[self.clients.len() - 1];
+        format!(
+            "https://{}",
+            SocketAddr::new(local_address(listener.ip()), listener.port())
+        )
+    }
+
     fn url(&self, port: u16) -> String {
         match self.host.contains(':') {
             true => format!("https://[{}]:{port}", self.host),
@@ -89,10 +114,6 @@ impl Address {
                         address.ip()
                     )
                 }
-                ErrorKind::AddrNotAvailable => format!(
-                    "{} is not an address of this machine. Behind NAT, pass a host name to --address",
-                    address.ip()
-                ),
                 _ => format!("cannot listen on {address}: {why}"),
             })
         };
@@ -110,7 +131,13 @@ pub(super) fn host(text: &str) -> Result<String, String> {
         .to_lowercase();
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match host.parse::<IpAddr>() {
-        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
+        Ok(address)
+            if !address.is_unspecified()
+                && !address.is_multicast()
+                && address != Ipv4Addr::BROADCAST =>
+        {
+            Ok(address.to_string())
+        }
         Err(_) if host.len() <= 253 && host.chars().all(is_allowed) => Ok(host),
         _ => Err(format!(
             "invalid --address {text:?}: expected the IP address or host name at which others reach \
@@ -128,10 +155,53 @@ fn listen_address_of(name: &str) -> Result<IpAddr, String> {
             .ip()
         {
             address if address.is_loopback() && address != OWN_NAME => address,
-            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+            address => wildcard(address),
         },
     )
+}
+
+fn is_foreign(address: IpAddr) -> bool {
+    let bound = TcpListener::bind((address, 0));
+    // With `ip_nonlocal_bind`, any address can be bound.
+    let is_unlisted = || interfaces().is_ok_and(|all| all.iter().all(|(_, own)| *own != address));
+    !address.is_loopback()
+        && bound.map_or_else(
+            |why| why.kind() == ErrorKind::AddrNotAvailable,
+            |_| is_unlisted(),
+        )
+}
+
+fn wildcard(family: IpAddr) -> IpAddr {
+    match family {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
+
+/// The address at which this machine reaches its own listener.
+pub(super) fn local_address(listener: IpAddr) -> IpAddr {
+    match listener {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => LOCALHOST,
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        address => address,
+    }
+}
+
+/// The URL at which commands reach the managed member of this machine. Behind NAT or a load
+/// balancer, the advertised URL leads nowhere or to another member.
+pub(crate) fn local_url(config: &Config) -> String {
+    let mut urls = config.urls.listen_client.iter();
+    let url = urls.rfind(|url| url.is_tls() && !url.is_socket());
+    let Some(url) = url.or(config.urls.advertise_client.first()) else {
+        return String::new();
+    };
+    match url.host_port().parse::<SocketAddr>() {
+        Ok(mut listener) if !url.is_socket() => {
+            listener.set_ip(local_address(listener.ip()));
+            url.with_host(listener.to_string()).to_string()
+        }
+        _ => url.to_string(),
+    }
 }
 
 fn interfaces() -> Result<Vec<(String, IpAddr)>, String> {
@@ -150,19 +220,42 @@ fn interfaces() -> Result<Vec<(String, IpAddr)>, String> {
     Ok(named.collect())
 }
 
-fn choose(mut all: Vec<(String, IpAddr)>) -> Result<IpAddr, String> {
+/// The address that others can reach, and that lasts. `route` is the source address that the kernel
+/// selects for the cluster, which is a temporary one if the interface has any.
+fn choose(
+    mut all: Vec<(String, IpAddr)>,
+    transient: &[IpAddr],
+    route: Option<IpAddr>,
+) -> Result<IpAddr, String> {
+    if let Some(route) = route {
+        if !transient.contains(&route) {
+            return Ok(route);
+        }
+        // A temporary address shares its prefix of 64 bits with the stable one.
+        let prefix = |address| match address {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(v6) => Some(v6.to_bits() >> 64),
+        };
+        all.retain(|(_, address)| prefix(*address) == prefix(route));
+    }
     all.retain(|(interface, address)| {
         let is_link_local = match address {
             IpAddr::V4(v4) => v4.is_link_local(),
             IpAddr::V6(v6) => v6.is_unicast_link_local(),
         };
-        let is_bridge = BRIDGES.iter().any(|prefix| interface.starts_with(prefix));
-        !(address.is_loopback() || is_link_local || is_bridge)
+        let is_bridge =
+            route.is_none() && BRIDGES.iter().any(|prefix| interface.starts_with(prefix));
+        !(address.is_loopback() || is_link_local || is_bridge || transient.contains(address))
     });
     if all.iter().any(|(_, address)| address.is_ipv4()) {
         all.retain(|(_, address)| address.is_ipv4());
     }
+    // Point-to-point interfaces may share one address.
+    all.dedup_by_key(|(_, address)| *address);
     match &all[..] {
+        [] if !transient.is_empty() => Err(
+            "this machine has only temporary addresses on the network. Add a stable one, or pass --address".into(),
+        ),
         [] => Err(
             "this machine has no network address. For a local cluster, pass --address 127.0.0.1"
                 .into(),
@@ -201,7 +294,7 @@ mod tests {
                 .split(' ')
                 .filter_map(|pair| pair.split_once('='));
             let all = all.map(|(name, address)| (name.to_owned(), address.parse().unwrap()));
-            let chosen = super::choose(all.collect())
+            let chosen = super::choose(all.collect(), &[], None)
                 .ok()
                 .map(|address| address.to_string());
             assert_eq!(chosen.as_deref(), expected);

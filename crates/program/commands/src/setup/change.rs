@@ -166,7 +166,10 @@ fn with_host(text: &str, old: &str, new: &str, listen: IpAddr) -> String {
                 .map(edit)
                 .collect()
         } else if name.contains("ETCD_LISTEN_") {
-            let line = line.replace(&url_host(old), &url_host(&listen.to_string()));
+            let mut line = line.replace(&url_host(old), &url_host(&listen.to_string()));
+            if listen.is_ipv6() {
+                line = line.replace(&url_host("0.0.0.0"), &url_host("::"));
+            }
             // A wildcard address includes loopback, which could then not be bound as well.
             let port = line
                 .split_once(&url_host(&listen.to_string()))
@@ -179,7 +182,10 @@ fn with_host(text: &str, old: &str, new: &str, listen: IpAddr) -> String {
                 Some(port) => line.replace(&format!(",https://127.0.0.1:{port}"), ""),
                 None => line,
             }
-        } else if ["ADVERTISE_", "ETCD_INITIAL_CLUSTER", "ETCDCTL_ENDPOINTS"]
+        } else if name.contains("ETCDCTL_ENDPOINTS") {
+            let local = super::address::local_address(listen).to_string();
+            line.replacen(&url_host(old), &url_host(&local), 1)
+        } else if ["ADVERTISE_", "ETCD_INITIAL_CLUSTER"]
             .iter()
             .any(|part| name.contains(part))
         {

@@ -104,10 +104,7 @@ impl Draft {
 
     pub(super) fn etcdctl_conf(&self, installation: &Installation) -> String {
         let admin = installation.dir.admin();
-        let endpoint = match self.address.clients[..] {
-            [_, local] => format!("https://{local}"),
-            _ => self.address.client_url(),
-        };
+        let endpoint = self.address.local_url();
         [
             "# Connects etcdctl and quorate to the local member as the user root.\n".to_owned(),
             line("ETCDCTL_ENDPOINTS", &endpoint),

@@ -130,6 +130,7 @@ async fn show_catch_up(config: &Config, state: &State) -> Result<(), CommandErro
     let members = until_listed(&mut quorum).await.members;
     if let Some(own) = members.iter().find(|member| member.peer_ur_ls == urls) {
         Promotion::new(&mut quorum, own.id, None)
+            .at(super::local_url(config))
             .run(&|_| false)
             .await?;
     }
@@ -212,7 +213,7 @@ fn summary(
             shell_quote(&path.to_string_lossy())
         );
         // The member's address may have changed since that file was written.
-        let url = config.urls.advertise_client[0].to_string();
+        let url = super::local_url(config);
         if !installation.is_service()
             && !std::fs::read_to_string(path).is_ok_and(|file| file.contains(&url))
         {

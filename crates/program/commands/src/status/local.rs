@@ -78,7 +78,10 @@ fn is_endpoint_of(config: &Config, endpoint: &str) -> bool {
     urls.any(|url| {
         let covers_loopback = ["0.0.0.0", "::", "localhost"].contains(&url.hostname());
         address == url.host_port()
-            || covers_loopback && address.strip_prefix("127.0.0.1:") == Some(url.port_text())
+            || covers_loopback
+                && ["127.0.0.1:", "[::1]:"]
+                    .iter()
+                    .any(|host| address.strip_prefix(host) == Some(url.port_text()))
     })
 }
 

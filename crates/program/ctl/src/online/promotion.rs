@@ -38,6 +38,8 @@ pub struct Promotion<'a> {
     id: u64,
     /// Without one, the learner is asked at its client URLs.
     probe: Option<Probe<'a>>,
+    /// Replaces the client URLs that the learner advertises.
+    url: Option<String>,
     learner: Option<Channel>,
     lines: cli::Progress,
 }
@@ -48,9 +50,17 @@ impl<'a> Promotion<'a> {
             quorum,
             id,
             probe,
+            url: None,
             learner: None,
             lines: cli::Progress::new(),
         }
+    }
+
+    /// Asks the learner at this URL.
+    #[must_use]
+    pub fn at(mut self, url: String) -> Self {
+        self.url = Some(url);
+        self
     }
 
     /// Waits for the learner and promotes it, if `may_promote` agrees at that moment. Returns the
@@ -133,6 +143,7 @@ impl<'a> Promotion<'a> {
     }
 
     async fn ask(&mut self, urls: &[String]) -> Result<Progress, String> {
+        let urls = self.url.as_ref().map_or(urls, std::slice::from_ref);
         let learner = match (self.learner.take(), &self.quorum.voter) {
             (Some(learner), _) => learner,
             (None, voter) => {

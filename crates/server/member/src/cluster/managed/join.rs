@@ -122,7 +122,8 @@ async fn call_back(request: &JoinRequest) -> Result<(), Failure> {
         .map_err(|why| {
             Failure::Rejected(format!(
                 "it cannot connect back to this machine at {address} ({why}). Allow incoming \
-             connections to that port in the firewall, or correct --address"
+             connections to that port in the firewall, or correct --address. Behind NAT, pass the \
+             public address"
             ))
         })
 }
