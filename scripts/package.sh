@@ -51,6 +51,14 @@ mkdir "$share/quorate"
 cp packaging/{service.sh,etcd.service,drop-ins/*} "$share/quorate"
 mkdir -p "$share/doc/quorate"
 cp CHANGELOG.md ${QUORATE_LEGAL:+"$QUORATE_LEGAL"/*} "$share/doc/quorate"
+# Debian Policy 12.7.
+gzip --best --no-name >"$share/doc/quorate/changelog.Debian.gz" <<END
+quorate ($version-1) unstable; urgency=medium
+
+  * Release $version. CHANGELOG.md lists the changes.
+
+ -- $(sed -n 's/^maintainer = "\(.*\)"/\1/p' packaging/Cargo.toml)  $(date --utc --rfc-email --date "@${SOURCE_DATE_EPOCH:-$EPOCHSECONDS}")
+END
 # A static binary needs no library package, and dpkg-shlibdeps cannot read a foreign one.
 # A second dependency would break reproducibility: cargo-deb lists them in random order.
 if is_static "$binary"; then

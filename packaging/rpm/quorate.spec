@@ -30,7 +30,7 @@ mkdir -p %{buildroot}/usr
 cp -a bin share %{buildroot}/usr
 cd %{buildroot}
 mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions
-rm usr/share/quorate/etcd.service usr/share/quorate/00-etcd-debian.conf
+rm usr/share/quorate/etcd.service usr/share/quorate/00-etcd-debian.conf usr/share/doc/quorate/changelog.Debian.gz
 install -D -m 0644 %{stage}/etcd.service usr/lib/systemd/system/etcd.service
 install -D -m 0644 %{stage}/quorate-agent.service usr/lib/systemd/system/quorate-agent.service
 install -D -m 0644 %{stage}/etcd.conf etc/etcd/etcd.conf
@@ -49,6 +49,7 @@ install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
 %doc /usr/share/man/man1/*
 %doc /usr/share/doc/quorate
 %doc /usr/share/licenses/quorate
+%dir /etc/etcd
 %config(noreplace) /etc/etcd/etcd.conf
 
 %pre

@@ -46,9 +46,13 @@ fn share(entry: &File, parent: &Path, mode: u32) {
     const STICKY: u32 = 0o1000;
     if let Ok(parent) = fs::metadata(parent)
         && parent.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE
-        && fchown(entry, None, Some(parent.gid())).is_ok()
+        && let Err(error) = fchown(entry, None, Some(parent.gid()))
+            .and_then(|()| entry.set_permissions(Permissions::from_mode(mode)))
+        // Once per timeline, not for every object.
+        && entry.metadata().is_ok_and(|entry| entry.is_dir())
     {
-        let _ = entry.set_permissions(Permissions::from_mode(mode));
+        let group = parent.gid();
+        tracing::warn!(%error, group, "cannot share backups with the group of their directory");
     }
 }
 

@@ -3,7 +3,7 @@
 //! If root runs the command, each thread that touches the member's files is the service's user, so
 //! that the service can start with them. The main thread stays root, for the client's certificates.
 
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -203,16 +203,38 @@ impl Learner<'_> {
 }
 
 /// Makes the directories that systemd would make before a start, if they were lost with the data.
+/// Like systemd, it also gives the user a new file system that is mounted there.
 pub(crate) fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), String> {
     let Some(user) = user else { return Ok(()) };
-    for dir in unit.directories().iter().filter(|dir| !dir.exists()) {
+    for dir in unit
+        .directories()
+        .iter()
+        .filter(|dir| !dir.exists() || is_unused(dir))
+    {
         let owner = (Some(user.uid.as_raw()), Some(user.gid.as_raw()));
         let made = (dir.parent().map_or(Ok(()), std::fs::create_dir_all))
-            .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(dir))
+            .and_then(|()| {
+                std::fs::DirBuilder::new()
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(dir)
+            })
+            .and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700)))
             .and_then(|()| std::os::unix::fs::lchown(dir, owner.0, owner.1));
         made.map_err(|why| format!("cannot create {}: {why}", dir.display()))?;
     }
     Ok(())
+}
+
+/// Whether root owns the directory, and it has only the content of a new file system.
+fn is_unused(dir: &std::path::Path) -> bool {
+    let is_roots = dir
+        .symlink_metadata()
+        .is_ok_and(|found| found.is_dir() && found.uid() == 0);
+    is_roots
+        && dir.read_dir().is_ok_and(|mut entries| {
+            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+        })
 }
 
 /// Takes one step on a thread of `user`.

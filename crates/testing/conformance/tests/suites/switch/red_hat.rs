@@ -46,6 +46,7 @@ fn one_transaction_replaces_the_package_and_another_brings_it_back() {
         "{swap}systemctl is-active etcd | grep ^activ\n{rest}"
     ));
     is_the_same_member(&before, "quorate");
+    machine.insist("rpm --query --file /etc/etcd | grep quorate");
     machine.insist("etcdctl put k2 since");
     let before = identity_and_keys(&machine, etcdctl);
 

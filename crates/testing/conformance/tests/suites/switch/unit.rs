@@ -37,7 +37,7 @@ fn systemd_219_reads_each_line_as_it_is_meant_or_passes_over_it() {
             // It adds the time to the clock, so "infinity" lies in the past.
             "TimeoutStartSec" => value == "0",
             // A list of allowed groups would allow nothing.
-            "SystemCallFilter" => value.starts_with('~'),
+            "SystemCallFilter" => value.starts_with('~') || follows_deny_list(value),
             "ProtectSystem" => ["no", "yes", "full"].contains(&value),
             "ProtectHome" => ["no", "yes", "read-only"].contains(&value),
             "Type" => value == "notify",
@@ -55,6 +55,7 @@ fn the_service_starts_with_only_what_systemd_219_knows() {
     let machine = need!(SUITE, Machine::one());
     ours.put_on(&machine);
     machine.insist("groupadd --system etcd && dpkg -i quorate_*.deb");
+    machine.insist("zcat /usr/share/doc/quorate/changelog.Debian.gz | grep -F \"($(dpkg-deb -f quorate_*.deb Version))\"");
     machine.insist("echo ETCD_AUDIT_LOG=/var/log/etcd/audit >>/etc/etcd/etcd.conf");
     let is_read = |line: &&str| {
         line.split_once('=')
@@ -90,6 +91,12 @@ fn the_defaults_of_etcdctl_are_found(machine: &Machine) {
         machine.insist("runuser -u etcd etcdctl get k 2>&1"),
         "warning: open /etc/etcd/etcdctl.conf: permission denied; its defaults are not used\nk\nv\n"
     );
+}
+
+/// After a deny list, a list without `~` names exceptions.
+fn follows_deny_list(value: &str) -> bool {
+    let found = UNIT.split_once(&format!("\nSystemCallFilter={value}\n"));
+    found.is_some_and(|(before, _)| before.contains("\nSystemCallFilter=~")) && !value.contains('@')
 }
 
 fn is_in(table: &str, name: &str) -> bool {
