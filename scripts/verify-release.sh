@@ -149,6 +149,9 @@ sys.exit(JsonStrictValidator(SchemaVersion.V1_5).validate_str(open(sys.argv[1]).
 END
     jq -e '["aws-lc", "mimalloc", "libzstd", "glibc", "libgcc", "rust-std"] - [.components[].name]
         == []' "$release/$top.cdx.json"
+    # Scanners match these identifiers.
+    jq -e 'all(.components[] | select(.purl); .cpe or (.purl | test("^pkg:cargo/|distro=.*upstream=")))' \
+        "$release/$top.cdx.json"
     # Panic messages name source files, which gives an independent list of linked crates.
     jq -r '.components[] | "\(.name)-\(.version)"' "$release/$top.cdx.json" | sort -u >listed
     strings "$top/quorate" | grep -oP '/crates/\K[\w-]+-\d+\.\d+\.\d+[^/]*' | sort -u >linked
@@ -157,7 +160,7 @@ END
 
 notices() {
     local file=$release/$top.notices.txt text
-    jq -r '.components[] | "\(.name) \(.version)"' "$release/$top.cdx.json" | sort >listed
+    jq -r '.components[] | select(.type == "library") | "\(.name) \(.version)"' "$release/$top.cdx.json" | sort >listed
     awk '$1 == "========" && $3 ~ /^[0-9]/ { print $2, $3 }' "$file" | sort | diff listed -
     for text in 'GNU LESSER GENERAL PUBLIC LICENSE' 'GCC RUNTIME LIBRARY EXCEPTION' \
         'Microsoft Corporation, Daan Leijen' 'For Zstandard software' 'BoringSSL'; do

@@ -22,7 +22,7 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - name: Check that the tag matches the version
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Install the tools
@@ -35,7 +35,7 @@ jobs:
             gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
       - run: scripts/release.sh target/artifacts
       - run: scripts/verify-release.sh target/artifacts
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: artifacts
           path: target/artifacts
@@ -48,7 +48,7 @@ jobs:
       contents: write
     steps:
       - uses: actions/checkout@v5
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           name: artifacts
           path: artifacts

@@ -45,20 +45,33 @@ notice() {
     done
 }
 
-# component NAME VERSION LICENSE PURL FILE...: adds something that is not a crate.
+# The vendor and product under which scanners look up a component. No such name is known for
+# mimalloc, so its name follows the convention.
+declare -A cpes=([aws-lc]=amazon:aws_libcrypto [mimalloc]=microsoft:mimalloc [libzstd]=facebook:zstandard
+    [glibc]=gnu:glibc [rust-std]=rust-lang:rust)
+
+os_release() { sed -n "s/^$1=//p" /etc/os-release | tr -d '"'; }
+
+# component NAME VERSION LICENSE PURL[?QUALIFIERS] FILE...: adds something that is not a crate.
 component() {
-    jq -cn --arg name "$1" --arg version "$2" --arg license "$3" --arg purl "$4" \
-        '{$name, $version, $license, purl: "\($purl)@\($version | @uri)"}' >>"$work/others"
+    jq -cn --arg name "$1" --arg version "$2" --arg license "$3" --arg purl "$4" --arg cpe "${cpes[$1]:-}" '
+        {$name, $version, $license, purl: ($purl | split("?") | .[0] += "@\($version | @uri)" | join("?"))}
+        | if $cpe != "" then .cpe = "cpe:2.3:a:\($cpe):\($version | split("-")[0]):*:*:*:*:*:*:*" else . end
+        ' >>"$work/others"
     notice "$1 $2 ($3)" "${@:5}"
 }
 
 # debian_component NAME LICENSE FILE: adds the Debian package that FILE belongs to.
 debian_component() {
-    local package version vendor
+    local package version vendor source
     package=$(dpkg-query --search "$(realpath "$3")" | cut -d: -f1)
     version=$(dpkg-query --show --showformat '${Version}\n' "$package" | sort -u)
-    vendor=$(sed -n 's/^ID=//p' /etc/os-release)
-    component "$1" "$version" "$2" "pkg:deb/$vendor/$package" "/usr/share/doc/$package/copyright"
+    vendor=$(os_release ID)
+    # Advisories name the source package. A package for cross-compiling repackages that source.
+    source=$(dpkg-query --show --showformat '${source:Package}\n' "$package" | sort -u |
+        sed 's/^cross-toolchain-base$/glibc/; s/-cross$//')
+    component "$1" "$version" "$2" "pkg:deb/$vendor/$package?distro=$vendor-$(os_release VERSION_ID)&upstream=$source" \
+        "/usr/share/doc/$package/copyright"
 }
 
 # bundled_library CRATE DIRECTORY VERSION LICENSE: adds the C code of a crate that links some.
@@ -119,6 +132,7 @@ sbom() {
     awk -F'"' '/^name/ { name = $2 } /^version/ { version = $2 }
         /^checksum/ { printf "{\"%s %s\": \"%s\"}\n", name, version, $2 }' Cargo.lock >"$work/sums"
     jq --slurp --slurpfile sums "$work/sums" --arg version "$(workspace_version)" \
+        --arg os "$(os_release ID)" --arg os_version "$(os_release VERSION_ID)" \
         --arg target "$target" '($sums | add) as $sums | {
         bomFormat: "CycloneDX", specVersion: "1.5", version: 1,
         metadata: {
@@ -128,10 +142,13 @@ sbom() {
                 licenses: [{expression: "Apache-2.0"}],
                 properties: [{name: "quorate:commit", value: env.QUORATE_GIT_SHA},
                              {name: "quorate:target", value: $target}]}},
-        components: map({
+        components: (map({
             type: "library", "bom-ref": .purl, name, version, purl,
             licenses: [{expression: .license}],
-            hashes: [{alg: "SHA-256", content: ($sums["\(.name) \(.version)"] // empty)}]}),
+            hashes: [{alg: "SHA-256", content: ($sums["\(.name) \(.version)"] // empty)}]}
+            + if .cpe then {cpe} else {} end)
+            + [{type: "operating-system", name: $os, version: $os_version,
+                description: "The distribution that the deb packages come from"}]),
         dependencies: [{ref: "quorate", dependsOn: map(.purl)}]}' "$work/crates" "$work/others"
 }
 
