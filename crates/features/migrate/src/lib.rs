@@ -10,6 +10,7 @@
 #![warn(unreachable_pub)]
 
 mod backup;
+mod client_changes;
 mod in_place;
 mod new_cluster;
 mod opened;
@@ -25,6 +26,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::human;
 
 pub use backup::backup;
+pub use client_changes::ClientChange;
 pub use in_place::migrate_in_place;
 pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, roll_back};

@@ -116,6 +116,12 @@ impl Source {
         )
     }
 
+    /// The changes since this release of etcd that its clients may notice.
+    #[must_use]
+    pub fn client_changes(&self) -> Vec<&'static crate::ClientChange> {
+        crate::client_changes::since(self.version(), self.is_auth_enabled)
+    }
+
     /// The highest cluster version that an entry since the last snapshot sets.
     ///
     /// # Errors

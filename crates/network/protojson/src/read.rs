@@ -332,8 +332,11 @@ fn name_of(kind: Kind) -> &'static str {
     }
 }
 
-/// Reads either alphabet, with padding or without. As in Go, line breaks do not count.
+/// Reads either alphabet, with padding or without. As until etcd 3.5, line breaks do not count.
 fn from_base64(text: &str) -> Option<Vec<u8>> {
+    if text.contains(['\r', '\n']) {
+        return from_base64(&text.replace(['\r', '\n'], ""));
+    }
     let is_padded = text.len().is_multiple_of(4);
     let settings = GeneralPurposeConfig::new()
         .with_decode_allow_trailing_bits(true)
@@ -348,9 +351,6 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
         &alphabet::STANDARD
     };
     let engine = GeneralPurpose::new(letters, settings);
-    if text.contains(['\r', '\n']) {
-        return engine.decode(text.replace(['\r', '\n'], "")).ok();
-    }
     engine.decode(text).ok()
 }
 

@@ -89,7 +89,12 @@ pub fn line(answer: Result<Bytes, Status>, schema: &Message) -> Bytes {
     if let Err(status) = written {
         text.clear();
         text.extend(b"{\"error\":");
-        write_status(&mut text, &status);
+        begin_status(&mut text, &status);
+        // Clients of etcd 3.5 and earlier read these fields.
+        let (code, http) = (status.code.number(), http_status(status.code));
+        let (number, reason) = (http.as_u16(), http.canonical_reason().unwrap_or_default());
+        let old = format!(r#","grpc_code":{code},"http_code":{number},"http_status":"{reason}"}}"#);
+        text.extend(old.into_bytes());
     }
     text.extend(b"}\n");
     text.into()
@@ -139,7 +144,11 @@ fn json(body: Body) -> Response<Body> {
 /// The answer to a call that failed.
 pub fn refuse(status: &Status) -> Response<Body> {
     let mut text = Vec::new();
-    write_status(&mut text, status);
+    begin_status(&mut text, status);
+    // Clients of etcd 3.5 and earlier recognize an error by this field.
+    text.extend(b",\"error\":");
+    write_string(&mut text, status.message.as_bytes());
+    text.push(b'}');
     let mut response = json(Body::Full(Some(text.into())));
     *response.status_mut() = http_status(status.code);
     if status.code == Code::Unauthenticated
@@ -159,10 +168,10 @@ pub fn end_at_once(status: Status) -> Response<Body> {
     response
 }
 
-fn write_status(text: &mut Vec<u8>, status: &Status) {
+/// Leaves the object open.
+fn begin_status(text: &mut Vec<u8>, status: &Status) {
     text.extend(format!("{{\"code\":{},\"message\":", status.code.number()).into_bytes());
     write_string(text, status.message.as_bytes());
-    text.push(b'}');
 }
 
 /// Source: grpc-gateway, `HTTPStatusFromCode`.
@@ -231,7 +240,8 @@ mod tests {
         let line = line(Err(status), schema::of(Method::Watch).1);
         assert_eq!(
             line,
-            "{\"error\":{\"code\":11,\"message\":\"a \\\"b\\\"\"}}\n"
+            "{\"error\":{\"code\":11,\"message\":\"a \\\"b\\\"\",\
+             \"grpc_code\":11,\"http_code\":400,\"http_status\":\"Bad Request\"}}\n"
         );
     }
 }

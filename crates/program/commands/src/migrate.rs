@@ -50,8 +50,8 @@ const CHECK: Row = Row {
     summary: "Check whether etcd's data directory can be migrated",
     usage: "--data-dir DIR [flags]",
     description: "\
-Estimates the time and disk space that the migration needs. It changes nothing and is safe to run
-while etcd is running.",
+Estimates the time and disk space that the migration needs, and lists the changes that clients may
+notice. It changes nothing and is safe to run while etcd is running.",
     flags: dir_flags,
     examples: &[(
         "Check before migrating",
@@ -208,6 +208,14 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
     migrate::need_space(&OsDisk, &layout.member_dir(), size.bytes)?;
     migrate::need_space(&OsDisk, &layout.wal_dir(), source.log_bytes())?;
     source.warning().inspect(|text| say!("WARNING  {text}"));
+    let changes = source.client_changes();
+    for change in &changes {
+        let label = if change.needs_auth { "WARNING" } else { "note" };
+        say!(
+            "\n{label:9}{}",
+            change.to_string().replace('\n', "\n         ")
+        );
+    }
     let how = match () {
         () if source.is_backup => "It is a backup: start Quorate on it with --force-new-cluster.",
         () if source.is_before_3_4() => {
@@ -217,6 +225,9 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
         () => "Start Quorate with etcd's options.",
     };
     say!("\nThis directory can be migrated. {how}");
+    if changes.iter().any(|change| change.needs_auth) {
+        say!("Authentication is enabled, so first check your clients against the warnings above.");
+    }
     Ok(())
 }
 

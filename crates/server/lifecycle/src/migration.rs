@@ -73,6 +73,13 @@ pub(super) fn run(
         control.unless_stopped(runtime, until_old_etcd_is_gone(&source, peer_client))?;
     }
     source.warning().inspect(|text| tracing::warn!("{text}"));
+    for change in source
+        .client_changes()
+        .iter()
+        .filter(|change| change.needs_auth)
+    {
+        tracing::warn!("{}", change.to_string().replace('\n', " "));
+    }
     let (begun, mut logged) = (Instant::now(), Instant::now());
     tracing::info!(
         "local-member-id" = id_to_hex(source.identity().member_id),

@@ -186,7 +186,6 @@ Field { number: 13, name: "downgradeInfo", json_name: "downgradeInfo", kind: Kin
 Message { oneofs: &[], fields: &[
 ] },
 Message { oneofs: &[], fields: &[
-Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(101), is_list: false, oneof: None },
 ] },
 Message { oneofs: &[], fields: &[
 ] },
@@ -206,7 +205,6 @@ Field { number: 4, name: "hash_revision", json_name: "hashRevision", kind: Kind:
 Message { oneofs: &[], fields: &[
 ] },
 Message { oneofs: &[], fields: &[
-Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(101), is_list: false, oneof: None },
 Field { number: 2, name: "remaining_bytes", json_name: "remainingBytes", kind: Kind::Uint64, is_list: false, oneof: None },
 Field { number: 3, name: "blob", json_name: "blob", kind: Kind::Bytes, is_list: false, oneof: None },
 Field { number: 4, name: "version", json_name: "version", kind: Kind::String, is_list: false, oneof: None },
@@ -215,7 +213,6 @@ Message { oneofs: &[], fields: &[
 Field { number: 1, name: "targetID", json_name: "targetID", kind: Kind::Uint64, is_list: false, oneof: None },
 ] },
 Message { oneofs: &[], fields: &[
-Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(101), is_list: false, oneof: None },
 ] },
 Message { oneofs: &[], fields: &[
 Field { number: 1, name: "action", json_name: "action", kind: Kind::Enum(4), is_list: false, oneof: None },

@@ -42,8 +42,13 @@ const SECRET: [&str; 6] = [
     ".etcdserverpb.InternalAuthenticateRequest",
 ];
 
-/// Fields that the JSON gateway omits, because strict parsers reject names that they do not know.
-const NOT_IN_JSON: [(&str, &str); 1] = [(".etcdserverpb.ResponseHeader", "leader_id")];
+/// Fields that only etcd 3.8 sends. The JSON gateway omits them, because strict clients reject them.
+const NOT_IN_JSON: [(&str, &str); 4] = [
+    (".etcdserverpb.ResponseHeader", "leader_id"),
+    (".etcdserverpb.DefragmentResponse", "header"),
+    (".etcdserverpb.MoveLeaderResponse", "header"),
+    (".etcdserverpb.SnapshotResponse", "header"),
+];
 
 const HEAD: &str = "// Generated from protos/ by tests/protocol/generated.rs. Do not edit.\n";
 

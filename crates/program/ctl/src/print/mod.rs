@@ -117,7 +117,7 @@ impl Printer {
             }
             Format::Json => ("json", answer.json(self).map(line)),
             Format::Table => ("table", answer.table().map(line)),
-            Format::Protobuf => ("protobuf", answer.protobuf()),
+            Format::Protobuf => ("protobuf", answer.protobuf().map(without_leader_id)),
         };
         text.ok_or_else(|| {
             CommandError::bad_feature(format!("{name} not supported as output format"))
@@ -162,4 +162,24 @@ fn hex(bytes: &[u8]) -> Vec<u8> {
 
 fn quoted(text: &str) -> String {
     go::quote(text.as_bytes())
+}
+
+/// Removes the header field that etcd 3.8 added. The header is the first field of every response.
+fn without_leader_id(response: Vec<u8>) -> Vec<u8> {
+    use prost::Message as _;
+    const HEADER_TAG: u8 = 0x0a;
+    let Some(mut rest) = response.strip_prefix(&[HEADER_TAG]) else {
+        return response;
+    };
+    let Ok(mut header) = proto::etcdserverpb::ResponseHeader::decode_length_delimited(&mut rest)
+    else {
+        return response;
+    };
+    header.leader_id = 0;
+    [
+        &[HEADER_TAG][..],
+        &header.encode_length_delimited_to_vec(),
+        rest,
+    ]
+    .concat()
 }

@@ -217,6 +217,13 @@ const TABLE: &[Row] = &[
     gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL.", |now| now.metrics.wal_write_bytes.get()),
     histogram("etcd_disk_wal_write_duration_seconds", "The latency distributions of write called by WAL.", |metrics| &metrics.wal_write),
 
+    // Former names, for dashboards and alerts that were written for etcd 3.4 or earlier.
+    gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes.", |now| now.view.file_bytes()),
+    counter("etcd_debugging_mvcc_delete_total", "Total number of deletes seen by this member.", |now| now.metrics.deletes.get()),
+    counter("etcd_debugging_mvcc_put_total", "Total number of puts seen by this member.", |now| now.metrics.puts.get()),
+    counter("etcd_debugging_mvcc_range_total", "Total number of ranges seen by this member.", |now| now.metrics.ranges.get() + now.calls.ranges.get()),
+    counter("etcd_debugging_mvcc_txn_total", "Total number of txns seen by this member.", |now| now.metrics.txns.get() + now.calls.txns.get()),
+
     // Always 0: reads do not block writers, so no transaction stays open for them.
     gauge("etcd_mvcc_db_open_read_transactions", "The number of currently open read transactions", |_| 0),
     gauge("etcd_mvcc_db_total_size_in_bytes", "Total size of the underlying database physically allocated in bytes.", |now| now.view.file_bytes()),

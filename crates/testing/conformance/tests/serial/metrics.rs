@@ -15,8 +15,6 @@ use std::net::SocketAddr;
 const ABSENT: &[&str] = &[
     // The Go runtime.
     "go_",
-    // Removed in 3.6.
-    "etcd_debugging_mvcc_range_total",
     // It appears with the first read of a v2 key. etcd 3.5 reads its members there when it starts.
     "etcd_debugging_store_reads_total",
 ];

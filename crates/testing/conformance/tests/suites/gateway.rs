@@ -138,9 +138,11 @@ fn strip(value: &mut Value) {
             for name in ["cluster_id", "member_id", "raft_term"] {
                 fields.remove(name);
             }
-            // The gateway of 3.5 says it twice.
+            // `older_clients` compares these fields with etcd 3.4.
             if fields.contains_key("code") {
-                fields.remove("error");
+                for name in ["error", "grpc_code", "http_code", "http_status"] {
+                    fields.remove(name);
+                }
             }
             fields.values_mut().for_each(strip);
         }

@@ -56,11 +56,16 @@ const EXCEPTIONS: &[&str] = &[
     "type=\"Cluster",
     // etcd keeps its members in the v2 store.
     "etcd_debugging_store_",
+    // Former names of `etcd_mvcc_*`, which etcd has removed.
+    "etcd_debugging_mvcc_db_total_size_in_bytes",
+    "etcd_debugging_mvcc_delete_total",
+    "etcd_debugging_mvcc_put_total",
+    "etcd_debugging_mvcc_range_total",
+    "etcd_debugging_mvcc_txn_total",
 ];
 
 /// Series that etcd 3.5 lacks or updates differently from 3.7. Steps list the deltas of 3.7.1.
 const CHANGED_SINCE_3_5: &[&str] = &[
-    "etcd_debugging_mvcc_range_total",
     "etcd_server_request_duration_",
     "etcd_server_range_duration_",
     "_watch_send_loop_",

@@ -63,6 +63,40 @@ fn grpc_has_the_leader_id_and_json_does_not() {
             "{json}"
         );
     }
+    for (path, body) in [
+        ("defragment", "{}"),
+        ("snapshot", "{}"),
+        ("transfer-leadership", &format!(r#"{{"targetID":"{id}"}}"#)),
+    ] {
+        let reply = http(
+            server.socket(),
+            "POST",
+            &format!("/v3/maintenance/{path}"),
+            body,
+        )
+        .expect(path);
+        assert!(
+            reply.status == 200 && !reply.body.contains("\"header\""),
+            "{path}"
+        );
+    }
+    let mut get = std::process::Command::new(&ours.path);
+    get.args([
+        "etcdctl",
+        "get",
+        "a",
+        "-w",
+        "protobuf",
+        "--endpoints",
+        &server.address(),
+    ]);
+    let range =
+        pb::RangeResponse::decode(&get.output().expect("it runs").stdout[..]).expect("a message");
+    let header = range.header.expect("a header");
+    assert_eq!(
+        (header.leader_id, header.member_id, range.count),
+        (0, id, 1)
+    );
     let fields = ctl.run(&["endpoint", "status", "-w", "fields"]).out;
     assert_eq!(fields.matches("\"RaftTerm\"").count(), 1, "{fields}");
 }
