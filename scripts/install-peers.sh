@@ -44,6 +44,7 @@
 #   skopeo/          skopeo                   Debian's: copies and inspects OCI images
 #   umoci/           umoci                    Debian's: builds and unpacks them
 #   cyclonedx/       cyclonedx                the Python library that validates the SBOM
+#   patroni-old/     3.0.2, 4.0.6             releases of Patroni that expect the gateway of etcd 3.5; they use the libraries of patroni/
 #   go-client-3.5/   client                   go-client on etcd's Go client 3.5.21
 #   go-client-3.6/   client                   the same on 3.6.5
 #   rust-VERSION/    cargo, rustc             conda-forge's: the `rust-version` of Cargo.toml
@@ -216,6 +217,13 @@ jetcd() {
 patroni() {
     python3 -m pip install --quiet --disable-pip-version-check --target . 'patroni[etcd]==4.1.5' psycopg2-binary==2.9.13 &&
         PYTHONPATH=. python3 -m patroni --version
+}
+
+patroni_old() {
+    local version
+    for version in 3.0.2 4.0.6; do
+        python3 -m pip install --quiet --disable-pip-version-check --no-deps --target "$version" "patroni==$version" || return 1
+    done
 }
 
 # With the packages that it needs beside the C library. The programs find their other files by their own place. Without
@@ -490,6 +498,7 @@ required etcd-debs etcd-server.deb etcd_debs
 on_request skopeo bin/skopeo skopeo
 on_request umoci umoci umoci
 on_request cyclonedx cyclonedx/__init__.py cyclonedx
+on_request patroni-old 4.0.6/patroni/__init__.py patroni_old
 on_request go-client-3.5 client go_client_3_5 "$clients/go"
 on_request go-client-3.6 client go_client_3_6 "$clients/go"
 on_request "rust-$rust_version" bin/rustc oldest_rust

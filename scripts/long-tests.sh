@@ -118,7 +118,7 @@ run_area() {
             cargo run --release --locked -p bench -- run --quorate "$QUORATE_BIN" --only store,backups --check
             ;;
         integrations)
-            for peer in go-client-3.5 go-client-3.6; do scripts/install-peers.sh "$QUORATE_PEERS" "$peer"; done
+            for peer in go-client-3.5 go-client-3.6 patroni-old; do scripts/install-peers.sh "$QUORATE_PEERS" "$peer"; done
             ignored integrations
             ;;
         decoders)
@@ -162,6 +162,7 @@ run_area() {
         packages)
             env -u QUORATE_BIN scripts/package.sh
             QUORATE_BIN="$PWD/target/static/quorate" cargo test --locked --workspace --test smoke --test serial --test suites --test workloads
+            QUORATE_BIN="$PWD/target/static/quorate" ignored packages
             ;;
     esac
 }

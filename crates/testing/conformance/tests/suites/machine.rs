@@ -58,6 +58,38 @@ impl Machine {
         Ok(std::array::from_fn(|_| machines.remove(0)))
     }
 
+    /// Like [`Machine::connected`], with the package installed.
+    pub fn installed<const COUNT: usize>(
+        shared: Option<&Path>,
+    ) -> Result<[Machine; COUNT], String> {
+        let (packages, machines) = (packages::debs()?, Machine::connected(shared)?);
+        for machine in &machines {
+            packages.put_on(machine);
+            machine.insist("dpkg --install quorate_*.deb");
+            machine.edit_service("test", LOG);
+        }
+        Ok(machines)
+    }
+
+    /// The output of a `quorate` command that must succeed in time.
+    pub fn quorate(&self, line: &str) -> String {
+        self.insist(&format!("timeout 90 quorate {line} 2>&1"))
+    }
+
+    /// Joins the cluster of `member`, with a new token.
+    pub fn join(&self, member: &Machine, flags: &str) -> String {
+        let token = member.insist("quorate token create");
+        self.quorate(&format!("join {} {flags}", token.trim()))
+    }
+
+    /// Copies a folder of the peer programs to `/opt`.
+    pub fn bring_peer(&self, folder: &str) {
+        self.bring(
+            &programs::peers_folder().join(folder),
+            &format!("/opt/{folder}"),
+        );
+    }
+
     fn boot(number: usize, shared: Option<&Path>) -> Result<Machine, String> {
         static BOOTED: AtomicUsize = AtomicUsize::new(0);
         run(Command::new("unshare").args(["--mount", "--net", "--cgroup", "true"]))?;

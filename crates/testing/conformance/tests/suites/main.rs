@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod advisories;
+mod applications;
 mod auth;
 mod auto;
 mod backups;
@@ -21,11 +22,13 @@ mod etcdutl;
 mod failover;
 mod gateway;
 mod grpc_proxy;
+mod hosts;
 mod keep_alive;
 mod machine;
 mod manual;
 mod migration;
 mod misplaced_data;
+mod older_clients;
 mod one_cluster;
 mod operations;
 mod peer_access;

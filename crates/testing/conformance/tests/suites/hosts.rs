@@ -1,0 +1,34 @@
+//! Quorate runs on the hosts that etcd runs on: with old kernels, any resolver configuration, NAT,
+//! and the restrictions of the packaged unit.
+
+mod addresses;
+mod kernel;
+mod resolver;
+mod unit;
+
+use std::path::PathBuf;
+
+const SUITE: &str = "hosts";
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}
+
+/// The newest build of the smoke tests, which have one test of each feature.
+fn smoke_tests() -> PathBuf {
+    let own = std::env::current_exe().expect("a path");
+    let files = own
+        .with_file_name("")
+        .read_dir()
+        .expect("a folder")
+        .flatten();
+    let builds = files.filter(|file| {
+        file.file_name().to_string_lossy().starts_with("smoke-")
+            && file.path().extension().is_none()
+    });
+    let newest = builds.max_by_key(|file| file.metadata().and_then(|found| found.modified()).ok());
+    newest
+        .expect("`cargo test --workspace --no-run` has built the smoke tests")
+        .path()
+}
