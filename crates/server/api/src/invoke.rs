@@ -101,6 +101,7 @@ pub(crate) async fn stream(call: Call, requests: Requests) -> Result<Responses, 
     Ok(Box::pin(Open {
         responses,
         recorder,
+        has_failed: false,
         deadline: deadline.map(Box::pin),
         closing: waits_for_the_client(call.method).then(|| closing(call.member().clone())),
         leader_required: wants_leader.then(|| call.shard.leadership.require()),
@@ -126,6 +127,8 @@ struct Open {
     responses: Responses,
     /// Counts and logs the call.
     recorder: CallRecorder<Rc<Call>>,
+    /// An error is the last item, although its cause persists.
+    has_failed: bool,
     deadline: Option<Pin<Box<Sleep>>>,
     /// Ready when the member stops, if the stream would hold that up.
     closing: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -161,6 +164,9 @@ impl Stream for Open {
     type Item = Result<Encoded, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
         let next = match self.next_in_time(cx) {
             Poll::Ready(next) => next,
             Poll::Pending if is_due(&mut self.closing, cx) => {
@@ -169,6 +175,7 @@ impl Stream for Open {
             Poll::Pending if self.has_lost_leader(cx) => Some(Err(Error::from(&error::NO_LEADER))),
             Poll::Pending => return Poll::Pending,
         };
+        self.has_failed = matches!(next, Some(Err(_)));
         match &next {
             Some(Ok(encoded)) => self.recorder.sent(encoded.messages(), encoded.len()),
             Some(Err(status)) => _ = self.recorder.end(Err(status)),
