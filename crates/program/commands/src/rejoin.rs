@@ -243,6 +243,7 @@ pub(crate) fn connect_to(
     let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.is_tls());
     let tls = endpoints.iter().any(is_tls).then(|| own_tls(config));
     let mut cluster = Cluster::new(arguments, endpoints, tls)?;
+    cluster.quorum.local_url = Some(crate::setup::local_url(config));
     let listing = cluster.list()?;
     Ok((cluster, listing))
 }

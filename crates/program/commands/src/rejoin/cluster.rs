@@ -106,7 +106,7 @@ fn session_of(given: &ArgMatches) -> Result<Session, CommandError> {
 
 /// The other members, as a client sees them.
 pub(crate) struct Cluster {
-    quorum: Quorum,
+    pub(super) quorum: Quorum,
     runtime: Runtime,
 }
 

@@ -187,12 +187,12 @@ pub(super) fn local_address(listener: IpAddr) -> IpAddr {
     }
 }
 
-/// The URL at which commands reach the managed member of this machine. Behind NAT or a load
+/// The URL at which commands reach the member of this machine. Behind NAT or a load
 /// balancer, the advertised URL leads nowhere or to another member.
 pub(crate) fn local_url(config: &Config) -> String {
     let mut urls = config.urls.listen_client.iter();
     let url = urls.rfind(|url| url.is_tls() && !url.is_socket());
-    let Some(url) = url.or(config.urls.advertise_client.first()) else {
+    let Some(url) = url.or(config.urls.listen_client.first()) else {
         return String::new();
     };
     match url.host_port().parse::<SocketAddr>() {

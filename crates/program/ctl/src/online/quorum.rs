@@ -38,6 +38,8 @@ pub struct Quorum {
     pub session: Session,
     /// To the voter that answered last.
     pub voter: Option<Channel>,
+    /// The listener of this machine's member, whose advertised URLs may be unreachable from here.
+    pub local_url: Option<String>,
 }
 
 impl Quorum {
@@ -45,6 +47,7 @@ impl Quorum {
         Quorum {
             session,
             voter: None,
+            local_url: None,
         }
     }
 
@@ -120,11 +123,16 @@ impl Quorum {
         };
         let voter = self.voter.as_ref()?;
         let (_, id) = status(voter).await.filter(|(own, leader)| own != leader)?;
-        let urls = listing.member(id)?.client_ur_ls.iter();
-        let endpoints = urls.map(|url| Endpoint::in_list(url)).collect();
-        let leader = voter.with_token_to(endpoints).await.ok()?;
-        // Members that advertise localhost all have the same URL.
-        (status(&leader).await?.0 == id).then_some(leader)
+        let leader_at = async |urls: &[String]| {
+            let endpoints = urls.iter().map(|url| Endpoint::in_list(url)).collect();
+            let leader = voter.with_token_to(endpoints).await.ok()?;
+            // Members that advertise localhost all have the same URL.
+            (status(&leader).await?.0 == id).then_some(leader)
+        };
+        match leader_at(&listing.member(id)?.client_ur_ls).await {
+            None => leader_at(std::slice::from_ref(self.local_url.as_ref()?)).await,
+            leader => leader,
+        }
     }
 }
 
