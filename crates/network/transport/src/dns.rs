@@ -76,12 +76,9 @@ pub fn lookup_host(host: &str) -> BoxFuture<'_, Result<Vec<IpAddr>, String>> {
             if found.is_empty() {
                 found = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
             }
-        } else if found.is_empty() || files::prefers_dns() {
-            match query::search(&Settings::read(), host, RecordType::A).await {
-                Ok(records) => found = records.iter().filter_map(RData::ip_addr).collect(),
-                Err(why) if found.is_empty() => return Err(why),
-                Err(_) => {}
-            }
+        } else if found.is_empty() {
+            let records = query::search(&Settings::read(), host, RecordType::A).await?;
+            found.extend(records.iter().filter_map(RData::ip_addr));
         }
         if found.is_empty() {
             return Err(format!("lookup {host}: no such host"));

@@ -1,4 +1,4 @@
-//! Reads `/etc/resolv.conf`, `/etc/hosts` and `/etc/nsswitch.conf`, and skips their invalid parts.
+//! Reads `/etc/resolv.conf` and `/etc/hosts`, and skips their invalid parts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -124,16 +124,6 @@ pub(super) fn hosts<T: PartialEq>(select: impl Fn(IpAddr, &str) -> Option<T>) ->
     }
     found.dedup();
     found
-}
-
-/// Whether the name servers take precedence over the hosts file.
-pub(super) fn prefers_dns() -> bool {
-    let text = read("/etc/nsswitch.conf");
-    let line = text
-        .lines()
-        .find_map(|line| line.trim_start().strip_prefix("hosts:"));
-    let mut sources = without_comment(line.unwrap_or_default()).split_whitespace();
-    sources.find(|source| ["dns", "files"].contains(source)) == Some("dns")
 }
 
 fn without_comment(line: &str) -> &str {

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use conformance::ctl::Ctl;
-use conformance::process::{Process, ok, words};
-use conformance::server::{Server, http, http_get, http_with};
+use conformance::process::{Process, ok, run, words};
+use conformance::server::{Server, http, http_get};
 use conformance::{need, programs};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -64,13 +64,14 @@ fn the_gateway_and_the_metrics_keep_the_names_of_etcd_3_4() {
         }
     }
     let [ours, theirs] = servers.each_ref().map(|server| {
-        let (timeout, body) = (
-            "Grpc-Timeout: 1S\r\n",
-            r#"{"create_request":{"key":"YQ=="}}"#,
-        );
-        let reply =
-            http_with(server.socket(), "POST", "/v3/watch", timeout, body).expect("a stream");
-        let last = reply.body.lines().last().expect("a line");
+        // The error must end the stream.
+        let mut curl = Command::new("curl");
+        curl.args(words(
+            r#"-sS --noproxy * -m 10 -H Grpc-Timeout:1S -d {"create_request":{"key":"YQ=="}}"#,
+        ));
+        let stream = run(curl.arg(format!("http://{}/v3/watch", server.address())));
+        assert_eq!(stream.code, 0, "{}", stream.err);
+        let last = stream.out.lines().last().expect("a line");
         serde_json::from_str::<Value>(last).expect("JSON")["error"].take()
     });
     for name in theirs.as_object().expect("an error").keys() {

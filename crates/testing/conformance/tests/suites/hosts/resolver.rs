@@ -57,7 +57,7 @@ const CASES: &[(&str, &str, Option<&str>)] = &[
     ("alias", "GOOD|search prod.test|options single-request", Some("prod")),
     ("listed.prod.test", "GOOD", Some("office")),
     ("listed", "GOOD|search prod.test", Some("prod")),
-    ("listed.prod.test", "GOOD|hosts: dns files", Some("prod")),
+    ("listed.prod.test", "GOOD|hosts: dns files", Some("office")),
     ("db", "nameserver fe80::53%dns-0", Some("office")),
     ("db", "nameserver fe80::53%53", Some("office")),
     ("db", "nameserver 127.0.2.1|GOOD|search none.test prod.test|options timeout:30", Some("prod")),
