@@ -164,11 +164,6 @@ impl Callers {
             let excess = limit.reserve(handler.store_files()).div_ceil(threads);
             let reason = "the store needs file descriptors; raise the hard limit on open files";
             disconnect(self.0.borrow().values().rev().take(excess), reason);
-            let is_denied = |caller: &&Rc<Caller>| handler.is_denied(&caller.remote);
-            disconnect(
-                self.0.borrow().values().filter(is_denied),
-                "their access was revoked",
-            );
             let mut pause = REVIEW_EVERY;
             if handler.is_memory_tight() {
                 let stall = if handler.is_short_of_memory() {

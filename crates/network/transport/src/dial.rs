@@ -100,7 +100,7 @@ impl Dialer {
                     0 => stream,
                     _ => Box::new(BufReader::with_capacity(bytes, stream)),
                 };
-                Ok(Box::new(self.connector.secure(url, stream).await?) as Stream)
+                self.connector.secure_reviewed(url, stream).await
             } else {
                 Ok(stream)
             }

@@ -45,6 +45,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::Response;
 use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -116,9 +117,15 @@ pub trait Handler: 'static {
         false
     }
 
-    /// Whether a client that has passed the handshake must lose its connection.
+    /// Whether a client that has passed the handshake must lose its connection. It is asked again
+    /// at each [`tls::TlsIdentity::review`].
     fn is_denied(&self, _remote: &Remote) -> bool {
         false
+    }
+
+    /// Called for each client that is not denied. The result is dropped when its connection ends.
+    fn connected(&self, _remote: &Remote) -> Option<Box<dyn std::any::Any>> {
+        None
     }
 
     /// Number of files that the store keeps open. Connections get the rest.
@@ -303,7 +310,19 @@ async fn serve<H: Handler>(
     if handler.is_denied(&remote) {
         return;
     }
+    let _connected = handler.connected(&remote);
     let caller = Rc::new(Caller::new(connection.protocols, remote));
+    let reviewing = caller.remote.review.as_ref().map(|review| {
+        let (drain, draining) = watch::channel(false);
+        let stopped = std::mem::replace(&mut stopped, draining);
+        Box::pin(drain_when_rejected(
+            review,
+            &caller,
+            &*thread.handler,
+            stopped,
+            drain,
+        ))
+    });
     let serving: Pin<Box<dyn Future<Output = _>>> = match opening.protocol() {
         Some(Protocol::Http1) => Box::pin(http1::serve(
             opening,
@@ -321,7 +340,51 @@ async fn serve<H: Handler>(
         )),
         None => return http2::linger(&mut opening).await,
     };
-    thread.callers.run(number, caller, serving).await;
+    let running = thread.callers.run(number, caller.clone(), serving);
+    match reviewing {
+        None => running.await,
+        Some(reviewing) => {
+            // This polls the review only when it is woken, and not with each request.
+            let mut reviewing = FuturesUnordered::from_iter([reviewing]);
+            tokio::select! {
+                biased;
+                () = running => {}
+                _ = reviewing.next() => {}
+            }
+        }
+    }
+}
+
+/// Stops a connection's new requests when the server stops, or when the client is no longer
+/// trusted. In the second case, it also closes the connection after [`tls::GRACE`]. Never returns.
+async fn drain_when_rejected(
+    review: &tls::Review,
+    caller: &Caller,
+    handler: &impl Handler,
+    mut stopped: watch::Receiver<bool>,
+    drain: watch::Sender<bool>,
+) {
+    let rejection = tokio::select! {
+        reason = review.until_rejected(|| handler.is_denied(&caller.remote)) => Some(reason),
+        _ = stopped.wait_for(|stop| *stop) => None,
+    };
+    drain.send_replace(true);
+    if let Some(reason) = rejection {
+        let user = caller
+            .remote
+            .certificate
+            .as_ref()
+            .map(|names| &*names.common_name);
+        tracing::warn!(
+            remote = caller.address(),
+            user,
+            reason,
+            "closing a client connection"
+        );
+        tokio::time::sleep(tls::GRACE).await;
+        caller.disconnect();
+    }
+    std::future::pending().await
 }
 
 /// Waits for the handshake and for the first bytes. `None`: the client has gone or was too slow.

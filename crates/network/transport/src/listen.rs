@@ -120,6 +120,8 @@ pub struct Remote {
     pub is_tls: bool,
     /// Names in the verified certificate. `None` if no certificate was required.
     pub certificate: Option<Names>,
+    /// `None` if the connection stays trusted for its whole life.
+    pub review: Option<Box<crate::tls::Review>>,
 }
 
 /// A failure to bind a socket. The text is Go's, because scripts search for it in the log.
@@ -311,17 +313,17 @@ impl Accepted {
                     opened.map(Stream::Unix, |stream| Stream::TlsUnix(Box::new(stream)))
                 }
             };
-            let (stream, is_tls, certificate) = match opened {
-                Opened::Plain(stream) => (stream, false, None),
-                Opened::Tls(stream, certificate) => (stream, true, certificate),
-                Opened::Gone => return Ok(None),
-            };
-            let remote = Remote {
-                address,
-                is_tls,
-                certificate,
-            };
-            Ok(Some((stream, remote)))
+            Ok(match opened {
+                Opened::Plain(stream) => Some((
+                    stream,
+                    Remote {
+                        address,
+                        ..Remote::default()
+                    },
+                )),
+                Opened::Tls(stream, remote) => Some((stream, remote)),
+                Opened::Gone => None,
+            })
         })
     }
 }
@@ -329,7 +331,7 @@ impl Accepted {
 /// Result of opening a connection.
 enum Opened<P, T> {
     Plain(P),
-    Tls(T, Option<Names>),
+    Tls(T, Remote),
     Gone,
 }
 
@@ -337,7 +339,7 @@ impl<P, T> Opened<P, T> {
     fn map<S>(self, plain: impl FnOnce(P) -> S, tls: impl FnOnce(T) -> S) -> Opened<S, S> {
         match self {
             Opened::Plain(stream) => Opened::Plain(plain(stream)),
-            Opened::Tls(stream, names) => Opened::Tls(tls(stream), names),
+            Opened::Tls(stream, remote) => Opened::Tls(tls(stream), remote),
             Opened::Gone => Opened::Gone,
         }
     }
@@ -366,7 +368,7 @@ impl Secured {
             Some(TLS_HANDSHAKE) => {
                 let begun = self.accepted;
                 match acceptor.handshake(stream, from, self.pending, begun).await {
-                    Some((stream, names)) => Opened::Tls(stream, names),
+                    Some((stream, remote)) => Opened::Tls(stream, remote),
                     None => Opened::Gone,
                 }
             }

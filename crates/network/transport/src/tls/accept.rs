@@ -18,13 +18,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
-use super::JOIN_PROTOCOL;
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::limiter::{Bounds, HandshakeLimiter, PendingHandshake};
 use super::verify::with_refusal;
+use super::{JOIN_PROTOCOL, Review};
 use crate::go_errors;
 use crate::http2::linger;
+use crate::listen::Remote;
 
 /// Time for a handshake, from the moment that the connection is accepted. Source: upstream
 /// `tlsHandshakeTimeout`.
@@ -102,7 +103,7 @@ impl Acceptor {
     }
 
     /// Does the handshake of a connection that was accepted at `accepted`. Returns the secured
-    /// stream, and the names in the client's certificate if it sent one. If the handshake fails,
+    /// stream, and what is known of the client. If the handshake fails,
     /// logs and counts the failure and returns `None`.
     pub async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
@@ -110,7 +111,7 @@ impl Acceptor {
         from: Option<SocketAddr>,
         pending: PendingHandshake,
         accepted: std::time::Instant,
-    ) -> Option<(TlsStream<S>, Option<Names>)> {
+    ) -> Option<(TlsStream<S>, Remote)> {
         let deadline = Instant::from_std(accepted) + TIMEOUT;
         let mut failed = None;
         let secured = self.secure(socket, from, &pending, &mut failed);
@@ -144,8 +145,9 @@ impl Acceptor {
         from: Option<SocketAddr>,
         pending: &PendingHandshake,
         failed: &mut Option<S>,
-    ) -> Result<(TlsStream<S>, Option<Names>), HandshakeError> {
+    ) -> Result<(TlsStream<S>, Remote), HandshakeError> {
         let permit = pending.enter().await;
+        let review = Review::begin(&self.side);
         let loaded = self.side.fresh().await;
         let config = loaded.server.clone();
         let config = config.expect("an acceptor is made for a side with a certificate");
@@ -182,7 +184,13 @@ impl Acceptor {
             return Err(HandshakeError { why, names });
         }
         drop(permit);
-        Ok((stream.into(), names))
+        let remote = Remote {
+            address: from,
+            is_tls: true,
+            certificate: names,
+            review: review.map(|review| Box::new(review.of(certificates, None))),
+        };
+        Ok((stream.into(), remote))
     }
 }
 

@@ -10,7 +10,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::ClientConfig;
@@ -22,9 +22,11 @@ use super::files::{Contents, Files, Kind};
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::loaded::{Loaded, TlsSettings};
+use super::review::{Review, Reviewed};
 use super::suites::CryptoPolicy;
 use super::verify::with_refusal;
 use super::{Anonymous, JOIN_PROTOCOL, Role};
+use crate::dial::Stream;
 use crate::url::Url;
 
 /// Time for a handshake. Source: upstream `NewTransport`, `TLSHandshakeTimeout`.
@@ -40,8 +42,71 @@ pub struct Connector {
 enum Settings {
     /// Those of a member, which follow its files.
     Member(Arc<TlsIdentity>),
-    /// Those of a tool, read once.
-    Fixed(Arc<ClientConfig>),
+    /// Those of a tool, which reads its files for each connection.
+    Tool(Arc<Tool>),
+}
+
+#[derive(Debug)]
+struct Tool {
+    options: ToolOptions,
+    has_user: bool,
+    /// The digest of the files as last read, and the last valid settings.
+    current: Mutex<([u8; 32], Arc<ClientConfig>)>,
+}
+
+impl Tool {
+    /// Keeps the last valid settings while the files are missing, half written or mismatched.
+    fn config(&self) -> Arc<ClientConfig> {
+        let files = self.options.files();
+        // A pipe can be read only once.
+        let can_reload = !files.0.is_empty() && files.0.iter().all(|(_, path)| path.is_file());
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let (digest, config) = &mut *current;
+        if can_reload
+            && let Ok(contents) = files.read()
+            && contents.digest() != *digest
+        {
+            *digest = contents.digest();
+            match self.reload(&contents) {
+                Ok(reloaded) => *config = reloaded,
+                Err(error) => {
+                    tracing::warn!(error, "cannot reload the TLS files; using the old ones")
+                }
+            }
+        }
+        config.clone()
+    }
+
+    fn reload(&self, contents: &Contents) -> Result<Arc<ClientConfig>, String> {
+        // All clients of a gRPC proxy would become that user.
+        if !self.has_user && has_user(contents)? {
+            return Err("the new certificate has a common name, but the old one had none".into());
+        }
+        self.options.config(contents)
+    }
+}
+
+fn names(contents: &Contents) -> Result<Option<Names>, String> {
+    let Some((chain, _)) = contents.pair(Kind::ClientCertificate, Kind::ClientKey)? else {
+        return Ok(None);
+    };
+    Ok(Some(
+        Names::of(&chain[0]).ok_or("the certificate cannot be read")?,
+    ))
+}
+
+fn has_user(contents: &Contents) -> Result<bool, String> {
+    Ok(names(contents)?.is_some_and(|names| !names.common_name.is_empty()))
+}
+
+fn server_name(url: &Url) -> io::Result<ServerName<'static>> {
+    let host = url.hostname();
+    let host = host.strip_suffix('.').unwrap_or(host);
+    ServerName::try_from(host.to_owned()).map_err(|_| {
+        io::Error::other(format!(
+            "{host:?} is neither a host name nor an address, so no certificate can match it"
+        ))
+    })
 }
 
 /// Files and rules of a tool that connects to servers.
@@ -63,12 +128,35 @@ impl ToolOptions {
     /// # Errors
     /// As [`Connector::for_tool`].
     pub fn common_name(&self) -> Result<String, String> {
-        let contents = self.files().read()?;
-        let Some((chain, _)) = contents.pair(Kind::ClientCertificate, Kind::ClientKey)? else {
-            return Ok(String::new());
+        Ok(names(&self.files().read()?)?
+            .unwrap_or_default()
+            .common_name)
+    }
+
+    /// The earliest expiry of the certificate and the CAs, in seconds since 1970.
+    pub fn expiry(&self) -> Option<i64> {
+        let loaded = self.load(&self.files().read().ok()?).ok()?;
+        loaded.ends.iter().map(|(_, end)| *end).min()
+    }
+
+    fn load(&self, contents: &Contents) -> Result<Loaded, String> {
+        let settings = TlsSettings {
+            role: Role::Clients,
+            crypto: CryptoPolicy::new(&[], (None, None))?,
+            demands_certificate: false,
+            anonymous: Anonymous::Nobody,
+            common_names: Vec::new(),
+            hosts: Vec::new(),
+            is_self_signed: self.skips_verification,
+            is_http1_only: false,
         };
-        let names = Names::of(&chain[0]).ok_or("the certificate cannot be read")?;
-        Ok(names.common_name)
+        Loaded::new(&settings, contents)
+    }
+
+    fn config(&self, contents: &Contents) -> Result<Arc<ClientConfig>, String> {
+        let mut config = self.load(contents)?.client;
+        Arc::make_mut(&mut config).alpn_protocols = self.protocols.clone();
+        Ok(config)
     }
 
     fn files(&self) -> Files {
@@ -93,12 +181,12 @@ impl Connector {
         }
     }
 
-    /// For a tool. Reads the files.
+    /// For a tool. Reads the files now, and again for each connection.
     ///
     /// # Errors
     /// A file cannot be read or does not hold what it should.
     pub fn for_tool(options: &ToolOptions) -> Result<Self, String> {
-        Connector::fixed(options, &options.files().read()?)
+        Connector::with_contents(options, &options.files().read()?)
     }
 
     /// For [`JOIN_PROTOCOL`]. Without a `trusted` CA in PEM, it accepts any server.
@@ -112,26 +200,35 @@ impl Connector {
             ..ToolOptions::default()
         };
         let trusted = trusted.map(|pem| (Kind::Authorities, pem.as_bytes()));
-        Connector::fixed(&options, &Contents::of(trusted.as_slice()))
+        Connector::with_contents(&options, &Contents::of(trusted.as_slice()))
     }
 
-    fn fixed(options: &ToolOptions, contents: &Contents) -> Result<Self, String> {
-        let settings = TlsSettings {
-            role: Role::Clients,
-            crypto: CryptoPolicy::new(&[], (None, None))?,
-            demands_certificate: false,
-            anonymous: Anonymous::Nobody,
-            common_names: Vec::new(),
-            hosts: Vec::new(),
-            is_self_signed: options.skips_verification,
-            is_http1_only: false,
+    fn with_contents(options: &ToolOptions, contents: &Contents) -> Result<Self, String> {
+        let tool = Tool {
+            current: Mutex::new((contents.digest(), options.config(contents)?)),
+            has_user: has_user(contents)?,
+            options: options.clone(),
         };
-        let loaded = Loaded::new(&settings, contents)?;
-        let mut config = ClientConfig::clone(&loaded.client);
-        config.alpn_protocols = options.protocols.clone();
         Ok(Connector {
-            settings: Settings::Fixed(Arc::new(config)),
+            settings: Settings::Tool(Arc::new(tool)),
         })
+    }
+
+    /// As [`Connector::secure`], but a member's connection ends with its trust in the server.
+    pub(crate) async fn secure_reviewed(&self, url: &Url, stream: Stream) -> io::Result<Stream> {
+        let review = match &self.settings {
+            Settings::Member(identity) => Review::begin(identity),
+            Settings::Tool(_) => None,
+        };
+        let stream = self.secure(url, stream).await?;
+        let Some(review) = review else {
+            return Ok(Box::new(stream));
+        };
+        let review = review.of(
+            stream.get_ref().1.peer_certificates(),
+            Some(server_name(url)?),
+        );
+        Ok(Box::new(Reviewed::new(stream, review)))
     }
 
     fn unless_denied<S>(&self, stream: TlsStream<S>) -> io::Result<TlsStream<S>> {
@@ -158,17 +255,11 @@ impl Connector {
         url: &Url,
         stream: S,
     ) -> io::Result<TlsStream<S>> {
-        let host = url.hostname();
-        let host = host.strip_suffix('.').unwrap_or(host);
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-            io::Error::other(format!(
-                "{host:?} is neither a host name nor an address, so no certificate can match it"
-            ))
-        })?;
+        let name = server_name(url)?;
         let secure = async {
             let config = match &self.settings {
                 Settings::Member(identity) => identity.fresh().await.client.clone(),
-                Settings::Fixed(config) => config.clone(),
+                Settings::Tool(tool) => tool.config(),
             };
             match with_refusal(TlsConnector::from(config).connect(name, stream)).await {
                 (Err(why), Some(refusal)) => Err(io::Error::new(why.kind(), refusal)),

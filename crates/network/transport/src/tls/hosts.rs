@@ -19,6 +19,10 @@ pub struct Names {
     pub addresses: Vec<IpAddr>,
     /// The serial number, in hexadecimal.
     pub serial: String,
+    /// Common name of the issuer.
+    pub issuer: String,
+    /// In seconds since 1970.
+    pub not_after: u64,
 }
 
 impl From<&Certificate<'_>> for Names {
@@ -28,6 +32,8 @@ impl From<&Certificate<'_>> for Names {
             common_name: certificate.subject.common_name.clone(),
             hosts: names.hosts.iter().map(|host| (*host).to_owned()).collect(),
             addresses: names.addresses.clone(),
+            issuer: certificate.issuer.common_name.clone(),
+            not_after: certificate.not_after.try_into().unwrap_or(0),
             serial: certificate
                 .serial
                 .iter()
@@ -70,6 +76,13 @@ impl Names {
     /// Reads the names of a verified certificate. `None` if it cannot be parsed.
     pub fn of(certificate: &[u8]) -> Option<Self> {
         Some(Names::from(&Certificate::parse(certificate).ok()?))
+    }
+
+    /// Whether a CA of `quorate init` has issued the certificate.
+    pub fn is_managed(&self) -> bool {
+        ["Quorate client CA ", "Quorate peer CA "]
+            .iter()
+            .any(|prefix| self.issuer.starts_with(prefix))
     }
 
     /// Whether the certificate is valid for a host: a name, or an address with or without brackets.
@@ -195,6 +208,8 @@ mod tests {
         Names {
             common_name: "ignored.example.com".into(),
             serial: String::new(),
+            issuer: String::new(),
+            not_after: 0,
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             addresses: addresses
                 .iter()

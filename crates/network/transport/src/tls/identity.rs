@@ -13,14 +13,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use rustls::pki_types::UnixTime;
+use tokio::sync::watch;
 
-use super::Role;
 use super::files::{Files, Kind, Stamp};
 use super::hosts::Names;
 use super::loaded::{Loaded, TlsSettings};
 use super::options::Setup;
 use super::self_signed;
 use super::suites::CryptoPolicy;
+use super::{Anonymous, Role};
 use crate::go_errors;
 use crate::metrics::{Counter, Gauge};
 use logging::{Level, LogRecord, timestamp};
@@ -63,8 +64,9 @@ pub struct TlsIdentity {
     settings: TlsSettings,
     files: Files,
     skips_addresses: bool,
-    is_managed: bool,
-    current: ArcSwap<Loaded>,
+    pub(super) is_managed: bool,
+    pub(super) current: ArcSwap<Loaded>,
+    trust_changed: watch::Sender<()>,
     /// Metadata of the files when they were last read.
     stamps: ArcSwap<Stamps>,
     /// Result of the last reading. Locked while files are read, by threads that may block.
@@ -139,6 +141,7 @@ impl TlsIdentity {
                 digest: Some(contents.digest()),
                 broken: None,
             }),
+            trust_changed: watch::Sender::new(()),
             files,
             rejected: Mutex::default(),
             denied: ArcSwap::default(),
@@ -210,6 +213,20 @@ impl TlsIdentity {
         self.denied.store(common_names.into());
     }
 
+    /// Reviews all open connections. A reload of the files does so too.
+    pub fn review(&self) {
+        self.trust_changed.send_replace(());
+    }
+
+    /// Signals each later [`TlsIdentity::review`].
+    pub fn trust_changes(&self) -> watch::Receiver<()> {
+        self.trust_changed.subscribe()
+    }
+
+    pub(super) fn reviews_connections(&self) -> bool {
+        self.is_managed || self.settings.anonymous == Anonymous::Anybody
+    }
+
     pub(super) fn skips_addresses(&self) -> bool {
         self.skips_addresses
     }
@@ -272,6 +289,7 @@ impl TlsIdentity {
         match loaded {
             Ok(loaded) => {
                 self.current.store(Arc::new(loaded));
+                self.review();
                 read.broken = None;
                 self.counts.is_stale.set(0);
                 self.counts.reloads.inc();

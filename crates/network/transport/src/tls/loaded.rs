@@ -41,6 +41,10 @@ pub struct Loaded {
     pub joining: Option<Arc<ServerConfig>>,
     /// Settings for outgoing connections.
     pub client: Arc<ClientConfig>,
+    /// The verifier of `server`, if it asks for certificates.
+    pub client_verifier: Option<Arc<ClientVerifier>>,
+    /// The verifier of `client`.
+    pub server_verifier: Arc<ServerVerifier>,
     /// Expiry times in seconds since 1970. If a file has several certificates, the earliest.
     pub ends: Vec<(Kind, i64)>,
     /// The CAs of the file. `None`: those of the system.
@@ -89,12 +93,18 @@ impl Loaded {
             .as_ref()
             .filter(|_| settings.anonymous == Anonymous::Joining);
         let joining = joining.map(|own| for_joining(settings, own)).transpose()?;
+        let client_verifier = (own.is_some() && settings.demands_certificate)
+            .then(|| client_verifier(settings, &roots, &rules))
+            .transpose()?;
         let server = match &own {
-            Some(own) => Some(server(settings, own, &roots, &rules)?),
+            Some(own) => Some(server(settings, own, client_verifier.clone())?),
             None => None,
         };
-        let client = client(settings, as_client.or(own), roots, rules)?;
+        let server_verifier = server_verifier(settings, roots, rules);
+        let client = client(settings, as_client.or(own), server_verifier.clone())?;
         Ok(Loaded {
+            client_verifier,
+            server_verifier,
             server,
             joining,
             client,
@@ -112,29 +122,50 @@ fn roots(authorities: Vec<CertificateDer<'static>>) -> Result<Arc<Roots>, String
     Ok(Arc::new(roots))
 }
 
+fn client_verifier(
+    settings: &TlsSettings,
+    roots: &Option<Arc<Roots>>,
+    rules: &Arc<Rules>,
+) -> Result<Arc<ClientVerifier>, String> {
+    Ok(Arc::new(ClientVerifier {
+        roots: match roots {
+            Some(roots) => roots.clone(),
+            None => Arc::new(of_this_system()?),
+        },
+        rules: rules.clone(),
+        is_mandatory: settings.anonymous != Anonymous::Anybody,
+        provider: settings.crypto.provider.clone(),
+    }))
+}
+
+fn server_verifier(
+    settings: &TlsSettings,
+    roots: Option<Arc<Roots>>,
+    rules: Arc<Rules>,
+) -> Arc<ServerVerifier> {
+    Arc::new(ServerVerifier {
+        trust: match roots {
+            _ if settings.is_self_signed => Trust::Anybody,
+            Some(roots) => Trust::Given(roots),
+            None => Trust::System(OnceLock::new()),
+        },
+        rules,
+        provider: settings.crypto.provider.clone(),
+    })
+}
+
 fn server(
     settings: &TlsSettings,
     own: &Arc<CertifiedKey>,
-    roots: &Option<Arc<Roots>>,
-    rules: &Arc<Rules>,
+    verifier: Option<Arc<ClientVerifier>>,
 ) -> Result<Arc<ServerConfig>, String> {
     let provider = &settings.crypto.provider;
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&settings.crypto.versions)
         .map_err(|why| why.to_string())?;
-    let builder = if settings.demands_certificate {
-        let verifier = ClientVerifier {
-            roots: match roots {
-                Some(roots) => roots.clone(),
-                None => Arc::new(of_this_system()?),
-            },
-            rules: rules.clone(),
-            is_mandatory: settings.anonymous != Anonymous::Anybody,
-            provider: provider.clone(),
-        };
-        builder.with_client_cert_verifier(Arc::new(verifier))
-    } else {
-        builder.with_no_client_auth()
+    let builder = match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(Always(own.clone())));
     config.alpn_protocols = settings.role.protocols();
@@ -152,11 +183,7 @@ fn for_joining(
     settings: &TlsSettings,
     own: &Arc<CertifiedKey>,
 ) -> Result<Arc<ServerConfig>, String> {
-    let settings = TlsSettings {
-        demands_certificate: false,
-        ..settings.clone()
-    };
-    let mut config = server(&settings, own, &None, &Arc::default())?;
+    let mut config = server(settings, own, None)?;
     Arc::make_mut(&mut config).alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
     Ok(config)
 }
@@ -164,24 +191,14 @@ fn for_joining(
 fn client(
     settings: &TlsSettings,
     own: Option<Arc<CertifiedKey>>,
-    roots: Option<Arc<Roots>>,
-    rules: Arc<Rules>,
+    verifier: Arc<ServerVerifier>,
 ) -> Result<Arc<ClientConfig>, String> {
     let provider = &settings.crypto.provider;
-    let verifier = ServerVerifier {
-        trust: match roots {
-            _ if settings.is_self_signed => Trust::Anybody,
-            Some(roots) => Trust::Given(roots),
-            None => Trust::System(OnceLock::new()),
-        },
-        rules,
-        provider: provider.clone(),
-    };
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&settings.crypto.versions)
         .map_err(|why| why.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+        .with_custom_certificate_verifier(verifier);
     let mut config = match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(Always(own))),
         None => builder.with_no_client_auth(),

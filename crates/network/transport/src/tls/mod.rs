@@ -5,8 +5,8 @@
 //!
 //! A [`TlsIdentity`] holds everything that one kind of connection needs: a certificate to serve
 //! with, one to connect with, the trusted authorities, and further rules for the other end's
-//! certificate. It reloads its files when they change. Open connections keep the settings that they
-//! began with.
+//! certificate. It reloads its files when they change. A [`Review`] ends an open connection whose
+//! managed certificate is no longer valid.
 //!
 //! Listeners accept connections through an [`Acceptor`], and members are dialed through a
 //! [`Connector`]. Nothing else makes a TLS connection, so that no check can be forgotten in one
@@ -24,6 +24,7 @@ mod identity;
 mod limiter;
 mod loaded;
 mod options;
+mod review;
 mod self_signed;
 mod suites;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub use hosts::Names;
 pub use identity::{Counts, TlsIdentity};
 pub use limiter::PendingHandshake;
 pub use options::{Anonymous, Generated, JOIN_PROTOCOL, Options, Setup, TlsVersion};
+pub use review::{GRACE, Review};
 pub use suites::{CIPHER_SUITES, not_offered};
 
 /// The other end of the connections of a [`TlsIdentity`].
@@ -95,6 +97,12 @@ impl TlsIdentities {
     /// soon. Never returns.
     pub async fn watch(&self) {
         tokio::join!(self.clients.watch(), self.members.watch());
+    }
+
+    /// Loads the files that this process has just changed.
+    pub async fn reload(&self) {
+        self.clients.fresh().await;
+        self.members.fresh().await;
     }
 
     /// Both identities, for the metrics.
