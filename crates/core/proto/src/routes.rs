@@ -1,6 +1,7 @@
 //! The table of the paths of plain HTTP on the client ports. The server answers no other path.
 
 use crate::growth::{Data, Growth};
+use crate::methods::Method;
 
 /// The paths of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +35,10 @@ impl Path {
     }
 }
 
-/// Defines [`Route`] and [`ALL`] from rows: name, paths, what stays resident, what the response grows with.
+/// Defines [`Route`] and [`ALL`] from rows: name, paths, what stays resident, what the response grows with,
+/// and for an administrative route, the method whose access rules apply.
 macro_rules! table {
-    ($($route:ident $kind:ident($path:literal) [$($resident:ident)*] [$($response:ident)*],)*) => {
+    ($($route:ident $kind:ident($path:literal) [$($resident:ident)*] [$($response:ident)*] $($method:ident)?,)*) => {
         /// A row of the table.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Route {$(
@@ -51,6 +53,14 @@ macro_rules! table {
             /// Its paths.
             pub fn path(self) -> Path {
                 match self { $(Route::$route => Path::$kind($path),)* }
+            }
+
+            /// For a route that administers the cluster: the method whose access rules apply.
+            pub fn administers(self) -> Option<Method> {
+                match self {
+                    $($(Route::$route => Some(Method::$method),)?)*
+                    _ => None,
+                }
             }
 
             /// What its requests make grow.
@@ -82,8 +92,8 @@ table! {
     GatewayBeta     Prefix("/v3beta/")             [OfMethod]                         [OfMethod],
     GatewayAlpha    Prefix("/v3alpha/")            [OfMethod]                         [OfMethod],
     // Its records have a fixed limit, `ca::registry::RECORDS_MAX`.
-    Pki             Exact("/quorate/pki")          []                                 [],
-    Witness         Exact("/quorate/witness")      []                                 [],
+    Pki             Exact("/quorate/pki")          []                                 [] RoleGrantPermission,
+    Witness         Exact("/quorate/witness")      []                                 [] MemberAdd,
     Metrics         Exact("/metrics")              []                                 [Members],
     Health          Exact("/health")               []                                 [],
     Livez           Below("/livez")                []                                 [],

@@ -4,13 +4,17 @@
 //! cross-certificate. Holders of either CA then accept each other, so members and clients may learn
 //! of the rotation in any order.
 
+use std::net::Ipv4Addr;
 use std::time::{Duration, SystemTime};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use pki::x509::Certificate;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, PublicKeyData, RevokedCertParams, SignatureAlgorithm,
+    PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, PublicKeyData, RevokedCertParams, SanType,
+    SignatureAlgorithm,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -20,6 +24,8 @@ use crate::{DAY, Error, fingerprint, hex, random, secret, unhex};
 
 /// Version of the stored form; see `docs/formats/pki.md`.
 const FORMAT: u32 = 1;
+/// Old CAs that an unfinished rotation may trust. Each adds a certificate to every chain.
+const PREVIOUS_MAX: usize = 4;
 const CA_LIFETIME: u64 = 20 * 365 * DAY;
 /// Certificates are valid from this long ago, for machines whose clocks are behind.
 pub(crate) const BACKDATE: u64 = 3600;
@@ -32,10 +38,21 @@ pub struct Authority {
     pub id: String,
     /// Grows at the start and at the end of a rotation.
     generation: u64,
+    /// As of the creation of these CAs by a rotation. Earlier releases drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created_after: Option<Departures>,
     /// Signs only the certificates of the peer port.
     pub peer: Ca,
     /// Signs the certificates of clients, and of the client port.
     pub client: Ca,
+}
+
+/// Changes whenever a machine stops being a member: by its removal, or by a recovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departures {
+    pub cluster_id: u64,
+    /// The number of removed members.
+    pub removed: usize,
 }
 
 /// Members converge on the [`Authority`] with the greatest version.
@@ -49,9 +66,10 @@ pub struct Ca {
     pub name: String,
     pub certificate: String,
     key: String,
-    /// The same name and key, signed by the CA that this one has replaced.
+    /// The same name and key, signed by the CA that this one has replaced. If that one was itself
+    /// part of the rotation, its `cross` follows.
     cross: Option<String>,
-    /// The replaced CA, while it is still trusted.
+    /// The replaced CAs, while they are still trusted.
     previous: Option<String>,
 }
 
@@ -62,6 +80,15 @@ pub struct Subject<'a> {
     pub common_name: &'a str,
     /// Empty for a certificate that cannot serve.
     pub hosts: &'a [String],
+}
+
+impl Subject<'_> {
+    /// The client port's IPv4 addresses are also DNS names, because OpenResty compares only those.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &String> {
+        self.hosts
+            .iter()
+            .filter(|host| self.common_name.is_empty() && host.parse::<Ipv4Addr>().is_ok())
+    }
 }
 
 /// The facts of a certificate in PEM.
@@ -77,11 +104,11 @@ pub struct Issued {
     key: Vec<u8>,
 }
 
-/// A private key: ECDSA on P-256, which every TLS library supports.
+/// A private key: ECDSA on P-256, or RSA for clients that cannot load that.
 pub struct Key(KeyPair);
 
-/// An uncompressed point on P-256.
-struct PublicKey(Vec<u8>);
+/// An uncompressed point on P-256, or an `RSAPublicKey` of PKCS #1.
+struct PublicKey(Vec<u8>, &'static SignatureAlgorithm);
 
 impl Authority {
     /// Two new CAs.
@@ -90,6 +117,7 @@ impl Authority {
             format: FORMAT,
             id: secret(),
             generation: 1,
+            created_after: None,
             peer: Ca::new("peer", None, now)?,
             client: Ca::new("client", None, now)?,
         })
@@ -122,10 +150,25 @@ impl Authority {
         self.peer.previous.is_some()
     }
 
-    /// Replaces both CAs. The old ones stay trusted, and their keys are dropped.
-    pub fn rotated(&self, now: u64) -> Result<Authority, Error> {
-        assert!(!self.is_rotating(), "only one old CA can be trusted");
+    /// Whether a machine that is no longer a member may have the keys of the unfinished rotation.
+    pub fn is_exposed(&self, departures: Departures) -> bool {
+        self.is_rotating()
+            && self
+                .created_after
+                .map_or(departures.removed > 0, |then| then != departures)
+    }
+
+    /// Whether one more old CA can be trusted.
+    pub fn can_rotate(&self) -> bool {
+        let previous = self.peer.previous.as_deref().unwrap_or_default();
+        CertificateDer::pem_slice_iter(previous.as_bytes()).count() < PREVIOUS_MAX
+    }
+
+    /// Replaces both CAs. All old ones stay trusted, and their keys are dropped.
+    pub fn rotated(&self, departures: Departures, now: u64) -> Result<Authority, Error> {
+        assert!(self.can_rotate(), "too many old CAs");
         Ok(Authority {
+            created_after: Some(departures),
             generation: self.generation + 1,
             peer: Ca::new("peer", Some(&self.peer), now)?,
             client: Ca::new("client", Some(&self.client), now)?,
@@ -149,12 +192,14 @@ impl Ca {
         let cross = replaced.map(|old| {
             let mut params = ca_params(&name, now);
             params.use_authority_key_identifier_extension = true;
-            params.signed_by(&key.0, &old.issuer()?)
+            let earlier = old.cross.as_deref().filter(|_| old.previous.is_some());
+            let cross = params.signed_by(&key.0, &old.issuer()?);
+            cross.map(|cross| cross.pem() + earlier.unwrap_or_default())
         });
         Ok(Ca {
             certificate: ca_params(&name, now).self_signed(&key.0)?.pem(),
-            cross: cross.transpose()?.map(|cross| cross.pem()),
-            previous: replaced.map(|old| old.certificate.clone()),
+            cross: cross.transpose()?,
+            previous: replaced.map(|old| old.trusted().concat()),
             key: key.pem(),
             name,
         })
@@ -174,12 +219,14 @@ impl Ca {
         now: u64,
         lifetime: u64,
     ) -> Result<String, Error> {
-        let key = PublicKey(unhex(public_key));
-        if key.0.len() != 65 || key.0[0] != 4 || hex(&key.0) != public_key {
-            return Err(rcgen::Error::CouldNotParseKeyPair.into());
-        }
+        let key = PublicKey::parse(public_key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
         let mut params = params(subject.common_name, now, lifetime);
         params.subject_alt_names = CertificateParams::new(subject.hosts)?.subject_alt_names;
+        for alias in subject.aliases() {
+            params
+                .subject_alt_names
+                .push(SanType::DnsName(alias.as_str().try_into()?));
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -280,19 +327,50 @@ impl Key {
         Ok(Key(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
 
+    /// Of 2,048 bits.
+    pub fn generate_rsa() -> Result<Key, Error> {
+        Ok(Key(KeyPair::generate_for(&PKCS_RSA_SHA256)?))
+    }
+
     /// Reads the first section of `pem`.
     pub fn read(pem: &str) -> Option<Key> {
-        let key = KeyPair::from_pem(pem).ok()?;
-        (key.is_compatible(&PKCS_ECDSA_P256_SHA256)).then_some(Key(key))
+        let key = Key(KeyPair::from_pem(pem).ok()?);
+        PublicKey::parse(&key.public()).map(|_| key)
     }
 
+    pub fn is_rsa(&self) -> bool {
+        self.0.is_compatible(&PKCS_RSA_SHA256)
+    }
+
+    /// Of a generated key. An RSA key is in PKCS #1, which old releases of NSS need.
     pub fn pem(&self) -> String {
-        self.0.serialize_pem()
+        // The headers, version and algorithm with which PKCS #8 precedes an RSA key.
+        const WRAPPER_BYTES: usize = 26;
+        if !self.is_rsa() {
+            return self.0.serialize_pem();
+        }
+        let lines = self.0.serialized_der()[WRAPPER_BYTES..].chunks(48);
+        let body: String = lines.map(|line| STANDARD.encode(line) + "\n").collect();
+        let label = "RSA PRIVATE KEY";
+        format!("-----BEGIN {label}-----\n{body}-----END {label}-----\n")
     }
 
-    /// The public point, in hexadecimal.
+    /// The public key, in hexadecimal.
     pub fn public(&self) -> String {
         hex(self.0.der_bytes())
+    }
+}
+
+impl PublicKey {
+    fn parse(text: &str) -> Option<PublicKey> {
+        let bytes = Some(unhex(text)).filter(|bytes| hex(bytes) == text)?;
+        let algorithm = match (bytes.len(), &bytes[..]) {
+            (65, [4, ..]) => &PKCS_ECDSA_P256_SHA256,
+            // 2,048, 3,072 or 4,096 bits, with the exponent 65,537.
+            (270 | 398 | 526, [0x30, 0x82, .., 2, 3, 1, 0, 1]) => &PKCS_RSA_SHA256,
+            _ => return None,
+        };
+        Some(PublicKey(bytes, algorithm))
     }
 }
 
@@ -302,7 +380,7 @@ impl PublicKeyData for PublicKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
+        self.1
     }
 }
 
@@ -348,7 +426,7 @@ mod tests {
     #[test]
     fn neighbouring_stages_of_a_rotation_accept_each_other() {
         let old = Authority::new(NOW).unwrap();
-        let (new, rival) = (old.rotated(NOW).unwrap(), old.rotated(NOW).unwrap());
+        let [new, rival] = [(); 2].map(|()| old.rotated(Departures::default(), NOW).unwrap());
         let finished = new.finished();
         for (a, b) in [(&old, &new), (&new, &rival), (&new, &finished)] {
             assert!(accepts(&a.peer, &b.peer, Usage::Client));
@@ -358,6 +436,27 @@ mod tests {
         }
         assert!(!accepts(&finished.peer, &old.peer, Usage::Client));
         assert!(old.version() < new.version() && rival.version() < finished.version());
+    }
+
+    #[test]
+    fn a_rotation_that_begins_again_trusts_all_old_cas_until_it_ends() {
+        let mut stages = vec![Authority::new(NOW).unwrap()];
+        let after = |cluster_id, removed| Departures {
+            cluster_id,
+            removed,
+        };
+        for removed in 0..PREVIOUS_MAX {
+            let new = stages[removed].rotated(after(1, removed), NOW).unwrap();
+            assert!(!new.is_exposed(after(1, removed)));
+            assert!(new.is_exposed(after(1, removed + 1)) && new.is_exposed(after(2, removed)));
+            for old in &stages {
+                assert!(accepts(&old.client, &new.client, Usage::Client));
+                assert!(accepts(&new.client, &old.client, Usage::Client));
+                assert!(!accepts(&new.finished().client, &old.client, Usage::Client));
+            }
+            stages.push(new);
+        }
+        assert!(!stages[PREVIOUS_MAX].can_rotate());
     }
 
     #[test]

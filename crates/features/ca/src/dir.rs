@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 
 use crate::authority::BACKDATE;
+use crate::registry::Record;
 use crate::{Authority, Ca, DAY, Error, Issued, Key, Subject};
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 const MEMBER: &str = "member-";
 
 /// The directory of `--managed-dir`.
@@ -90,6 +91,7 @@ impl Dir {
     pub const SERVER: &str = "server.pem";
     pub const CRL: &str = "client.crl";
     const REVOKED: &str = "revoked.json";
+    const RECORDS: &str = "records";
 
     /// The path of one of the names above.
     pub fn file(&self, name: &str) -> PathBuf {
@@ -123,6 +125,24 @@ impl Dir {
         }
     }
 
+    /// The records that this member has seen. Skips those of later releases.
+    pub fn load_records(&self) -> Result<Vec<Record>, Error> {
+        let path = self.file(Dir::RECORDS);
+        match read(&path) {
+            Ok(text) => Ok(text
+                .lines()
+                .filter_map(|line| Record::decode(line.as_bytes()))
+                .collect()),
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(why) => Err(Error::Read(path, why)),
+        }
+    }
+
+    pub fn store_records(&self, records: &[Record]) -> Result<(), Error> {
+        let lines: Vec<_> = records.iter().map(Record::encode).collect();
+        write_file(&self.file(Dir::RECORDS), lines.join(&b'\n'), 0o600)
+    }
+
     pub fn store_revoked(
         &self,
         authority: &Authority,
@@ -130,7 +150,10 @@ impl Dir {
         now: u64,
     ) -> Result<(), Error> {
         let crl = self.file(Dir::CRL);
-        if crl.exists() && self.load_revoked().is_ok_and(|stored| stored == *revoked) {
+        let issuer = authority.client.name.as_bytes();
+        let has_issuer =
+            fs::read(&crl).is_ok_and(|der| der.windows(issuer.len()).any(|part| part == issuer));
+        if has_issuer && self.load_revoked().is_ok_and(|stored| stored == *revoked) {
             return Ok(());
         }
         write_file(
@@ -229,9 +252,16 @@ fn renew(
     lifetime: u64,
 ) -> Result<u64, Error> {
     let key = Key::read(&read(key_path.unwrap_or(path)).unwrap_or_default());
+    let mut hosts: Vec<_> = subject
+        .hosts
+        .iter()
+        .chain(subject.aliases())
+        .cloned()
+        .collect();
+    hosts.sort();
     if let Some(old) = Issued::read(&read(path).unwrap_or_default())
         && key.as_ref().is_some_and(|key| old.is_for(key))
-        && (&*old.common_name, &*old.hosts) == (subject.common_name, subject.hosts)
+        && (&*old.common_name, &*old.hosts) == (subject.common_name, &*hosts)
         && old.issuer == ca.name
         && old.not_after == old.not_before + BACKDATE + lifetime
         && (old.not_before + BACKDATE..old.not_after - lifetime / 2).contains(&now)
@@ -250,6 +280,12 @@ fn renew(
         None => write_file(path, key.pem() + &chain, 0o600)?,
     }
     Ok(now + lifetime.div_ceil(2))
+}
+
+/// Whether a certificate can have this IP address or DNS name. The first label may be `*`.
+pub fn is_host(text: &str) -> bool {
+    let name = text.strip_prefix("*.").unwrap_or(text);
+    text.parse::<IpAddr>().is_ok() || rustls::pki_types::DnsName::try_from(name).is_ok()
 }
 
 /// Hosts as [`Issued`] has them, without wildcard addresses.
@@ -311,7 +347,7 @@ mod tests {
     fn a_certificate_is_replaced_exactly_when_it_is_outdated() {
         const NOW: u64 = 1_800_000_000;
         let authority = Authority::new(NOW).unwrap();
-        let rotated = authority.rotated(NOW).unwrap();
+        let rotated = authority.rotated(Default::default(), NOW).unwrap();
         let holder = Holder {
             binding: Binding::default(),
             peer_hosts: ["One.Example.", "0:0::1", "0.0.0.0"]

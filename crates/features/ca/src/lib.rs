@@ -13,14 +13,15 @@ mod dir;
 pub mod protocol;
 pub mod registry;
 mod token;
+pub mod usage;
 
 use std::path::PathBuf;
 use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-pub use authority::{Authority, Ca, Issued, Key, Subject, Version};
-pub use dir::{Binding, ClientFiles, Dir, Holder, write_file};
+pub use authority::{Authority, Ca, Departures, Issued, Key, Subject, Version};
+pub use dir::{Binding, ClientFiles, Dir, Holder, is_host, write_file};
 pub use token::{Token, TokenError};
 
 /// Seconds of a day.

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Authority, Version};
+use crate::usage::Usage;
+use crate::{Authority, Departures, Version};
 
 /// On the peer port, without a certificate: `GET` returns [`Hello`], `POST` takes [`JoinRequest`].
 pub const JOIN_PATH: &str = "/join";
@@ -94,6 +95,9 @@ pub struct Exchange {
     pub version: Option<Version>,
     /// Only if it is newer than the caller's.
     pub authority: Option<Authority>,
+    /// `None` from earlier releases, like `usage`.
+    pub departures: Option<Departures>,
+    pub usage: Option<Usage>,
 }
 
 /// Lifetimes are in seconds.
@@ -115,6 +119,9 @@ pub enum Command {
         public_key: String,
         ttl: u64,
         replaces: Option<String>,
+        /// The certificate names no user.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        proxy: bool,
     },
     /// Returns [`crate::registry::CertRow`]s.
     CertList,
@@ -122,6 +129,8 @@ pub enum Command {
     CertRevoke {
         target: String,
     },
+    /// Returns the name of the current client CA.
+    CaName,
     /// Returns when all members have the new CAs.
     RotateCa,
     /// `force`: although clients still have certificates of the old CA.

@@ -6,11 +6,12 @@
 //! A token determines the id of its member. The log accepts an id only once, so adding the member
 //! is also the atomic step that spends the token.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::{JoinRequest, Listed, check_name};
+use crate::usage::Pending;
 use crate::{Authority, DAY, fingerprint};
 
 pub const ROLE: &str = "quorate-pki";
@@ -19,10 +20,14 @@ pub const RECORDS_MAX: usize = 2000;
 /// Ends with the version of the format.
 const PREFIX: &str = "quorate-pki/1/";
 /// Time for which an expired record is still listed.
-const RETENTION: u64 = 7 * DAY;
+pub(crate) const RETENTION: u64 = 7 * DAY;
+/// Precedes the name in the record of a certificate without a user. No user has such a name.
+pub const PROXY: &str = "proxy/";
+/// The name of a revoked certificate of which only the serial number is known.
+const UNKNOWN: &str = "(unknown)";
 
 /// A record never changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Record {
     /// [`Authority::id`]. A restored backup may have the records of other CAs.
     pub authority: String,
@@ -32,11 +37,17 @@ pub struct Record {
 }
 
 /// `hash`, `claim` and `key` are fingerprints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum Fact {
     Token {
         hash: String,
+    },
+    /// A token works only while its creator is an administrator. `serial` is of its certificate.
+    Creator {
+        hash: String,
+        user: String,
+        serial: Option<String>,
     },
     /// A machine is about to spend a token.
     Claim {
@@ -52,6 +63,7 @@ pub enum Fact {
         issuer: String,
         replaces: Option<String>,
     },
+    /// `key` is that of certificates, or the hash of a token.
     Revoked {
         key: String,
     },
@@ -94,6 +106,20 @@ pub struct CertRow {
     pub key: String,
     pub expires: u64,
     pub state: CertState,
+    /// The name of its CA.
+    #[serde(default)]
+    pub issuer: String,
+    /// It names no user.
+    #[serde(default)]
+    pub is_proxy: bool,
+    /// The serial numbers of its unrevoked renewals.
+    #[serde(default)]
+    pub successors: Vec<String>,
+    /// Open connections, on the members that have responded.
+    #[serde(default)]
+    pub connections: u64,
+    /// The reason that it is not replaced, although it has a successor.
+    pub pending: Option<Pending>,
 }
 
 /// The first that applies.
@@ -101,7 +127,7 @@ pub struct CertRow {
 #[serde(rename_all = "kebab-case")]
 pub enum CertState {
     Revoked,
-    /// It has a successor, and is valid until it expires.
+    /// Its clients have moved to a successor; see [`crate::usage`]. It is valid until it expires.
     Renewed,
     Expired,
     /// A rotation has replaced its CA.
@@ -122,7 +148,9 @@ pub struct Admission {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("the cluster does not know this token: it was revoked, or expired long ago. {NEW}")]
+    #[error(
+        "the cluster does not know this token: it was revoked, expired long ago, or its creator has lost access. {NEW}"
+    )]
     Unknown,
     #[error("the token has expired. {NEW}")]
     Expired,
@@ -161,6 +189,81 @@ impl Registry {
         Registry(records)
     }
 
+    /// The records that a member keeps outside the log, so that no restore undoes them. Tokens
+    /// grant access, and are left out.
+    pub fn lasting(&self, now: u64) -> Vec<Record> {
+        let mut records = self.0.clone();
+        records.retain(|record| {
+            record.expires >= now
+                && !matches!(record.fact, Fact::Token { .. } | Fact::Creator { .. })
+        });
+        records.sort_by_key(|record| !matches!(record.fact, Fact::Revoked { .. }));
+        records.truncate(3 * RECORDS_MAX);
+        records
+    }
+
+    /// Adds the unexpired `kept` records that are missing, and those that revoke the serial
+    /// numbers in `revoked`. Returns the additions.
+    pub fn complete(
+        &mut self,
+        authority: &Authority,
+        kept: &[Record],
+        revoked: &BTreeMap<String, u64>,
+        now: u64,
+    ) -> Vec<Record> {
+        let count = self.0.len();
+        let present: BTreeSet<_> = self.0.iter().collect();
+        let is_missing = |record: &&Record| {
+            record.authority == authority.id && record.expires >= now && !present.contains(record)
+        };
+        let missing: Vec<_> = kept.iter().filter(is_missing).cloned().collect();
+        self.0.extend(missing);
+        let rows = self.certificates(authority, now);
+        let rows: BTreeMap<_, _> = rows.iter().map(|row| (&row.serial, row)).collect();
+        for (serial, &expires) in revoked.iter().filter(|(_, expires)| **expires >= now) {
+            let mut add = |fact| {
+                self.0.push(Record {
+                    authority: authority.id.clone(),
+                    expires,
+                    fact,
+                })
+            };
+            match rows.get(serial) {
+                Some(row) if row.state == CertState::Revoked => {}
+                Some(row) => add(Fact::Revoked {
+                    key: row.key.clone(),
+                }),
+                None => {
+                    add(Fact::Revoked {
+                        key: serial.clone(),
+                    });
+                    add(Fact::Certificate {
+                        name: UNKNOWN.to_owned(),
+                        serial: serial.clone(),
+                        key: serial.clone(),
+                        issuer: String::new(),
+                        replaces: None,
+                    });
+                }
+            }
+        }
+        self.0[count..].to_vec()
+    }
+
+    /// Drops the revoked tokens, and those whose creator's user and serial number fail `is_administrator`.
+    pub fn drop_void_tokens(&mut self, is_administrator: impl Fn(&str, Option<&str>) -> bool) {
+        let void = self.facts().filter_map(|fact| match fact {
+            Fact::Revoked { key } => Some(key.clone()),
+            Fact::Creator { hash, user, serial } if !is_administrator(user, serial.as_deref()) => {
+                Some(hash.clone())
+            }
+            _ => None,
+        });
+        let void: BTreeSet<_> = void.collect();
+        self.0
+            .retain(|record| !matches!(&record.fact, Fact::Token { hash } if void.contains(hash)));
+    }
+
     fn facts(&self) -> impl Iterator<Item = &Fact> {
         self.0.iter().map(|record| &record.fact)
     }
@@ -193,13 +296,24 @@ impl Registry {
         self.0.iter().filter_map(row).collect()
     }
 
+    /// No row is [`CertState::Renewed`] yet: [`crate::usage::assess`] decides that.
     pub fn certificates(&self, authority: &Authority, now: u64) -> Vec<CertRow> {
-        let (mut revoked, mut renewed) = (BTreeSet::new(), BTreeSet::new());
+        let revoked = self.facts().filter_map(|fact| match fact {
+            Fact::Revoked { key } => Some(key),
+            _ => None,
+        });
+        let revoked: BTreeSet<_> = revoked.collect();
+        let mut successors = BTreeMap::<_, Vec<_>>::new();
         for fact in self.facts() {
-            match fact {
-                Fact::Revoked { key } => revoked.extend([key]),
-                Fact::Certificate { replaces, .. } => renewed.extend(replaces),
-                _ => {}
+            if let Fact::Certificate {
+                serial,
+                key,
+                replaces: Some(old),
+                ..
+            } = fact
+                && !revoked.contains(key)
+            {
+                successors.entry(old).or_default().push(serial.clone());
             }
         }
         let row = |record: &Record| {
@@ -215,13 +329,17 @@ impl Registry {
             };
             let state = match () {
                 () if revoked.contains(&key) => CertState::Revoked,
-                () if renewed.contains(&serial) => CertState::Renewed,
                 () if record.expires < now => CertState::Expired,
                 () if issuer != authority.client.name => CertState::OldCa,
                 () => CertState::Valid,
             };
             Some(CertRow {
-                name,
+                name: name.trim_start_matches(PROXY).to_owned(),
+                is_proxy: name.starts_with(PROXY),
+                successors: successors.get(&serial).cloned().unwrap_or_default(),
+                connections: 0,
+                pending: None,
+                issuer,
                 serial,
                 key,
                 expires: record.expires,
@@ -400,6 +518,30 @@ mod tests {
             assert_eq!(decided.map(|admission| admission.is_added), expected);
         }
         assert_eq!(registry.admit(&a, &[], |_| true, 0), Err(Refusal::Used));
+    }
+
+    #[test]
+    fn stored_records_and_serial_numbers_complete_an_older_log() {
+        const STORED: &str = include_str!("../fixtures/records-1");
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = crate::Dir(temporary.path().into());
+        crate::write_file(&dir.file("records"), STORED, 0o600).unwrap();
+        let kept = dir.load_records().unwrap();
+        let mut authority = Authority::new(0).unwrap();
+        authority.id = "a".into();
+        let revoked = [("42".into(), 100), ("44".into(), 100), ("45".into(), 9)].into();
+        let mut registry = Registry(Vec::new());
+        assert_eq!(registry.complete(&authority, &kept, &revoked, 10).len(), 7);
+        assert_eq!(registry.complete(&authority, &kept, &revoked, 10), []);
+        let rows = registry.certificates(&authority, 10);
+        let states: Vec<_> = rows
+            .iter()
+            .map(|row| (&*row.serial, row.state == CertState::Revoked))
+            .collect();
+        assert_eq!(
+            states,
+            [("41", true), ("42", true), ("43", false), ("44", true)]
+        );
     }
 
     #[test]

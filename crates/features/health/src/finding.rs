@@ -91,6 +91,16 @@ templates! {
     SlowNetwork => "Round trips from {0} to its peers take {1} ms on average.",
     CertificateExpired => "A certificate of {0} has expired.",
     CertificateExpiring => "A certificate of {0} expires within {1} day(s).",
+    WitnessCertificateExpired => "The certificate with which {0} connects to the witness has \
+        expired.",
+    WitnessCertificateExpiring => "The certificate with which {0} connects to the witness expires \
+        within {1} day(s).",
+    BorrowedCertificateExpiring => "A client is connected with a member's own certificate, which \
+        expires soon.",
+    RotationUnfinished => "A CA rotation is unfinished, so the old CAs are still trusted.",
+    RotationWaiting => "A CA rotation is unfinished, and {0} has a certificate of the old CA.",
+    RotationExposed => "A member was removed during the unfinished CA rotation, and may have the \
+        new keys.",
     ClientCertificateExpired => "The client certificate of {0} has expired.",
     ClientCertificateExpiring => "The client certificate of {0} expires within {1} day(s).",
     BackupsDisabled => "Backups are disabled.",
@@ -216,6 +226,12 @@ templates! {
     RenewCertificate => "Replace the certificate files. The member reloads them without a \
         restart.",
     CheckRenewal => "Automatic renewal is failing. Check the member's log, disk and clock.",
+    DeployClientCertificate => "It was renewed, but may still be in use. Deploy the new files, and \
+        restart or reload each client. \"quorate cert list\" has the details.",
+    IssueClientCertificate => "Unless it reloads its files, as Quorate's commands do, give it a \
+        certificate from \"quorate cert issue\".",
+    FinishRotation => "Give clients that use a password the new ca.crt, then finish the rotation.",
+    RotateAgain => "Create new CAs again, then renew the clients.",
     RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
     ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
     AlignSettings => "Unless you are changing these options on every member, restart {0} with: {2}",

@@ -25,7 +25,7 @@ pub use installation::{Installation, Setup};
 pub use metrics::Metrics;
 pub use overview::{
     Alarm, BackupPolicy, Backups, HIDDEN, Id, Member, Neighbor, Notice, Overview, Relation, Report,
-    Sample, SlowRequest, Waiting, Witness,
+    Rotation, Sample, SlowRequest, Waiting, Witness,
 };
 pub use probes::{Diagnosis, Failure, Local, MARKER, Probe, Read, diagnose};
 pub use rules::{Assessed, Assessment, Health, assess};

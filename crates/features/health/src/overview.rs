@@ -180,6 +180,17 @@ pub struct Report {
     /// User and expiry of the issued client certificates that expire first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_certificates: Vec<(String, i64)>,
+    /// Those of them that were renewed, but that clients may still use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub undeployed_certificates: Vec<(String, i64)>,
+    /// The first expiry among clients that are connected with a member's own files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub borrowed_certificate_expiry: Option<i64>,
+    /// The expiry of the certificate with which the member connects to the witness.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witness_certificate_expiry: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
     /// `None` without a witness, and on a learner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<Witness>,
@@ -228,6 +239,18 @@ impl From<&pb::StatusResponse> for Report {
             ..Report::default()
         }
     }
+}
+
+/// An unfinished rotation of the managed CAs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Rotation {
+    /// A former member may have the new CAs' keys.
+    pub is_exposed: bool,
+    /// Users with a certificate of an old CA that was not renewed.
+    pub to_renew: Vec<String>,
+    /// Users whose clients may still use a certificate of an old CA, although it was renewed.
+    pub to_deploy: Vec<String>,
 }
 
 /// The state of a member's continuous backups.

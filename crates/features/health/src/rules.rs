@@ -1,5 +1,6 @@
 //! The health rules.
 
+mod certificates;
 mod neighbors;
 mod settings;
 pub(crate) mod witness;
@@ -24,7 +25,6 @@ const MEMORY_PERCENT_MAX: u64 = 75;
 const LATENCY_SECONDS_MAX: f64 = 0.1;
 /// In addition to the upload interval.
 const BACKUP_DELAY_SECONDS_MAX: f64 = 60.0;
-const CERTIFICATE_DAYS_MIN: u64 = 14;
 
 /// The overall result, determined by the most severe finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -448,51 +448,6 @@ impl<'a> Rules<'a> {
             if let Some(seconds) = seconds.filter(|seconds| *seconds > LATENCY_SECONDS_MAX) {
                 self.add((Advice, kind, remedy), about, &[&(seconds * 1e3).round()]);
             }
-        }
-    }
-
-    fn certificates(&mut self, member: &Member, report: &Report, now: i64) {
-        let Some(end) = report.certificate_expiry else {
-            return;
-        };
-        let days = end.abs_diff(now).div_ceil(86_400);
-        let kind = match days {
-            _ if end <= now => CertificateExpired,
-            ..=CERTIFICATE_DAYS_MIN => CertificateExpiring,
-            _ => return,
-        };
-        let remedy = match report.certificate_lifetime {
-            // Renewal is due at half of the lifetime.
-            Some(lifetime) if end > now && end.abs_diff(now) > lifetime / 4 => return,
-            Some(_) => CheckRenewal,
-            None => RenewCertificate,
-        };
-        self.add((Warning, kind, remedy), Some(member), &[&days]);
-    }
-
-    fn client_certificates(&mut self, now: i64) {
-        let newest = self
-            .reports()
-            .max_by_key(|report| (report.certificate_lifetime.is_some(), report.applied));
-        for (name, end) in newest.iter().flat_map(|report| &report.client_certificates) {
-            let days = end.abs_diff(now).div_ceil(86_400);
-            let kind = match days {
-                _ if *end <= now => ClientCertificateExpired,
-                ..=CERTIFICATE_DAYS_MIN => ClientCertificateExpiring,
-                _ => continue,
-            };
-            let (remedy, commands) = match self.has_quorum() {
-                true => (
-                    RenewClientCertificate,
-                    vec![format!("quorate cert renew {}", shell_quote(name))],
-                ),
-                false => (RestoreQuorumFirst, Vec::new()),
-            };
-            let finding = Finding::new((Warning, kind, remedy), None, &[name, &days]);
-            self.result.add(Finding {
-                commands,
-                ..finding
-            });
         }
     }
 

@@ -29,6 +29,11 @@ pub(crate) fn options(hosts: &[String], file: Option<&Path>) -> Result<Options, 
     from_values(hosts, values).map_err(|why| format!("{}: {why}", file.display()))
 }
 
+/// The Unix time at which the certificate or a CA in a credentials file expires. Reads the files.
+pub fn certificate_expiry(file: &Path) -> Option<i64> {
+    options(&[], Some(file)).ok()?.tls?.expiry()
+}
+
 fn with_scheme(scheme: &str, hosts: &[String]) -> Options {
     let endpoint = |host| Endpoint::in_list(&format!("{scheme}://{host}"));
     Options::to(hosts.iter().map(endpoint).collect())

@@ -13,6 +13,7 @@ pub mod record;
 mod store;
 
 pub use archive::Access;
+pub use credentials::certificate_expiry;
 pub use explain::{Explanation, explain};
 pub use location::Location;
 pub use store::{Error, SILENCE_MAX, Store};

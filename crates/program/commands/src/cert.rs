@@ -31,7 +31,9 @@ certificates of members, and root's on each member, renew themselves.",
 const LIST: Row = Row {
     name: "list",
     summary: "List the issued client certificates",
-    description: "Lists each certificate's user, serial number, expiry and state.",
+    description: "\
+Lists each certificate's user, serial number, expiry and state, with its open connections. The state
+is `renewed` only once its clients have moved to the new certificate.",
     flags: || vec![dir_flag()],
     connection: Connection::Used(&["write-out"]),
     examples: &[("List the certificates", "quorate cert list")],
@@ -57,8 +59,9 @@ const ROTATE: Row = Row {
     summary: "Replace both CAs without downtime",
     description: "\
 Creates new CAs, and switches all members to them. Existing client files keep working. Renew and
-deploy each client's files, then run the command with `--finish` to stop trusting the old CAs. Both
-steps need every member, and can be repeated.",
+deploy each client's files, and restart or reload the client. Then run the command with `--finish` to
+stop trusting the old CAs and close their connections. Both steps need every member, and can be
+repeated. If a member is removed in between, begin again, because it has the new keys.",
     flags: || {
         vec![
             dir_flag(),
@@ -66,7 +69,7 @@ steps need every member, and can be repeated.",
                 "finish",
                 "stop trusting the old CAs, and revoke all join tokens",
             ),
-            flags::switch("force", "finish even if clients have not been renewed"),
+            flags::switch("force", "finish even if that locks clients out"),
         ]
     },
     examples: &[
@@ -95,11 +98,21 @@ async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
                 CertState::Revoked => "revoked",
                 CertState::OldCa => "old CA: renew it",
             };
+            let mut state = match row.pending {
+                Some(pending) if row.state == CertState::Expired => {
+                    format!("expired; {}", pending.text())
+                }
+                Some(pending) => pending.text().to_owned(),
+                None => state.to_owned(),
+            };
+            if row.connections > 0 {
+                state += &format!(" ({} connected)", row.connections);
+            }
             [
                 row.name.clone(),
                 row.serial.clone(),
                 show_time(row.expires),
-                state.to_owned(),
+                state,
             ]
         },
     );
@@ -120,20 +133,31 @@ async fn revoke(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 async fn rotate(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let (command, done) = match (call.given.is_on("finish"), call.given.is_on("force")) {
-        (false, true) => return Err(CommandError::bad_args("--force requires --finish")),
-        (true, force) => (
-            Command::FinishRotation { force },
-            "All members trust only the current CAs. All join tokens are revoked.",
-        ),
-        (false, false) => (
-            Command::RotateCa,
-            "All members use the new CAs, and still trust the old ones.\nRun `quorate cert renew` for \
-             each client in `quorate cert list` and deploy its files.\nThen run \
-             `quorate cert rotate-ca --finish`.",
-        ),
-    };
-    let () = send(&admin::session(call.given)?, &command).await?;
-    say!("{done}");
+    let (finish, force) = (call.given.is_on("finish"), call.given.is_on("force"));
+    if force && !finish {
+        return Err(CommandError::bad_args("--force requires --finish"));
+    }
+    let session = admin::session(call.given)?;
+    if finish {
+        let () = send(&session, &Command::FinishRotation { force }).await?;
+        say!("All members trust only the current CAs. All join tokens are revoked.");
+        return Ok(());
+    }
+    // Earlier releases do not know this command.
+    let name = async || send::<String>(&session, &Command::CaName).await.ok();
+    let before = name().await;
+    let () = send(&session, &Command::RotateCa).await?;
+    if before.is_some() && before == name().await {
+        say!(
+            "A rotation was already in progress, so no CAs were created. If its keys may have \
+             leaked, finish it and rotate again."
+        );
+    } else {
+        say!("All members use the new CAs, and still trust the old ones.");
+    }
+    say!(
+        "Run `quorate cert renew` for each client in `quorate cert list`, deploy its files, and \
+         restart or reload it.\nThen run `quorate cert rotate-ca --finish`."
+    );
     Ok(())
 }

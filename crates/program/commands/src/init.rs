@@ -22,7 +22,8 @@ pub(crate) const ROW: Row = Row {
     description: "\
 Creates the cluster's CAs, and writes `etcd.conf`, the certificates and root's defaults for
 `etcdctl`. Then it enables and starts `etcd.service`, and prints the command for the next machine.
-The member has mutual TLS on both ports, authentication and automatic compaction.
+The member has mutual TLS on both ports, authentication and automatic compaction. Authentication
+disables the v2 API.
 
 With `--dir`, it needs neither root nor systemd, and root's client files are in `DIR/admin`. The
 same command restarts the member or completes an interrupted run. It never overwrites data or an
@@ -89,6 +90,14 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     installation.begin(&state)?;
     let authority = Authority::new(ca::now()).map_err(String::from)?;
     let config = setup::commit(&installation, &draft, &authority)?;
+    eprintln!(
+        "Authentication is enabled, which disables the v2 API: v2 clients cannot use this cluster."
+    );
+    if uses_data {
+        eprintln!(
+            "Any v2 keys in the existing data are kept, but cannot be read; `quorate status` reports them."
+        );
+    }
     setup::start(installation, config, state, call.allocator)
 }
 

@@ -11,6 +11,7 @@
 
 use member::Error;
 use member::Member;
+use member::cluster::administrator::Administrator;
 use proto::error::{self, Code};
 use proto::methods::{Access, Learner, Method};
 use state::auth::Store;
@@ -67,12 +68,63 @@ pub(crate) fn is_authorized(call: &Call) -> bool {
         Access::Anyone => true,
         _ if !view.auth().is_enabled() => true,
         Access::User => call.need_user(&view).is_ok(),
-        Access::Root => call.permit(&view, Store::may_administer).is_ok(),
+        Access::Root => is_local(call.method) && call.permit(&view, Store::may_administer).is_ok(),
     }
+}
+
+/// Whether a method of root concerns only this member. Those must work without a quorum.
+fn is_local(method: Method) -> bool {
+    use Method::*;
+    matches!(method, Defragment | Hash | HashKV | Snapshot | MoveLeader)
 }
 
 /// Rejects a call without a user, or without the role root if its method needs that.
 pub(crate) async fn authorize(call: &Call) -> Result<(), Error> {
+    authorize_locally(call).await?;
+    if call.method.info().access == Access::Root && !is_local(call.method) {
+        need_administrator(call).await?;
+    }
+    Ok(())
+}
+
+/// Checks that the caller may change the cluster, even if this member lags.
+pub(crate) async fn need_administrator(call: &Call) -> Result<(), Error> {
+    if call.member().view.load().auth().is_enabled() {
+        catch_up(call).await?;
+        administrator(call)?;
+    }
+    Ok(())
+}
+
+/// Waits until this member knows of every deletion and revocation that preceded the call.
+pub(crate) async fn catch_up(call: &Call) -> Result<(), Error> {
+    match call.view(false).await.map(drop) {
+        Err(why) if why == Error::from(&error::LEADER_CHANGED) => call.view(false).await.map(drop),
+        outcome => outcome,
+    }
+}
+
+/// The caller, if it has the role root and no revoked certificate. Call [`catch_up`] first.
+pub(crate) fn administrator(call: &Call) -> Result<Administrator, Error> {
+    let view = call.member().view.load();
+    let user = call.user(&view)?;
+    let administrator = Administrator {
+        user: user
+            .map(|user| user.at(view.auth()).user.to_owned())
+            .unwrap_or_default(),
+        serial: call
+            .caller
+            .remote
+            .certificate
+            .as_ref()
+            .map(|names| names.serial.clone()),
+    };
+    administrator.check(call.member())?;
+    Ok(administrator)
+}
+
+/// As [`authorize`], but a lagging member may accept a user whose access has ended.
+pub(crate) async fn authorize_locally(call: &Call) -> Result<(), Error> {
     let member = call.member();
     let is_behind = {
         let view = member.view.load();
@@ -95,7 +147,7 @@ pub(crate) async fn authorize(call: &Call) -> Result<(), Error> {
 }
 
 /// Checks that the call's user has the role root.
-pub(crate) async fn need_root(call: &Call) -> Result<(), Error> {
+async fn need_root(call: &Call) -> Result<(), Error> {
     let check = || call.permit(&call.member().view.load(), Store::may_administer);
     let Err(why) = check() else {
         return Ok(());

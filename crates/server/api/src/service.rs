@@ -74,7 +74,7 @@ impl Handler for Service {
         body: Incoming,
         caller: Rc<Caller>,
     ) -> ResponseFuture {
-        // The periodic check would leave a moment of access after a revocation or `auth disable`.
+        // The connection stays open for a moment after a revocation or `auth disable`.
         if self.is_denied(&caller.remote) {
             caller.disconnect();
             return Box::pin(std::future::pending());
@@ -123,6 +123,11 @@ impl Handler for Service {
                     && !member.view.load().auth().is_enabled()
             }
         }
+    }
+
+    fn connected(&self, remote: &transport::listen::Remote) -> Option<Box<dyn std::any::Any>> {
+        let managed = self.0.member.settings().managed.as_ref()?;
+        Some(Box::new(managed.connected(remote.certificate.as_ref()?)?))
     }
 
     fn store_files(&self) -> usize {

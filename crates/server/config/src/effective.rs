@@ -89,6 +89,7 @@ pub struct Config {
     /// Has the cluster's CAs, if the member issues its own certificates.
     pub managed_dir: Option<PathBuf>,
     pub managed_cert_lifetime: Duration,
+    pub managed_cert_hosts: Vec<String>,
     /// Accepted origins of CORS. `*`: all.
     pub cors: Vec<String>,
     /// Host names accepted in plain HTTP requests. `*`: all.
@@ -431,6 +432,7 @@ impl Config {
             tls_versions: checked.tls_versions,
             managed_dir: path(&given, "managed-dir"),
             managed_cert_lifetime: duration(&given, "managed-cert-lifetime"),
+            managed_cert_hosts: given.list("managed-cert-hosts"),
             self_signed_years: given.uint("self-signed-cert-validity").max(1),
             cors: given.list("cors"),
             host_whitelist: given.list("host-whitelist"),

@@ -42,7 +42,7 @@ pub use certificates::load as load_certificates;
 pub use control::Control;
 pub use dry_run_disk::DryRunDisk;
 pub use installation::local_member;
-pub use managed::tool_tls;
+pub use managed::{check_hosts, tool_tls};
 pub use preflight::preflight;
 pub use running::{End, Running, StoppedMember};
 pub use settings::witness_access;

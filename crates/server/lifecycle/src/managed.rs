@@ -21,6 +21,7 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, OptionError>
             "must be between 10s and 87600h".into(),
         ));
     }
+    check_hosts(config)?;
     // The peer port hands out the CA keys, and trusts the member id in a certificate.
     let (tls, urls) = (&config.peer_tls, &config.urls);
     let (own, trusted) = (dir.file(Dir::PEER), dir.file(Dir::PEER_CA));
@@ -41,6 +42,16 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Managed>>, OptionError>
         return Err(OptionError("managed-dir", why));
     }
     Managed::open(config).map_err(|why| OptionError("managed-dir", why.to_string()))
+}
+
+/// Checks `--managed-cert-hosts`.
+pub fn check_hosts(config: &Config) -> Result<(), OptionError> {
+    let mut hosts = config.managed_cert_hosts.iter().map(|host| host.trim());
+    let Some(host) = hosts.find(|host| !host.is_empty() && !ca::is_host(host)) else {
+        return Ok(());
+    };
+    let why = format!("{host:?} is not a host name or an IP address; omit the scheme and the port");
+    Err(OptionError("managed-cert-hosts", why))
 }
 
 /// Renews the certificates for this member. On a full disk, the member starts with the old ones.

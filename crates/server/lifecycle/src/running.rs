@@ -117,9 +117,7 @@ impl Admission {
         if self.is_compared {
             comparison::before_serving(member).await;
         }
-        if let Some(managed) = &member.settings().managed {
-            managed.learn_revocations(&member.view.load());
-        }
+        member::cluster::managed::before_serving(member);
         if let Some(password) = &self.root_password {
             root_password::enable_authentication(member, password).await;
         }

@@ -2,23 +2,23 @@
 //!
 //! Methods that write files block. `cluster::managed` decides when they run.
 
+mod usage;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use ca::registry::{self, CertRow, CertState, Record, Registry};
-use ca::{Authority, Binding, DAY, Dir, Holder};
+use ca::{Authority, Binding, DAY, Departures, Dir, Holder};
 use config::Config;
 use state::ReadView;
-use tokio::sync::Notify;
+use state::auth::Caller;
+use tokio::sync::{Notify, watch};
 use transport::url::Url;
 
 /// Time for which a revocation outlasts its certificate, in case the clock is corrected.
 const REVOCATION_MARGIN: u64 = 30 * DAY;
-
-/// Client certificates in a member's report.
-const REPORTED_MAX: usize = 20;
 
 /// See the module.
 pub struct Managed {
@@ -32,10 +32,17 @@ pub struct Managed {
     has_files: AtomicBool,
     /// Serial numbers with their expiry. A restore of older data takes none away.
     revoked: ArcSwap<BTreeMap<String, u64>>,
+    /// See [`Registry::lasting`].
+    kept: ArcSwap<Vec<Record>>,
+    /// The auth revision from which `revoked` and `kept` were last extended. Locked meanwhile.
+    learned: Mutex<Option<u64>>,
+    tables: Mutex<usage::Tables>,
+    /// Signals a new view with other users, records or removed members.
+    pub(crate) access_changed: watch::Sender<()>,
     /// Notified when another member has newer CAs.
     pub(crate) outdated: Notify,
     /// Held during a command, so that one runs at a time.
-    pub(crate) command: tokio::sync::Mutex<()>,
+    pub command: Arc<tokio::sync::Mutex<()>>,
     pub boundary: contain::Boundary,
 }
 
@@ -63,7 +70,7 @@ impl Managed {
                 .chain(["localhost", "127.0.0.1", "::1"]);
             hosts.map(str::to_owned).collect()
         };
-        let holder = Holder {
+        let mut holder = Holder {
             binding: Binding::default(),
             peer_hosts: hosts(&[&urls.advertise_peer, &urls.listen_peer]),
             client_hosts: hosts(&[
@@ -73,7 +80,19 @@ impl Managed {
             ]),
             lifetime,
         };
+        let names = config
+            .managed_cert_hosts
+            .iter()
+            .map(|host| host.trim())
+            .chain([&*config.name]);
+        holder
+            .client_hosts
+            .extend(names.filter(|name| ca::is_host(name)).map(str::to_owned));
         Ok(Some(Arc::new(Managed {
+            kept: ArcSwap::from_pointee(dir.load_records()?),
+            learned: Mutex::default(),
+            tables: Mutex::default(),
+            access_changed: watch::Sender::new(()),
             authority: ArcSwap::from_pointee(dir.load()?),
             revoked: ArcSwap::from_pointee(dir.load_revoked()?),
             dir,
@@ -81,7 +100,7 @@ impl Managed {
             lifetime,
             holder: holder.into(),
             outdated: Notify::new(),
-            command: tokio::sync::Mutex::default(),
+            command: Arc::default(),
             boundary: contain::Boundary::new("certificates"),
         })))
     }
@@ -108,6 +127,7 @@ impl Managed {
         self.has_files.store(true, Ordering::Release);
         self.dir
             .store_revoked(&authority, &self.revoked.load(), now)?;
+        self.dir.store_records(&self.kept.load())?;
         Ok(due)
     }
 
@@ -121,6 +141,8 @@ impl Managed {
         offered.check()?;
         self.dir.store(&offered)?;
         self.dir.renew(&offered, &holder, ca::now())?;
+        self.dir
+            .store_revoked(&offered, &self.revoked.load(), ca::now())?;
         tracing::info!(
             ca = offered.peer.name,
             "trusts-old-cas" = offered.is_rotating(),
@@ -130,25 +152,55 @@ impl Managed {
         Ok(())
     }
 
-    /// Enforces the revocations of `view`. It writes no file, so it also works on a full disk.
-    pub fn learn_revocations(&self, view: &ReadView) {
-        let mut rows = self.certificates(view);
-        rows.retain(|row| row.state == CertState::Revoked);
-        let oldest = ca::now().saturating_sub(REVOCATION_MARGIN);
-        self.revoked.rcu(|known| {
-            let mut all = BTreeMap::clone(known);
-            all.retain(|_, expires| *expires > oldest);
-            all.extend(rows.iter().map(|row| (row.serial.clone(), row.expires)));
-            all
-        });
+    /// Remembers the records of `view`, and returns whether the revocations have changed. It writes
+    /// no file, so it also works on a full disk.
+    pub(crate) fn learn(&self, view: &ReadView) -> bool {
+        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let revision = view.auth().revision();
+        if *learned == Some(revision) {
+            return false;
+        }
+        let (registry, now) = (self.completed(view).0, ca::now());
+        self.kept.store(registry.lasting(now).into());
+        let mut revoked = BTreeMap::clone(&self.revoked.load());
+        revoked.retain(|_, expires| *expires > now.saturating_sub(REVOCATION_MARGIN));
+        for row in registry.certificates(&self.authority(), now) {
+            if row.state == CertState::Revoked {
+                revoked.insert(row.serial, row.expires);
+            }
+        }
+        *learned = Some(revision);
+        let revoked = Arc::new(revoked);
+        self.revoked.swap(revoked.clone()) != revoked
     }
 
     pub fn is_revoked(&self, serial: &str) -> bool {
         self.revoked.load().contains_key(serial)
     }
 
+    /// The records that this member knows, and those of them that the log lacks.
+    pub(crate) fn completed(&self, view: &ReadView) -> (Registry, Vec<Record>) {
+        let authority = self.authority();
+        let mut registry = Registry::of(&authority, records(view));
+        let missing = registry.complete(
+            &authority,
+            &self.kept.load(),
+            &self.revoked.load(),
+            ca::now(),
+        );
+        (registry, missing)
+    }
+
+    /// The records that this member knows, without the tokens that no longer work.
     pub(crate) fn registry(&self, view: &ReadView) -> Registry {
-        Registry::of(&self.authority(), records(view))
+        let mut registry = self.completed(view).0;
+        registry.drop_void_tokens(|user, serial| {
+            view.auth()
+                .may_administer(Caller { user, revision: 0 })
+                .is_ok()
+                && !serial.is_some_and(|serial| self.is_revoked(serial))
+        });
+        registry
     }
 
     /// The certificates that were issued to clients.
@@ -162,19 +214,15 @@ impl Managed {
         rows
     }
 
-    /// User and expiry of the client certificates that need a renewal first.
-    pub(crate) fn first_to_expire(&self, view: &ReadView) -> Vec<(String, i64)> {
-        let mut rows = self.certificates(view);
-        rows.retain(|row| !matches!(row.state, CertState::Revoked | CertState::Renewed));
-        rows.sort_by_key(|row| row.expires);
-        let first = rows.into_iter().take(REPORTED_MAX);
-        first
-            .map(|row| (row.name, row.expires.cast_signed()))
-            .collect()
-    }
-
     fn lock(&self) -> MutexGuard<'_, Holder> {
         self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn departures(view: &ReadView, cluster_id: u64) -> Departures {
+    Departures {
+        cluster_id,
+        removed: view.members().removed.len(),
     }
 }
 

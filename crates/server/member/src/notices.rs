@@ -30,6 +30,8 @@ impl Topic {
     pub const REGISTRATION: Topic = Topic::wait("registration");
     pub const RENEWAL: Topic = Topic::recurring("certificate-renewal");
     pub const ROTATION: Topic = Topic::recurring("ca-rotation");
+    pub const RECORDS: Topic = Topic::wait("certificate-records");
+    pub const HIDDEN_V2: Topic = Topic::lasting("hidden-v2-keys").advice();
     pub const ROOT_PASSWORD: Topic = Topic::recurring("root-password");
     pub const QUOTA: Topic = Topic::recurring("quota");
     pub const TLS_FILES: Topic = Topic::lasting("tls-files");

@@ -52,6 +52,7 @@ pub async fn record_samples(member: std::sync::Arc<Member>) {
             );
         }
         member.metrics.recent.add(sample(&member));
+        member.witness.read_certificate().await;
         tokio::time::sleep(recent::SAMPLE_EVERY).await;
     }
 }
@@ -111,11 +112,19 @@ pub fn report(member: &Member) -> Report {
         backups: Some(member.backups.as_ref().map(|backups| backups.report())),
         witness: witness_report(member),
         certificate_lifetime: managed.map(|managed| managed.lifetime),
-        client_certificates: managed
-            .map(|managed| managed.first_to_expire(&view))
-            .unwrap_or_default(),
+        witness_certificate_expiry: witness_certificate_expiry(member),
         certificate_expiry: sides.flat_map(|side| side.ends()).map(|(_, end)| end).min(),
+        ..Report::default()
     }
+}
+
+/// The Unix time at which the certificate for the witness's store expires.
+pub fn witness_certificate_expiry(member: &Member) -> Option<i64> {
+    member
+        .raft
+        .get()
+        .witness
+        .and(member.witness.certificate_expiry())
 }
 
 /// This member's view of the witness. `None` without one, and on a learner.
@@ -184,7 +193,14 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
     };
     let survey = || client.survey(urls.to_vec(), Query::within(PEER_TIMEOUT));
     if other.id == member.member_id {
-        let own = report(member);
+        let mut own = report(member);
+        if let Some(managed) = &member.settings().managed {
+            let members = member.view.load().members().list();
+            managed
+                .ask_peers(client, member.identity(), members, PEER_TIMEOUT)
+                .await;
+            managed.report(&member.view.load(), member.cluster_id, &mut own);
+        }
         if !own.advertised_peer_urls.is_empty() && !member.other_voters().is_empty() {
             row.serves_peers = Some(survey().await.responds(member.cluster_id, urls));
         }

@@ -23,6 +23,7 @@ pub struct WitnessState {
     /// Held while this member adds or removes the witness.
     pub(crate) changing: tokio::sync::Mutex<()>,
     access: Access,
+    certificate_expiry: ArcSwapOption<i64>,
     read_error: ArcSwapOption<String>,
     write_error: ArcSwapOption<String>,
     support: ArcSwap<BTreeMap<u64, bool>>,
@@ -36,6 +37,7 @@ impl WitnessState {
             boundary: Boundary::new("witness"),
             changing: Default::default(),
             access,
+            certificate_expiry: Default::default(),
             read_error: Default::default(),
             write_error: Default::default(),
             support: Default::default(),
@@ -49,6 +51,20 @@ impl WitnessState {
             .load_full()
             .or_else(|| self.write_error.load_full());
         error.as_deref().cloned()
+    }
+
+    /// As of the last [`WitnessState::read_certificate`].
+    pub(crate) fn certificate_expiry(&self) -> Option<i64> {
+        self.certificate_expiry.load().as_deref().copied()
+    }
+
+    /// An open connection outlives its certificate, so only the file shows the expiry.
+    pub(crate) async fn read_certificate(&self) {
+        if let Some(file) = self.access.file.clone() {
+            let read = tokio::task::spawn_blocking(move || witness::certificate_expiry(&file));
+            self.certificate_expiry
+                .store(read.await.ok().flatten().map(Into::into));
+        }
     }
 
     pub(crate) fn open(&self, url: &str) -> Result<Store, Error> {

@@ -26,16 +26,21 @@ pub(super) const ISSUE: Row = Row {
     usage: "NAME [flags]",
     description: "\
 Creates the user NAME and a role of the same name, and writes `ca.crt`, `client.crt` and
-`client.key` for any etcd client. An existing user keeps its permissions and gains the given ones.
+`client.key` for a v3 client. An existing user keeps its permissions and gains the given ones.
 An existing certificate is never overwritten.",
     flags: || {
         let own = vec![
-            flags::repeated("read", "allow reading the keys with this prefix"),
+            flags::repeated("read", "allow reading the keys with this prefix").value_name("PREFIX"),
             flags::repeated(
                 "readwrite",
                 "allow reading and writing the keys with this prefix",
-            ),
+            )
+            .value_name("PREFIX"),
             flags::repeated("role", "grant an existing role; root allows everything"),
+            flags::switch(
+                "proxy",
+                "create no user, and a certificate that names none, for the gRPC proxy",
+            ),
         ];
         [shared_flags(), own].concat()
     },
@@ -57,10 +62,10 @@ pub(super) const RENEW: Row = Row {
     name: "renew",
     summary: "Renew a client certificate",
     usage: "NAME [flags]",
-    description:
-        "\
+    description: "\
 Replaces `client.crt` and `ca.crt` atomically, and keeps the key, so a running client can reload
-them. In an empty directory it creates a new key. The old certificate stays valid until it expires.",
+them. In an empty directory it creates a new key. The old certificate stays valid until it expires,
+and `quorate status` reports it until its clients have connected with the new one.",
     flags: shared_flags,
     examples: &[(
         "Renew a certificate in place",
@@ -74,7 +79,11 @@ fn shared_flags() -> Vec<Arg> {
     vec![
         flags::rest(),
         dir_flag(),
-        flags::text("out", "directory of the three files (default: NAME)"),
+        flags::text("out", "directory of the three files (default: NAME)").value_name("DIR"),
+        flags::switch(
+            "rsa",
+            "create an RSA key instead of an ECDSA key, as curl on CentOS 7 needs",
+        ),
         flags::text("ttl", "validity, at most 3650d").default_value("365d"),
     ]
 }
@@ -84,6 +93,7 @@ struct Order {
     name: String,
     ttl: u64,
     files: ClientFiles,
+    wants_rsa: bool,
     /// The certificates of this user.
     known: Vec<CertRow>,
 }
@@ -105,6 +115,7 @@ impl Order {
             ttl,
             files,
             known,
+            wants_rsa: call.given.is_on("rsa"),
         })
     }
 
@@ -112,6 +123,12 @@ impl Order {
     fn key(&self) -> Result<Key, String> {
         let ClientFiles { key: path, ca, .. } = &self.files;
         if let (_, Some(key)) = self.files.read() {
+            if self.wants_rsa && !key.is_rsa() {
+                return Err(format!(
+                    "{} is not an RSA key; choose an empty --out",
+                    path.display()
+                ));
+            }
             return Ok(key);
         }
         if let Some(taken) = [path, ca].into_iter().find(|path| path.exists()) {
@@ -120,12 +137,21 @@ impl Order {
                 taken.display()
             ));
         }
-        let key = Key::generate()?;
+        let key = if self.wants_rsa {
+            Key::generate_rsa()?
+        } else {
+            Key::generate()?
+        };
         ca::write_file(path, key.pem(), 0o600)?;
         Ok(key)
     }
 
-    async fn sign(&self, key: &Key, replaces: Option<String>) -> Result<(), CommandError> {
+    async fn sign(
+        &self,
+        key: &Key,
+        replaces: Option<String>,
+        proxy: bool,
+    ) -> Result<(), CommandError> {
         let (name, public_key, ttl) = (self.name.clone(), key.public(), self.ttl);
         let signed: Signed = send(
             &self.session,
@@ -134,6 +160,7 @@ impl Order {
                 public_key,
                 ttl,
                 replaces,
+                proxy,
             },
         )
         .await?;
@@ -184,6 +211,14 @@ async fn issue(call: &Invocation<'_>) -> Result<(), CommandError> {
     }
     let permissions = permissions(call.given)?;
     let mut roles = call.given.repeated("role");
+    if call.given.is_on("proxy") {
+        if !(permissions.is_empty() && roles.is_empty()) {
+            return Err(CommandError::bad_args(
+                "--proxy takes no permissions: each client of the proxy logs in with a password",
+            ));
+        }
+        return order.sign(&order.key()?, None, true).await;
+    }
     if !permissions.is_empty() && [ROLE, "root"].contains(&&*order.name) {
         return Err(CommandError::bad_args(
             "this name is reserved, and cannot be limited to a prefix",
@@ -219,7 +254,7 @@ async fn issue(call: &Invocation<'_>) -> Result<(), CommandError> {
     let key = order.key()?;
     roles.extend((!permissions.is_empty()).then_some(&*order.name));
     add_user(session, &order.name, permissions, &roles).await?;
-    order.sign(&key, None).await
+    order.sign(&key, None, false).await
 }
 
 /// New permissions of the role `name` must reach only the user of that name.
@@ -257,6 +292,12 @@ fn permissions(given: &ArgMatches) -> Result<Vec<authpb::Permission>, CommandErr
                 return Err(CommandError::bad_args(format!(
                     "--{flag} needs a prefix; --role root allows all keys"
                 )));
+            }
+            if prefix.contains(['*', '?', ',', '"', '\'']) || prefix.contains(char::is_whitespace) {
+                eprintln!(
+                    "warning: --{flag} allows only the keys that begin with exactly {prefix:?}. A \
+                     prefix has no wildcards; for several prefixes, repeat the flag"
+                );
             }
             all.push(authpb::Permission {
                 perm_type: kind as i32,
@@ -338,7 +379,7 @@ async fn renew(call: &Invocation<'_>) -> Result<(), CommandError> {
         Some(present) => candidates.find(|row| row.serial == present.serial),
         None => candidates.min_by_key(|row| {
             (
-                row.state == CertState::Renewed,
+                row.state == CertState::Renewed || !row.successors.is_empty(),
                 row.state == CertState::Valid,
                 row.expires,
             )
@@ -354,5 +395,13 @@ async fn renew(call: &Invocation<'_>) -> Result<(), CommandError> {
         )
         .into());
     };
-    order.sign(&order.key()?, Some(old.serial.clone())).await
+    order
+        .sign(&order.key()?, Some(old.serial.clone()), old.is_proxy)
+        .await?;
+    eprintln!(
+        "Deploy these files, and restart or reload each client. The old certificate's connections \
+         end at {}.",
+        show_time(old.expires)
+    );
+    Ok(())
 }

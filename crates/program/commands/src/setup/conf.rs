@@ -78,6 +78,7 @@ impl Draft {
             ..Env::without_variables()
         };
         let config = super::read_config(&installation.conf, &env)?;
+        lifecycle::check_hosts(&config).map_err(|why| why.to_string())?;
         match config::MANAGED_CERT_LIFETIMES.contains(&config.managed_cert_lifetime.as_secs()) {
             true => Ok(config),
             false => Err("the certificate lifetime must be between 10s and 3650d".into()),

@@ -1,4 +1,4 @@
-//! The steps that the routes of root's commands share: auditing, authorization and the body.
+//! The gate of the administrative routes: auditing, authorization and the body.
 
 use std::time::Instant;
 
@@ -6,25 +6,43 @@ use bytes::Bytes;
 use http::Response;
 use member::Error;
 use member::audit::{Api, AuditEntry};
+use member::cluster::administrator::Administrator;
+use proto::error::Code;
 use proto::methods::Method;
+use proto::routes::{self, Route};
 use transport::grpc::body::Body;
 
 use super::routes::Exchange;
-use super::{error, v3};
+use super::{error, not_found, pki, v3, witness, wrong_method};
 use crate::access;
 use crate::admission::body_limit;
 use crate::call::Call;
 use crate::observe::audit;
 
-/// Runs `respond` with a line of the audit log.
-pub(super) async fn audited<'a>(
-    exchange: Exchange<'a>,
-    api: Api,
-    respond: impl AsyncFnOnce(Exchange<'a>, &mut Option<AuditEntry>) -> Result<Response<Body>, Error>,
-) -> Response<Body> {
+/// A request whose caller was an administrator of the cluster when its body had arrived.
+pub(super) struct Authorized {
+    pub call: Call,
+    pub by: Administrator,
+    pub body: Bytes,
+}
+
+/// Answers a route for which [`Route::administers`] names a method.
+pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
+    let mut fitting = routes::ALL
+        .iter()
+        .filter(|route| route.path().fits(exchange.path));
+    let Some((route, rules)) = fitting.find_map(|route| Some((*route, route.administers()?)))
+    else {
+        return not_found();
+    };
+    let api = if route == Route::Pki {
+        Api::Pki
+    } else {
+        Api::Witness
+    };
     let (client, method) = (exchange.client, exchange.request.method());
     let mut line = audit::begin_http(&client.shard, &client.caller, api, method, exchange.path);
-    let response = respond(exchange, &mut line).await;
+    let response = respond(exchange, route, rules, &mut line).await;
     let response = response
         .unwrap_or_else(|why| error(transport::json::http_status(why.code()), &why.message()));
     if let Some(line) = line {
@@ -33,28 +51,60 @@ pub(super) async fn audited<'a>(
     response
 }
 
-/// Applies the access rules of `method`, and then reads the body.
-pub(super) async fn authorize(
+async fn respond(
     exchange: Exchange<'_>,
-    method: Method,
+    route: Route,
+    rules: Method,
+    line: &mut Option<AuditEntry>,
+) -> Result<Response<Body>, Error> {
+    match (
+        route,
+        exchange.client.shard.member.settings().managed.clone(),
+    ) {
+        (Route::Pki, None) => Ok(not_found()),
+        _ if exchange.request.method() != http::Method::POST => Ok(wrong_method("POST")),
+        (Route::Pki, Some(managed)) => {
+            pki::check(&exchange)?;
+            let request = authorize(exchange, rules, ca::protocol::REQUEST_BYTES_MAX, line).await?;
+            pki::respond(request, managed, line).await
+        }
+        (Route::Witness, _) => {
+            witness::check(&exchange)?;
+            let request = authorize(exchange, rules, witness::REQUEST_BYTES_MAX, line).await?;
+            witness::respond(request, line).await
+        }
+        _ => Ok(not_found()),
+    }
+}
+
+async fn authorize(
+    exchange: Exchange<'_>,
+    rules: Method,
     bytes_max: usize,
     line: &mut Option<AuditEntry>,
-) -> Result<(Call, Bytes), Error> {
+) -> Result<Authorized, Error> {
     let (client, metadata) = (exchange.client, v3::metadata(exchange.request.headers())?);
-    let call = Call::new(
-        client.shard.clone(),
-        client.caller.clone(),
-        method,
-        metadata,
-    );
+    let call = Call::new(client.shard.clone(), client.caller.clone(), rules, metadata);
     line.iter_mut()
         .for_each(|line| audit::push_user(line, &call));
-    access::authorize(&call).await?;
+    access::authorize_locally(&call).await?;
+    // The client decides how long this takes, so the check that counts comes afterwards.
     let body = match exchange.body {
         Some(body) => body_limit::read(body, client, bytes_max)
             .await?
             .unwrap_or_default(),
         None => Default::default(),
     };
-    Ok((call, body))
+    access::catch_up(&call).await.map_err(|why| {
+        if why.code() == Code::ResourceExhausted {
+            return why;
+        }
+        let text = format!(
+            "this member has no quorum ({}); start or reconnect the other members, or see `quorate status`",
+            why.message()
+        );
+        Error::new(Code::Unavailable, text)
+    })?;
+    let by = access::administrator(&call)?;
+    Ok(Authorized { call, by, body })
 }

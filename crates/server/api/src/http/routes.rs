@@ -11,7 +11,7 @@ use transport::grpc::body::Body;
 use transport::{Incoming, Protocols};
 
 use super::{
-    Query, console, debug, health, metrics, not_found, pki, v2, v3, variables, with_type, witness,
+    Query, admin, console, debug, health, metrics, not_found, v2, v3, variables, with_type,
     wrong_method,
 };
 use crate::admission::Anonymous;
@@ -39,8 +39,7 @@ fn served(route: Route) -> (Served, Handler) {
         GatewayRoot     => (Served::Gateway,   |x| Box::pin(async move { redirect(&x, b"/v3/") })),
         Gateway | GatewayBeta | GatewayAlpha
                         => (Served::Gateway,   |x| Box::pin(v3::answer(x))),
-        Pki             => (Served::ToClients, |x| Box::pin(pki::answer(x))),
-        Witness         => (Served::ToClients, |x| Box::pin(witness::answer(x))),
+        Pki | Witness   => (Served::ToClients, |x| Box::pin(admin::answer(x))),
         // For any method, as in etcd.
         Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
         Health          => (Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),

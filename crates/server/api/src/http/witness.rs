@@ -2,40 +2,36 @@
 
 use http::Response;
 use member::Error;
-use member::audit::{Api, AuditEntry};
+use member::audit::AuditEntry;
 use member::cluster::witnessing;
 use proto::error::Code;
-use proto::methods::Method;
 use transport::grpc::body::Body;
 use transport::origins;
 use witness::{Command, Location};
 
+use super::admin::Authorized;
 use super::routes::Exchange;
-use super::{admin, with_type, wrong_method};
+use super::with_type;
 use crate::admission::{Cost, admitted};
 
-const REQUEST_BYTES_MAX: usize = 8 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 8 << 10;
 const USAGE: &str = r#"expected {"command":"add","url":"URL"} or {"command":"remove"}"#;
 
-pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
-    admin::audited(exchange, Api::Witness, respond).await
-}
-
-async fn respond(
-    exchange: Exchange<'_>,
-    line: &mut Option<AuditEntry>,
-) -> Result<Response<Body>, Error> {
-    if exchange.request.method() != http::Method::POST {
-        return Ok(wrong_method("POST"));
-    }
+/// Rejects a request that a web page may have sent.
+pub(super) fn check(exchange: &Exchange<'_>) -> Result<(), Error> {
     if origins::sender(exchange.request, exchange.client.caller.remote.is_tls).may_be_page() {
         return Err(Error::new(
             Code::PermissionDenied,
             "a browser cannot change the witness",
         ));
     }
-    let (call, body) =
-        admin::authorize(exchange, Method::MemberAdd, REQUEST_BYTES_MAX, line).await?;
+    Ok(())
+}
+
+pub(super) async fn respond(
+    Authorized { call, by, body }: Authorized,
+    line: &mut Option<AuditEntry>,
+) -> Result<Response<Body>, Error> {
     let invalid = |why: String| Error::new(Code::InvalidArgument, why);
     let added = match serde_json::from_slice(&body).map_err(|_| invalid(USAGE.into()))? {
         Command::Add { url } => Some(Location::parse(&url).map_err(invalid)?),
@@ -49,8 +45,8 @@ async fn respond(
     let member = call.member().clone();
     let command = async move {
         match added {
-            Some(location) => witnessing::add(&member, &location).await,
-            None => witnessing::remove(&member).await,
+            Some(location) => witnessing::add(&member, &by, &location).await,
+            None => witnessing::remove(&member, &by).await,
         }
     };
     // The task completes even if the client disconnects. Only one runs at a time.

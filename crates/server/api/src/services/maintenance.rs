@@ -90,7 +90,7 @@ pub(crate) async fn alarm(
 ) -> Result<pb::AlarmResponse, Error> {
     match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => {}
-        Ok(_) => access::need_root(call).await?,
+        Ok(_) => access::need_administrator(call).await?,
         Err(_) => return Err(Error::from(&error::UNKNOWN_METHOD)),
     }
     if request.alarm == pb::AlarmType::None as i32 && request.action == AlarmAction::Activate as i32

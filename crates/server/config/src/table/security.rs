@@ -11,6 +11,8 @@ pub(super) const SECURITY: &[Row] = &[
         "Directory that `quorate init` or `quorate join` has set up. The member renews the certificates in it, and enables authentication at every start."),
     Row::new("managed-cert-lifetime", Duration, "2160h0m0s", "", Works,
         "Validity of the certificates in --managed-dir, from 10s to 87600h. They are renewed after half of it.").shared(Equal),
+    Row::new("managed-cert-hosts", List, "", "", Works,
+        "Further host names and IP addresses in the managed certificate of the client port, such as a load balancer's.").shared(Equal),
     Row::new("client-cert-optional", Bool, "false", "", Works,
         "While authentication is enabled, also accept TLS clients without a certificate. They log in with a password.").shared(Equal),
     Row::new("cert-file", Text, "", "234567", Works,

@@ -79,6 +79,7 @@ const OURS: &[&str] = &[
     "root-password-file",
     "managed-dir",
     "managed-cert-lifetime",
+    "managed-cert-hosts",
     "client-cert-optional",
 ];
 

@@ -2,6 +2,7 @@
 //! agreeing on a version, comparing data.
 
 pub mod addresses;
+pub mod administrator;
 pub(crate) mod admission;
 pub mod auto;
 pub mod bootstrap;

@@ -57,6 +57,12 @@ pub fn read(config: &Config) -> Result<Option<String>, String> {
 
 /// Returns once authentication is enabled. If it is already, root's password stays as it is.
 pub async fn enable_authentication(member: &Member, password: &str) {
+    if password.trim() != password || password.contains('\n') {
+        tracing::warn!(
+            "the configured root password begins or ends with white space, or has several lines; \
+             all of that is part of the password"
+        );
+    }
     let is_enabled = || member.view.load().auth().is_enabled();
     while !is_enabled() {
         match try_to_enable(member, password).await {

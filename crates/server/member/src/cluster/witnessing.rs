@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use proto::error::{Code, RpcError};
 use proto::raftpb::ConfChange;
-use replica::Request;
 use replica::witness::Record;
 use state::membership::{Member as ClusterMember, WITNESS_EXISTS, WITNESS_NEEDS_TWO, Witness};
 use witness::{Location, Store};
 
+use super::administrator::Administrator;
 use super::changes;
 use crate::peer::client::Coverage;
 use crate::peer::client::witness_check::Check;
@@ -28,8 +28,12 @@ const VERSIONING_WARNING: &str = " Warning: the bucket has versioning, and a mem
 
 /// Adds a witness unless the cluster already has this one, and waits until both voters are ready.
 /// Do not cancel it: that could leave a record behind.
-pub async fn add(member: &Member, location: &Location) -> Result<String, Error> {
-    let _changing = begin(member).await?;
+pub async fn add(
+    member: &Member,
+    by: &Administrator,
+    location: &Location,
+) -> Result<String, Error> {
+    let _changing = begin(member)?;
     let url = location.to_string();
     let existing = member.view.load().members().witness().cloned();
     if let Some(other) = existing.as_ref().filter(|witness| witness.url != url) {
@@ -49,7 +53,7 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
         Some(_) => format!("The cluster already has the witness {url}"),
         None => {
             check_support(member).await?;
-            if create(member, &partner, url.clone())
+            if create(member, by, &partner, url.clone())
                 .await?
                 .keeps_versions()
             {
@@ -71,8 +75,8 @@ pub async fn add(member: &Member, location: &Location) -> Result<String, Error> 
 }
 
 /// Removes the witness, whatever the state of its store.
-pub async fn remove(member: &Member) -> Result<String, Error> {
-    let _changing = begin(member).await?;
+pub async fn remove(member: &Member, by: &Administrator) -> Result<String, Error> {
+    let _changing = begin(member)?;
     let Some(witness) = member.view.load().members().witness().cloned() else {
         return Ok("The cluster has no witness.".into());
     };
@@ -84,6 +88,7 @@ pub async fn remove(member: &Member) -> Result<String, Error> {
             other.id
         ))
     })?;
+    by.confirm(member).await?;
     propose(member, witness.removal())
         .await
         .map_err(uncertain)?;
@@ -118,8 +123,8 @@ pub(crate) async fn respond(member: &Member, check: Check) -> Result<(), String>
     outcome.map_err(|why| attributed(member, why))
 }
 
-/// Excludes other commands on this member, and brings its membership up to date.
-async fn begin(member: &Member) -> Result<tokio::sync::MutexGuard<'_, ()>, Error> {
+/// Excludes other commands on this member.
+fn begin(member: &Member) -> Result<tokio::sync::MutexGuard<'_, ()>, Error> {
     let unavailable = |why| Error::new(Code::Unavailable, why);
     if member.raft.is_learner() {
         return Err(unavailable(
@@ -127,18 +132,7 @@ async fn begin(member: &Member) -> Result<tokio::sync::MutexGuard<'_, ()>, Error
         ));
     }
     let changing = member.witness.changing.try_lock();
-    let changing =
-        changing.map_err(|_| refused("another witness command is running; try again"))?;
-    let barrier = retry(PEER_TIMEOUT, async || {
-        member.ask(Request::ReadBarrier).await.map(drop)
-    });
-    barrier.await.map_err(|_| {
-        unavailable(
-            "this member has no quorum; start or reconnect the other member, or run \
-             `quorate recover` if it is lost",
-        )
-    })?;
-    Ok(changing)
+    changing.map_err(|_| refused("another witness command is running; try again"))
 }
 
 async fn check_support(member: &Member) -> Result<(), Error> {
@@ -158,15 +152,24 @@ async fn check_support(member: &Member) -> Result<(), Error> {
     Ok(())
 }
 
-async fn create(member: &Member, partner: &ClusterMember, url: String) -> Result<Store, Error> {
+async fn create(
+    member: &Member,
+    by: &Administrator,
+    partner: &ClusterMember,
+    url: String,
+) -> Result<Store, Error> {
     let id = RandomState::new().hash_one(member.ids.next()).max(1);
     let witness = Witness { id, url };
     let unusable = |why| refused(format!("cannot use {}: {why}", witness.url));
     let mut store = member.witness.open(&witness.url).map_err(refused)?;
     let expected = store.check_unused(member.cluster_id).await;
     let expected = expected.map_err(|why| unusable(attributed(member, why)))?;
-    let failure = match prepare(member, partner, &witness, &mut store, expected).await {
-        Err(why) => unusable(why),
+    let prepared = match prepare(member, partner, &witness, &mut store, expected).await {
+        Ok(()) => by.confirm(member).await.map_err(Error::from),
+        Err(why) => Err(unusable(why)),
+    };
+    let failure = match prepared {
+        Err(why) => why,
         Ok(()) => match propose(member, witness.addition()).await {
             Ok(()) => return Ok(store),
             Err(why) if [WITNESS_EXISTS, WITNESS_NEEDS_TWO].contains(why) => why.into(),

@@ -208,7 +208,8 @@ impl PeerClient {
         read_json(&self.first(urls, request, timeout).await?)
     }
 
-    /// `GET /members/authority/<generation>/<fingerprint>` of a member: its CAs, if they are newer.
+    /// `GET /members/authority/<generation>/<fingerprint>` of a member: its CAs, if they are newer,
+    /// and the certificates that its clients use.
     pub(crate) async fn authority(
         &self,
         urls: &[String],
@@ -224,7 +225,11 @@ impl PeerClient {
             .collect();
         let head = Request::get(format!("/members/authority/{}/{}", own.0, own.1));
         let (request, _proof) = self.as_member(me, head);
-        read_json(&self.first(&urls, request, timeout).await?)
+        read_json(
+            &self
+                .first_up_to(&urls, request, MEMBERS_MAX, timeout)
+                .await?,
+        )
     }
 
     /// `GET /downgrade/enabled` of a member.
@@ -391,9 +396,19 @@ impl PeerClient {
         request: Request<Bytes>,
         timeout: Duration,
     ) -> Result<Response<Bytes>, RequestError> {
+        self.first_up_to(urls, request, SMALL_MAX, timeout).await
+    }
+
+    async fn first_up_to(
+        &self,
+        urls: &[String],
+        request: Request<Bytes>,
+        bytes_max: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, RequestError> {
         let mut last = RequestError::Url("the member has no peer URL".to_owned());
         for url in urls {
-            match self.send(url, request.clone(), SMALL_MAX, timeout).await {
+            match self.send(url, request.clone(), bytes_max, timeout).await {
                 Ok(response) => return Ok(response),
                 Err(why) => last = why,
             }

@@ -136,7 +136,7 @@ pub(super) async fn answer_member(
 fn authority(member: &Member, version: &str) -> Option<PeerResponse> {
     let (generation, fingerprint) = version.split_once('/')?;
     let theirs = ca::Version(generation.parse().ok()?, fingerprint.to_owned());
-    let exchange = rotation::respond(member.settings().managed.as_ref()?, &theirs);
+    let exchange = rotation::respond(member, member.settings().managed.as_ref()?, &theirs);
     serde_json::to_vec(&exchange).ok().map(json)
 }
 

@@ -20,7 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use state::membership::{id_from_hex, id_to_hex};
 use tokio::sync::Semaphore;
 use transport::dial;
-use transport::listen::{Accepted, Listener, Security, SocketOptions};
+use transport::listen::{Accepted, Listener, Remote, Security, SocketOptions, Stream};
 use transport::origins::{self, Access, Lists};
 use transport::timed::Timed;
 use transport::tls::{Acceptor, Address, TlsIdentity};
@@ -146,13 +146,24 @@ impl Port {
         let Ok(Some((stream, remote))) = Box::pin(accepted.open()).await else {
             return;
         };
+        let serving = self.serve_open(stream, &remote);
+        match &remote.review {
+            None => serving.await,
+            Some(review) => tokio::select! {
+                () = serving => {}
+                () = review.until_peer_rejected() => {}
+            },
+        }
+    }
+
+    async fn serve_open(&self, stream: Stream, remote: &Remote) {
         let certified = match (&self.member.settings().managed, &remote.certificate) {
             (None, _) => None,
             (Some(_), Some(names)) => {
                 Some(ca::Binding::parse(&names.common_name).unwrap_or_default())
             }
             (Some(managed), None) => {
-                return Box::pin(self.joining.serve(&self.member, managed, stream, &remote)).await;
+                return Box::pin(self.joining.serve(&self.member, managed, stream, remote)).await;
             }
         };
         let Ok(_open) = self.connections.try_acquire() else {

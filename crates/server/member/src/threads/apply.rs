@@ -348,6 +348,7 @@ impl Applier {
                     }
                     let replaced = member.view.swap(view.clone());
                     member.credentials.published(&replaced, &view);
+                    signal_access_changes(member, &replaced, &view);
                     if view.v2().index() != replaced.v2().index() || !published.v2.is_empty() {
                         member.v2_watchers().publish(view.v2(), &published.v2);
                     }
@@ -457,5 +458,18 @@ impl Outlets {
             sorted.add(ticket, Ok(Reply::Applied(applied)));
         }
         sorted.post(&self.mailboxes, &self.member.internal_calls);
+    }
+}
+
+/// Has open connections reviewed if a new view may end their access.
+fn signal_access_changes(member: &Member, old: &state::ReadView, new: &state::ReadView) {
+    if old.auth().is_enabled() && !new.auth().is_enabled() {
+        member.tls.clients.review();
+    }
+    let access = |view: &state::ReadView| (view.auth().revision(), view.members().removed.len());
+    if let Some(managed) = &member.settings().managed
+        && access(old) != access(new)
+    {
+        managed.access_changed.send_replace(());
     }
 }

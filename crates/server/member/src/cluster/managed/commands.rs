@@ -1,50 +1,84 @@
-//! Carries out the commands of `quorate token` and `quorate cert`. The caller is root.
+//! Carries out the commands of `quorate token` and `quorate cert`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ca::protocol::{CERTIFICATE_DAYS_MAX, Command, Signed, TOKEN_DAYS_MAX, check_name, check_ttl};
-use ca::registry::{CertState, Fact, Record, token_id};
+use ca::registry::{CertState, Fact, PROXY, RECORDS_MAX, Record, token_id};
 use ca::{Issued, Subject, Token, fingerprint};
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::{Failure, on_disk, records, rotation};
+use super::{Failure, records, rotation, update_files};
 use crate::Member;
+use crate::cluster::administrator::Administrator;
 use crate::managed::Managed;
 
-/// Returns what [`Command`] says.
+/// Tokens that are revoked concurrently, so that they share log syncs.
+const BATCH: usize = 64;
+
+/// Returns what [`Command`] says. Call it after a read barrier, holding [`Managed::command`]. Do
+/// not cancel it: a command may close its own caller's connection.
 pub async fn run(
     member: &Member,
     managed: &Arc<Managed>,
+    by: &Administrator,
     command: Command,
 ) -> Result<Value, Failure> {
-    records::catch_up(member).await?;
-    let _alone = managed.command.lock().await;
-    Ok(match command {
-        Command::TokenCreate { ttl } => json!(create_token(member, managed, ttl).await?),
+    records::check_intact(member)?;
+    by.check(member)?;
+    let grants_access = matches!(
+        command,
+        Command::TokenCreate { .. } | Command::CertIssue { .. }
+    );
+    let response = match command {
+        Command::TokenCreate { ttl } => json!(create_token(member, managed, by, ttl).await?),
         Command::TokenList => json!(managed.registry(&member.view.load()).tokens()),
-        Command::TokenRevoke { id } => json!(revoke_token(member, managed, &id).await?),
+        Command::TokenRevoke { id } => match revoke_tokens(member, managed, by, Some(&id)).await? {
+            0 => {
+                return Err(Failure::rejected(
+                    "no token has this ID; see `quorate token list`",
+                ));
+            }
+            _ => Value::Null,
+        },
         Command::CertIssue {
             name,
             public_key,
             ttl,
             replaces,
+            proxy,
         } => {
-            json!(issue(member, managed, name, &public_key, ttl, replaces).await?)
+            check_name(&name).map_err(Failure::Rejected)?;
+            let name = if proxy {
+                format!("{PROXY}{name}")
+            } else {
+                name
+            };
+            json!(issue(member, managed, by, name, &public_key, ttl, replaces).await?)
         }
-        Command::CertList => json!(managed.certificates(&member.view.load())),
-        Command::CertRevoke { target } => json!(revoke(member, managed, &target).await?),
-        Command::RotateCa => json!(rotation::begin(member, managed).await?),
+        Command::CertList => {
+            rotation::exchange(member, managed).await;
+            json!(managed.clients(&member.view.load()).issued)
+        }
+        Command::CertRevoke { target } => json!(revoke(member, managed, by, &target).await?),
+        Command::CaName => json!(managed.authority().client.name),
+        Command::RotateCa => json!(rotation::begin(member, managed, by).await?),
         Command::FinishRotation { force } => {
-            rotation::finish(member, managed, force).await?;
+            rotation::finish(member, managed, by, force).await?;
             // An attacker with the old keys could have created these tokens to get the new keys.
-            let tokens = managed.registry(&member.view.load()).tokens();
-            for token in tokens {
-                revoke_token(member, managed, &token.id).await?;
-            }
+            records::catch_up(member).await?;
+            revoke_tokens(member, managed, by, None).await?;
             Value::Null
         }
-    })
+    };
+    if grants_access {
+        // Applying checks the user, but not a revocation that precedes the record in the log.
+        by.check(member)?;
+    }
+    // The records hold without the files, and the renewal task logs a failure.
+    let _ = update_files(member, managed).await;
+    Ok(response)
 }
 
 fn record(managed: &Managed, expires: u64, fact: Fact) -> Record {
@@ -56,7 +90,12 @@ fn record(managed: &Managed, expires: u64, fact: Fact) -> Record {
     }
 }
 
-async fn create_token(member: &Member, managed: &Managed, ttl: u64) -> Result<String, Failure> {
+async fn create_token(
+    member: &Member,
+    managed: &Managed,
+    by: &Administrator,
+    ttl: u64,
+) -> Result<String, Failure> {
     check_ttl(ttl, TOKEN_DAYS_MAX).map_err(Failure::Rejected)?;
     let mut voters = member.view.load().members().list();
     voters.retain(|voter| !voter.is_learner);
@@ -67,32 +106,66 @@ async fn create_token(member: &Member, managed: &Managed, ttl: u64) -> Result<St
     let pin = fingerprint(&managed.authority().peer.certificate);
     let token = Token::new(pin, addresses.map(str::to_owned).collect());
     let hash = fingerprint(&token.secret);
-    records::add(
-        member,
-        &record(managed, ca::now() + ttl, Fact::Token { hash }),
-    )
-    .await?;
+    let creator = Fact::Creator {
+        hash: hash.clone(),
+        user: by.user.clone(),
+        serial: by.serial.clone(),
+    };
+    let expires = ca::now() + ttl;
+    for fact in [creator, Fact::Token { hash }] {
+        records::add(member, by, &record(managed, expires, fact)).await?;
+    }
     Ok(token.to_string())
 }
 
-async fn revoke_token(member: &Member, managed: &Managed, id: &str) -> Result<(), Failure> {
-    let all = managed.registry(&member.view.load()).0;
-    let has_id =
-        |record: &&Record| matches!(&record.fact, Fact::Token { hash } if token_id(hash) == id);
-    let unknown = || Failure::rejected("no token has this ID; see `quorate token list`");
-    records::delete(member, all.iter().find(has_id).ok_or_else(unknown)?).await
+/// Revokes the token with this ID, or all tokens. Returns their number.
+async fn revoke_tokens(
+    member: &Member,
+    managed: &Managed,
+    by: &Administrator,
+    id: Option<&str>,
+) -> Result<usize, Failure> {
+    let all = managed.completed(&member.view.load()).0.0;
+    // At the limit, a deletion must free its space.
+    let has_room = all.len() < RECORDS_MAX;
+    let is_meant = |hash: &str| id.is_none_or(|id| token_id(hash) == id);
+    let (mut revocations, mut tokens, mut creators) = (Vec::new(), Vec::new(), Vec::new());
+    for old in all {
+        match &old.fact {
+            Fact::Token { hash } if is_meant(hash) => {
+                // A restore may bring the token back.
+                if has_room && old.expires >= ca::now() {
+                    revocations.push(record(
+                        managed,
+                        old.expires,
+                        Fact::Revoked { key: hash.clone() },
+                    ));
+                }
+                tokens.push(old);
+            }
+            Fact::Creator { hash, .. } if is_meant(hash) => creators.push(old),
+            _ => {}
+        }
+    }
+    for batch in revocations.chunks(BATCH) {
+        try_join_all(batch.iter().map(|new| records::insert(member, by, new))).await?;
+    }
+    for batch in tokens.chunks(BATCH).chain(creators.chunks(BATCH)) {
+        try_join_all(batch.iter().map(|old| records::delete(member, by, old))).await?;
+    }
+    Ok(tokens.len())
 }
 
 /// The certificate leaves this member only after its record is committed, so it can be revoked.
 async fn issue(
     member: &Member,
     managed: &Managed,
+    by: &Administrator,
     name: String,
     public_key: &str,
     ttl: u64,
     replaces: Option<String>,
 ) -> Result<Signed, Failure> {
-    check_name(&name).map_err(Failure::Rejected)?;
     check_ttl(ttl, CERTIFICATE_DAYS_MAX).map_err(Failure::Rejected)?;
     let (key, known) = (
         fingerprint(public_key),
@@ -105,10 +178,20 @@ async fn issue(
         let why = "this key was revoked; run `quorate cert issue` with an empty directory";
         return Err(Failure::rejected(why));
     }
+    let is_proxy = name.starts_with(PROXY);
+    if !is_proxy
+        && known
+            .iter()
+            .any(|row| row.is_proxy && replaces.as_ref() == Some(&row.serial))
+    {
+        return Err(Failure::rejected(
+            "renewing a proxy's certificate needs a later release of this command",
+        ));
+    }
     let replaces = replaces.filter(|old| known.iter().any(|row| row.serial == *old));
     let authority = managed.authority();
     let subject = Subject {
-        common_name: &name,
+        common_name: if is_proxy { "" } else { &name },
         hosts: &[],
     };
     let chain = authority.client.issue(subject, public_key, ca::now(), ttl);
@@ -121,7 +204,7 @@ async fn issue(
         issuer: issued.issuer,
         replaces,
     };
-    records::add(member, &record(managed, issued.not_after, fact)).await?;
+    records::add(member, by, &record(managed, issued.not_after, fact)).await?;
     Ok(Signed {
         chain,
         trusted: authority.client.trusted().concat(),
@@ -131,7 +214,8 @@ async fn issue(
 /// Revokes keys, because a renewed certificate has the key of its predecessor.
 async fn revoke(
     member: &Member,
-    managed: &Arc<Managed>,
+    managed: &Managed,
+    by: &Administrator,
     target: &str,
 ) -> Result<Vec<String>, Failure> {
     let all = managed.certificates(&member.view.load());
@@ -140,6 +224,10 @@ async fn revoke(
         .iter()
         .filter(|row| row.name == target || row.serial == serial);
     let mut keys: BTreeMap<_, _> = named.map(|row| (row.key.clone(), 0)).collect();
+    let own = all
+        .iter()
+        .find(|row| by.serial.as_ref() == Some(&row.serial))
+        .map(|row| row.key.clone());
     let mut serials = Vec::new();
     for row in all {
         if let Some(expires) = keys.get_mut(&row.key) {
@@ -151,11 +239,11 @@ async fn revoke(
         let why = "no issued certificate has this name or serial number; see `quorate cert list`";
         return Err(Failure::rejected(why));
     }
+    // The caller can write nothing after its own revocation.
+    let mut keys = Vec::from_iter(keys);
+    keys.sort_by_key(|(key, _)| own.as_ref() == Some(key));
     for (key, expires) in keys {
-        records::add(member, &record(managed, expires, Fact::Revoked { key })).await?;
+        records::add(member, by, &record(managed, expires, Fact::Revoked { key })).await?;
     }
-    managed.learn_revocations(&member.view.load());
-    // The revocation holds without the file, and the renewal task logs a failure.
-    let _ = on_disk(managed, |managed| Ok(managed.renew()?)).await;
     Ok(serials)
 }

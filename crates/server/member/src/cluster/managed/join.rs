@@ -13,6 +13,7 @@ use transport::{dial, dns, go_errors};
 
 use super::{Failure, records};
 use crate::Member;
+use crate::cluster::administrator::Administrator;
 use crate::cluster::{admission, survey};
 use crate::managed::Managed;
 
@@ -42,9 +43,12 @@ pub(crate) async fn admit(
     call_back(request).await?;
     if request.commit {
         let _alone = managed.command.lock().await;
+        // The new member gets every revocation with the log, before it serves.
+        records::write_back(member, managed).await?;
+        records::catch_up(member).await?;
         let admission = decide(member, managed, request)?;
         if let Some(claim) = &admission.claim {
-            records::add(member, claim).await?;
+            records::add(member, &Administrator::member(), claim).await?;
         }
         if !admission.is_added {
             let roster = member
@@ -70,6 +74,7 @@ pub(crate) async fn admit(
 }
 
 fn decide(member: &Member, managed: &Managed, request: &JoinRequest) -> Result<Admission, Failure> {
+    super::learn(member, managed);
     let (members, view) = (listed(member), member.view.load());
     let is_removed = |id| view.members().removed.contains(&id);
     let decided = managed

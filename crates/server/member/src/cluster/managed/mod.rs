@@ -9,18 +9,20 @@ pub(crate) mod rotation;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::Backoff;
 use http::StatusCode;
-use proto::error::RpcError;
+use proto::error::{self, RpcError};
 
 use crate::Member;
 use crate::managed::Managed;
 use crate::notices::Topic;
 
-/// Longest delay of a revocation on another member.
+/// Interval at which the clock is compared with the time of the next renewal.
 const TICK: Duration = Duration::from_secs(1);
 /// Seconds after which the files are checked in any case, and after a failure.
 const RECHECK: u64 = 60;
 const RETRY: u64 = 5;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// The error of a command or a join.
 #[derive(Debug, thiserror::Error)]
@@ -30,12 +32,16 @@ pub enum Failure {
     Rejected(String),
     #[error("{0}")]
     Unavailable(String),
+    /// The caller is no longer an administrator.
+    #[error("{}", .0.text)]
+    Denied(&'static RpcError),
 }
 
 impl Failure {
     pub fn status(&self) -> StatusCode {
         match self {
             Failure::Rejected(_) => StatusCode::BAD_REQUEST,
+            Failure::Denied(_) => StatusCode::FORBIDDEN,
             Failure::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
@@ -47,7 +53,10 @@ impl Failure {
 
 impl From<&'static RpcError> for Failure {
     fn from(why: &'static RpcError) -> Failure {
-        Failure::Unavailable(why.text.to_owned())
+        match [error::PERMISSION_DENIED, error::USER_NOT_FOUND].contains(why) {
+            true => Failure::Denied(why),
+            false => Failure::Unavailable(why.text.to_owned()),
+        }
     }
 }
 
@@ -56,36 +65,97 @@ pub async fn run(member: Arc<Member>) {
     let Some(managed) = &member.settings().managed else {
         return;
     };
-    let work =
-        || async { tokio::join!(renew(&member, managed), rotation::follow(&member, managed)) };
+    let work = || async {
+        tokio::join!(
+            enforce(&member, managed),
+            complete_log(&member, managed),
+            renew(&member, managed),
+            rotation::follow(&member, managed)
+        )
+    };
     while managed.boundary.run_async(work()).await.is_err() {
         tokio::time::sleep(managed.boundary.backoff()).await;
     }
 }
 
+/// The last step before a member that has caught up serves clients.
+pub fn before_serving(member: &Member) {
+    let Some(managed) = &member.settings().managed else {
+        return;
+    };
+    learn(member, managed);
+    let view = member.view.load();
+    managed.observe_clients(&view);
+    if member.settings().enable_v2 && !view.v2().is_empty() {
+        member.notices().report(
+            Topic::HIDDEN_V2,
+            "the data has v2 keys, which no client can read, because authentication disables the \
+             v2 API. If they are not needed, set ETCD_ENABLE_V2=false",
+            "",
+        );
+    }
+}
+
+/// Enforces the revocations that this member has applied.
+pub(super) fn learn(member: &Member, managed: &Managed) {
+    if managed.learn(&member.view.load()) {
+        member.tls.clients.review();
+    }
+}
+
+/// Waits for neither the disk nor a quorum.
+async fn enforce(member: &Member, managed: &Managed) {
+    let mut changes = managed.access_changed.subscribe();
+    let cluster_id = member.cluster_id;
+    loop {
+        learn(member, managed);
+        let name = |&member_id| {
+            ca::Binding {
+                member_id,
+                cluster_id,
+            }
+            .common_name()
+        };
+        let removed = member
+            .view
+            .load()
+            .members()
+            .removed
+            .iter()
+            .map(name)
+            .collect();
+        member.tls.members.deny(removed);
+        let _ = changes.changed().await;
+    }
+}
+
+/// Returns to the log the records that a restore has taken from it.
+async fn complete_log(member: &Member, managed: &Managed) {
+    let mut changes = managed.access_changed.subscribe();
+    loop {
+        let mut backoff = BACKOFF;
+        while let Err(why) = records::write_back(member, managed).await {
+            if member.raft.has_leader() {
+                let message = "cannot replicate the certificate records that only this member has";
+                member
+                    .notices()
+                    .report(Topic::RECORDS, message, &why.to_string());
+            }
+            tokio::time::sleep(backoff.pause()).await;
+        }
+        member.notices().clear(Topic::RECORDS);
+        let _ = changes.changed().await;
+    }
+}
+
 /// Follows the wall clock, because a suspended machine's timers stand still.
 async fn renew(member: &Member, managed: &Arc<Managed>) {
-    let (mut seen, mut current) = (None, 0..0);
+    let mut changes = managed.access_changed.subscribe();
+    let mut current = 0..0;
     loop {
-        let (view, now) = (member.view.load_full(), ca::now());
-        let removed = &view.members().removed;
-        let state = Some((view.auth().revision(), removed.len()));
-        if std::mem::replace(&mut seen, state) != state {
-            managed.learn_revocations(&view);
-            let cluster_id = member.cluster_id;
-            let name = |&member_id| {
-                ca::Binding {
-                    member_id,
-                    cluster_id,
-                }
-                .common_name()
-            };
-            member.tls.members.deny(removed.iter().map(name).collect());
-            current = 0..0;
-        }
-        drop(view);
+        let now = ca::now();
         if !current.contains(&now) {
-            let renewed = on_disk(managed, |managed| Ok(managed.renew()?)).await;
+            let renewed = update_files(member, managed).await;
             if renewed.is_ok() {
                 member.notices().clear(Topic::RENEWAL);
             }
@@ -99,17 +169,27 @@ async fn renew(member: &Member, managed: &Arc<Managed>) {
             });
             current = now..due.min(now + RECHECK);
         }
-        tokio::time::sleep(TICK).await;
+        if tokio::time::timeout(TICK, changes.changed()).await.is_ok() {
+            current = 0..0;
+        }
     }
 }
 
-/// Writes files on another thread.
+/// Returns when the next renewal is due.
+async fn update_files(member: &Member, managed: &Arc<Managed>) -> Result<u64, String> {
+    learn(member, managed);
+    on_disk(member, managed, |managed| Ok(managed.renew()?)).await
+}
+
+/// Writes files on another thread, and puts them into effect.
 async fn on_disk<T: Send + 'static>(
+    member: &Member,
     managed: &Arc<Managed>,
     work: impl FnOnce(&Managed) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let managed = managed.clone();
     let done = tokio::task::spawn_blocking(move || managed.boundary.run(|| work(&managed))).await;
+    member.tls.reload().await;
     done.map_err(|why| why.to_string())?
         .map_err(|why| why.to_string())?
 }

@@ -4,17 +4,17 @@ use ca::registry::{Fact, RECORDS_MAX, ROLE, Record};
 use contain::core_async;
 use proto::{authpb, error, etcdserverpb as pb};
 use replica::{Reply, Request};
-use state::auth::{Caller, ROOT};
 
 use super::Failure;
 use crate::Member;
-use crate::managed::records;
+use crate::cluster::administrator::Administrator;
+use crate::managed::{Managed, records};
 
 /// Obsolete records that one addition deletes.
 const PRUNED_MAX: usize = 4;
 
-/// Waits until this member has every record that was acknowledged before.
-pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
+/// Fails if this member's records may differ from the cluster's.
+pub(super) fn check_intact(member: &Member) -> Result<(), Failure> {
     if member.verdict().is_suspect() {
         let view = member.view.load();
         let name = view
@@ -27,6 +27,12 @@ pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
             member.member_id
         )));
     }
+    Ok(())
+}
+
+/// Waits until this member has every record that was acknowledged before.
+pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
+    check_intact(member)?;
     let mut barrier = core_async(member.ask(Request::ReadBarrier)).await;
     // The first read can end with the election after a leader's loss.
     if barrier
@@ -43,14 +49,31 @@ pub(super) async fn catch_up(member: &Member) -> Result<(), Failure> {
     })
 }
 
-pub(super) async fn add(member: &Member, record: &Record) -> Result<(), Failure> {
+/// Adds the records that this member knows and the log lacks.
+pub(super) async fn write_back(member: &Member, managed: &Managed) -> Result<(), Failure> {
+    let missing = || managed.completed(&member.view.load()).1;
+    if missing().is_empty() {
+        return Ok(());
+    }
+    catch_up(member).await?;
+    for record in missing() {
+        insert(member, &Administrator::member(), &record).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn add(
+    member: &Member,
+    by: &Administrator,
+    record: &Record,
+) -> Result<(), Failure> {
     let all = records(&member.view.load());
     let obsolete = all
         .iter()
         .filter(|old| old.is_obsolete(all.len(), ca::now()));
     let mut count = all.len();
     for old in obsolete.take(PRUNED_MAX) {
-        delete(member, old).await?;
+        delete(member, by, old).await?;
         count -= 1;
     }
     // Each certificate has at most one revocation, so these are bounded too.
@@ -60,9 +83,18 @@ pub(super) async fn add(member: &Member, record: &Record) -> Result<(), Failure>
              the limit; revoke unused tokens, or wait until some expire"
         )));
     }
+    insert(member, by, record).await
+}
+
+/// Adds a record without checking the limit.
+pub(super) async fn insert(
+    member: &Member,
+    by: &Administrator,
+    record: &Record,
+) -> Result<(), Failure> {
     if member.view.load().auth().role(ROLE).is_none() {
         let request = pb::AuthRoleAddRequest { name: ROLE.into() };
-        propose(member, |entry| entry.auth_role_add = Some(request)).await?;
+        propose(member, by, |entry| entry.auth_role_add = Some(request)).await?;
     }
     let request = pb::AuthRoleGrantPermissionRequest {
         name: ROLE.into(),
@@ -71,19 +103,23 @@ pub(super) async fn add(member: &Member, record: &Record) -> Result<(), Failure>
             ..Default::default()
         }),
     };
-    propose(member, |entry| {
+    propose(member, by, |entry| {
         entry.auth_role_grant_permission = Some(request)
     })
     .await
 }
 
-pub(super) async fn delete(member: &Member, record: &Record) -> Result<(), Failure> {
+pub(super) async fn delete(
+    member: &Member,
+    by: &Administrator,
+    record: &Record,
+) -> Result<(), Failure> {
     let request = pb::AuthRoleRevokePermissionRequest {
         role: ROLE.into(),
         key: record.encode().into(),
         ..Default::default()
     };
-    propose(member, |entry| {
+    propose(member, by, |entry| {
         entry.auth_role_revoke_permission = Some(request)
     })
     .await
@@ -91,18 +127,13 @@ pub(super) async fn delete(member: &Member, record: &Record) -> Result<(), Failu
 
 async fn propose(
     member: &Member,
+    by: &Administrator,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<(), Failure> {
     let mut request = pb::InternalRaftRequest::default();
     fill(&mut request);
-    let revision = member.view.load().auth().revision();
-    let (id, data) = member.proposal(
-        request,
-        Caller {
-            user: ROOT,
-            revision,
-        },
-    );
+    by.check(member)?;
+    let (id, data) = member.proposal(request, by.caller(member));
     // Another member may have made the same change.
     let done = [error::ROLE_ALREADY_EXIST, error::PERMISSION_NOT_GRANTED];
     if let Reply::Applied(applied) = core_async(member.ask(Request::Propose { id, data })).await?

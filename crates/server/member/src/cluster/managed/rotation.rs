@@ -9,32 +9,29 @@ use std::time::{Duration, Instant};
 
 use ca::Version;
 use ca::protocol::Exchange;
-use ca::registry::CertState;
-use futures_util::future::join_all;
 
 use super::{Failure, on_disk};
 use crate::Member;
-use crate::managed::Managed;
+use crate::cluster::administrator::Administrator;
+use crate::managed::{Managed, departures};
 use crate::notices::Topic;
 
-/// Interval at which a member asks the others without a reason.
-const POLL: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for all members to reach one version.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Fetches newer CAs, for the life of the member.
+/// Fetches newer CAs and the other members' use of certificates, for the life of the member.
 pub(super) async fn follow(member: &Member, managed: &Arc<Managed>) {
     loop {
         tokio::time::sleep(PAUSE).await;
         exchange(member, managed).await;
-        let _ = tokio::time::timeout(POLL, managed.outdated.notified()).await;
+        let _ = tokio::time::timeout(managed.settle_time(), managed.outdated.notified()).await;
     }
 }
 
 /// Responds to a verified member that has `theirs`.
-pub(crate) fn respond(managed: &Managed, theirs: &Version) -> Exchange {
+pub(crate) fn respond(member: &Member, managed: &Managed, theirs: &Version) -> Exchange {
     let own = managed.authority();
     let version = own.version();
     if *theirs > version {
@@ -43,15 +40,36 @@ pub(crate) fn respond(managed: &Managed, theirs: &Version) -> Exchange {
     let authority = (*theirs < version).then(|| (*own).clone());
     // On a full disk, a restart can find new CAs beside old certificates.
     let version = managed.has_files().then_some(version);
-    Exchange { version, authority }
+    Exchange {
+        version,
+        authority,
+        departures: Some(departures(&member.view.load(), member.cluster_id)),
+        usage: managed.usage(),
+    }
 }
 
-pub(super) async fn begin(member: &Member, managed: &Arc<Managed>) -> Result<(), Failure> {
+/// Creates new CAs, unless those of an unfinished rotation are known only to current members.
+pub(super) async fn begin(
+    member: &Member,
+    managed: &Arc<Managed>,
+    by: &Administrator,
+) -> Result<(), Failure> {
+    // Every member confirms these removals first, so none gives the new keys to such a machine.
+    let departures = departures(&member.view.load(), member.cluster_id);
     converge(member, managed).await?;
+    by.confirm(member).await?;
     let own = managed.authority();
-    if !own.is_rotating() {
-        let rotate = move |managed: &Managed| managed.adopt(own.rotated(ca::now())?);
-        on_disk(managed, rotate).await.map_err(Failure::Rejected)?;
+    if !own.is_rotating() || own.is_exposed(departures) {
+        if !own.can_rotate() {
+            return Err(Failure::rejected(
+                "a removed member may have the current CA keys, but too many old CAs are trusted \
+                 already. Run `quorate cert rotate-ca --finish`, and then rotate again",
+            ));
+        }
+        let rotate = move |managed: &Managed| managed.adopt(own.rotated(departures, ca::now())?);
+        on_disk(member, managed, rotate)
+            .await
+            .map_err(Failure::Rejected)?;
     }
     converge(member, managed).await
 }
@@ -59,26 +77,56 @@ pub(super) async fn begin(member: &Member, managed: &Arc<Managed>) -> Result<(),
 pub(super) async fn finish(
     member: &Member,
     managed: &Arc<Managed>,
+    by: &Administrator,
     force: bool,
 ) -> Result<(), Failure> {
     converge(member, managed).await?;
+    by.confirm(member).await?;
     let own = managed.authority();
     if !own.is_rotating() {
         return Ok(());
     }
-    let mut old = managed.certificates(&member.view.load());
-    old.retain(|row| row.state == CertState::OldCa);
-    if !force && !old.is_empty() {
-        let names: Vec<_> = old.into_iter().map(|row| row.name).collect();
-        return Err(Failure::Rejected(format!(
-            "these clients still have a certificate of the old CA: {}. Run `quorate cert renew` or \
-             `quorate cert revoke` for each, or add --force to lock them out",
-            names.join(", ")
-        )));
+    let is_exposed = own.is_exposed(departures(&member.view.load(), member.cluster_id));
+    let exposed = "a member was removed during this rotation, and may have the new CA keys. Run \
+                   `quorate cert rotate-ca` again, and renew the clients";
+    if is_exposed && own.can_rotate() {
+        return Err(Failure::rejected(exposed));
+    }
+    if !force {
+        check_clients(member, managed)?;
     }
     let finish = move |managed: &Managed| managed.adopt(own.finished());
-    on_disk(managed, finish).await.map_err(Failure::Rejected)?;
-    converge(member, managed).await
+    on_disk(member, managed, finish)
+        .await
+        .map_err(Failure::Rejected)?;
+    converge(member, managed).await?;
+    if is_exposed {
+        return Err(Failure::Rejected(format!(
+            "the old CAs are no longer trusted, but {exposed}"
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if the end of the rotation may lock a client out.
+fn check_clients(member: &Member, managed: &Managed) -> Result<(), Failure> {
+    managed.forget_conclusions();
+    let clients = managed.clients(&member.view.load());
+    let old = clients.of_old_cas(&managed.authority().client.name);
+    let old: Vec<_> = old
+        .iter()
+        .map(|(name, reason)| format!("{name} ({})", reason.unwrap_or("not renewed")))
+        .collect();
+    if old.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Rejected(format!(
+        "these clients still have a certificate of the old CA: {}. For each, run `quorate cert \
+         renew`, deploy the files, and restart or reload the client; the change may take {} seconds \
+         to show. Or run `quorate cert revoke`, or add --force to lock them out",
+        old.join(", "),
+        managed.settle_time().as_secs()
+    )))
 }
 
 async fn converge(member: &Member, managed: &Arc<Managed>) -> Result<(), Failure> {
@@ -99,25 +147,36 @@ async fn converge(member: &Member, managed: &Arc<Managed>) -> Result<(), Failure
 }
 
 /// Asks every other member once. Returns a text for each that has not confirmed this one's version.
-async fn exchange(member: &Member, managed: &Arc<Managed>) -> Vec<String> {
+pub(super) async fn exchange(member: &Member, managed: &Arc<Managed>) -> Vec<String> {
     let own = managed.authority().version();
-    let mut others = member.view.load().members().list();
-    others.retain(|other| other.id != member.member_id);
-    let (client, me) = (&member.peer_client, member.identity());
-    let asked =
-        (others.iter()).map(|other| client.authority(other.peer_urls(), me, &own, REQUEST_TIMEOUT));
-    let responses = join_all(asked.collect::<Vec<_>>()).await;
+    let members = member.view.load().members().list();
+    let removed = member.view.load().members().removed.len();
+    let responses = managed
+        .ask_peers(
+            &member.peer_client,
+            member.identity(),
+            members,
+            REQUEST_TIMEOUT,
+        )
+        .await;
     let mut differing = Vec::new();
-    for (other, response) in others.iter().zip(responses) {
+    for (id, response) in responses {
+        if response.as_ref().is_ok_and(|theirs| {
+            theirs
+                .departures
+                .is_some_and(|known| known.removed < removed)
+        }) {
+            differing.push(format!("member {id:x} has not applied a removal yet"));
+        }
         match response {
             Ok(theirs) if theirs.version.as_ref() == Some(&own) => {}
             Ok(theirs) => {
                 differing.push(format!(
-                    "member {:x} has not switched to these CAs (see its log)",
-                    other.id
+                    "member {id:x} has not switched to these CAs (see its log)"
                 ));
                 if let Some(newer) = theirs.authority
-                    && let Err(error) = on_disk(managed, |managed| managed.adopt(newer)).await
+                    && let Err(error) =
+                        on_disk(member, managed, |managed| managed.adopt(newer)).await
                 {
                     member.notices().report(
                         Topic::ROTATION,
@@ -126,7 +185,7 @@ async fn exchange(member: &Member, managed: &Arc<Managed>) -> Vec<String> {
                     );
                 }
             }
-            Err(why) => differing.push(format!("member {:x} does not respond ({why})", other.id)),
+            Err(why) => differing.push(format!("member {id:x} does not respond ({why})")),
         }
     }
     differing

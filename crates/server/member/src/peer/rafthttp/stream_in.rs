@@ -73,11 +73,7 @@ pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
                     "remote-peer-id" = remote,
                     "established TCP streaming connection with remote peer"
                 );
-                // Outside the `LocalSet`, which would add a second scheduler to each message.
-                let mut reader = JoinSet::new();
-                let member = peer.context.member.clone();
-                reader.spawn(read(member, peer.id, kind, body));
-                let why = reader.join_all().await.pop().flatten();
+                let why = read_and_renew(&peer, kind, body).await;
                 let error = why.as_ref().map_or("EOF".to_owned(), PeerError::to_string);
                 tracing::warn!(
                     "stream-reader-type" = kind.name(),
@@ -96,6 +92,34 @@ pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
             () = sleep(left) => {}
             () = peer.came_by_itself(kind) => sleep(RETRY.saturating_sub(began.elapsed())).await,
         }
+    }
+}
+
+/// As [`read`]. A connection ends with its managed certificates, so this opens the next one before
+/// that. The peer then ends the old stream in order, and no message is lost.
+async fn read_and_renew(peer: &Peer, kind: Kind, mut body: BodyReader) -> Option<PeerError> {
+    let member = &peer.context.member;
+    let mut trust = member.tls.members.trust_changes();
+    loop {
+        // Outside the `LocalSet`, which would add a second scheduler to each message.
+        let mut reader = JoinSet::new();
+        reader.spawn(read(member.clone(), peer.id, kind, body));
+        let mut ended = std::pin::pin!(async { reader.join_all().await.pop().flatten() });
+        let Some(managed) = &member.settings().managed else {
+            return ended.await;
+        };
+        // Each certificate has about half of its lifetime left at a handshake.
+        let due = Duration::from_secs(managed.lifetime / 3);
+        tokio::select! {
+            why = &mut ended => return why,
+            _ = timeout(due, trust.changed()) => {}
+        }
+        match dial(peer, kind).await {
+            Ok(next) => body = next,
+            Err(_) => return ended.await,
+        }
+        let _ = timeout(transport::tls::GRACE, ended).await;
+        peer.activate();
     }
 }
 
