@@ -3,12 +3,17 @@
 mod access;
 mod certificates;
 mod clients;
+mod conversion;
+mod ended_access;
 mod interrupted;
+mod issuing;
 mod joining;
 mod membership;
 mod recovery;
 mod renewal;
+mod replacement;
 mod service;
+mod year;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -51,6 +56,45 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             .collect(),
         Err(_) => [(path.into(), fs::read(path).expect("a file"))].into(),
     }
+}
+
+/// The output of `quorate status -w json`.
+fn status(node: &Member) -> Value {
+    let answer = run(&mut node.quorate("status --dir m -w json --command-timeout 30s"));
+    serde_json::from_str(&answer.out).expect(&answer.err)
+}
+
+/// The kind and the remedy of each finding, one per line.
+fn findings(node: &Member) -> String {
+    let status = status(node);
+    let findings = status["findings"].as_array().expect("findings").iter();
+    let lines = findings
+        .map(|finding| format!("{} {}\n", finding["kind"], finding["remedy"]).replace('"', ""));
+    lines.collect()
+}
+
+/// An `etcdctl watch` of `/NAME/` with the files in `dir`, once it has received an event.
+fn watcher(node: &Member, name: &str, dir: &str) -> Process {
+    node.ctl(&format!("put /{name}/first seen"));
+    let line = format!(
+        "etcdctl watch --prefix /{name}/ --rev 1 --dial-timeout 30s {}",
+        node.client_flags(dir)
+    );
+    let mut process = Process::spawn(&mut node.quorate(&line));
+    process.until("seen").expect("it watches");
+    process
+}
+
+/// Finishes a rotation as soon as no client prevents that.
+fn finish_rotation(node: &Member) {
+    wait::until(LIMIT, "the end of the rotation", || {
+        let answer = run(&mut node.quorate("cert rotate-ca --finish --dir m"));
+        assert!(
+            answer.code == 0 || answer.err.contains("old CA"),
+            "{answer:?}"
+        );
+        answer.code == 0
+    });
 }
 
 fn now() -> u64 {

@@ -48,6 +48,9 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
     assert_has(&status.out, "certificate of shop expires within 2 day");
     assert_has(&status.out, "quorate cert renew shop");
     one.ok("cert renew shop --dir m");
+    one.identity("shop")
+        .put(&one, "/shop/a")
+        .expect("the new files");
     two.until_healthy();
     assert_eq!(states(&two, "shop"), "renewed valid");
     let second = one.identity("shop");

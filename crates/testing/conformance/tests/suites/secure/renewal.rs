@@ -11,6 +11,7 @@ use conformance::suite;
 use super::*;
 
 /// Writes in turn over one lasting connection and over new ones, and stops at the first failure.
+/// The lasting one is replaced when the certificate is, because it would end with it.
 struct Writer {
     count: Arc<AtomicU64>,
     thread: JoinHandle<Result<(), Failure>>,
@@ -21,8 +22,14 @@ impl Writer {
         let count = Arc::new(AtomicU64::new(0));
         let shared = Arc::downgrade(&count);
         let work = async move {
-            let lasting = Identity::client(&dir).connect(to).await?;
+            let mut certificate = read(dir.join("client.crt"));
+            let mut lasting = Identity::client(&dir).connect(to).await?;
             while let Some(count) = shared.upgrade() {
+                let current = read(dir.join("client.crt"));
+                if current != certificate {
+                    certificate = current;
+                    lasting = Identity::client(&dir).connect(to).await?;
+                }
                 lasting.put("/shop/lasting", "").await?;
                 Identity::client(&dir)
                     .connect(to)
@@ -97,7 +104,7 @@ fn renew_and_rotate_under_load(lifetime: &str, renewals: usize) {
             three.fails("cert rotate-ca --finish --dir m", "old CA: shop");
             one.ok("cert renew shop --dir m");
             writers.iter().for_each(Writer::advance);
-            three.ok("cert rotate-ca --finish --dir m");
+            finish_rotation(three);
         }
         until_renewed(&nodes);
     }
@@ -106,7 +113,6 @@ fn renew_and_rotate_under_load(lifetime: &str, renewals: usize) {
         "{renewals} renewals and a CA rotation: {count} requests, none failed"
     ));
     assert!(nodes.iter().all(|node| old.is_locked_out(node)));
-    // Peer connections last, so only a restart shows that new ones work.
     nodes[2].restart();
     nodes[2].until_healthy();
 }

@@ -108,6 +108,7 @@ fn has_cause(world: &World, finding: &Value) -> bool {
         line.is_ok_and(|line| line.contains(FORCE))
     };
     finding["severity"] == "advice"
+        || finding["kind"] == "rotation-exposed"
         || message.contains(FORCE) && world.sound().iter().any(is_forced)
         || finding["kind"] == "backups-conflict" && world.has_reused_id
 }

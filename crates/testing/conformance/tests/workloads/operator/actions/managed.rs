@@ -149,10 +149,21 @@ pub fn rotate_ca(model: &mut Model, rng: &mut Rng) -> Planned {
     step(
         format!("finish the CA rotation on m{member}"),
         move |world| {
+            // This begins again if a member was removed meanwhile.
+            cert(world, member, &["rotate-ca"])?;
             for user in ["app", "guest"] {
                 write_certificate(world, member, "renew", user)?;
             }
-            cert(world, member, &["rotate-ca", "--finish"])
+            retry("the clients use their new files", || {
+                for user in [&world.root, &world.app, &world.guest] {
+                    user.disconnect();
+                }
+                for user in ["app", "guest"] {
+                    let identity = world.cluster.identity(member, user).ok_or("no TLS")?;
+                    identity.status(world.cluster.address(member), "GET /version");
+                }
+                cert(world, member, &["rotate-ca", "--finish"])
+            })
         },
     )
 }

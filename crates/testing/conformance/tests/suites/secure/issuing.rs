@@ -1,0 +1,59 @@
+//! The names and keys that particular clients need, and warnings about surprising input.
+
+use super::*;
+
+#[test]
+fn certificates_have_the_names_and_keys_that_clients_need() {
+    let [mut one, mut two] = [1, 2].map(Member::at);
+    two.refuses(
+        "init --set ETCD_MANAGED_CERT_HOSTS=lb.example:2379",
+        "omit the scheme and the port",
+    );
+    one.write("password", "secret \n");
+    let said = one.start(&format!(
+        "init --name one --set ETCD_MANAGED_CERT_HOSTS=LB.example,127.0.0.9 --set ETCD_ROOT_PASSWORD_FILE={}",
+        one.path("password").display()
+    ));
+    assert_has(&said, "disables the v2 API");
+    assert_has(&said, "ends with white space");
+    // OpenResty checks even an address as a host name.
+    for check in [
+        "host 127.0.0.1",
+        "host one",
+        "host lb.example",
+        "ip 127.0.0.9",
+    ] {
+        let line = format!("x509 -in m/pki/server.pem -noout -check{check}");
+        assert_has(&ok(&mut one.tool("openssl", &line)), "does match");
+    }
+
+    one.ok("cert issue shop --readwrite /shop/ --rsa --dir m");
+    one.ok("cert renew shop --dir m");
+    assert_has(&read(one.path("shop/client.key")), "BEGIN RSA");
+    one.identity("shop")
+        .put(&one, "/shop/a")
+        .expect("an RSA key");
+    for (name, prefix, warns) in [
+        ("a", "/a/*", true),
+        ("b", "/a/,/b/", true),
+        ("c", "/c/", false),
+    ] {
+        let answer = run(&mut one.quorate(&format!("cert issue {name} --read {prefix} --dir m")));
+        assert_eq!(
+            (answer.code, answer.err.contains("no wildcards")),
+            (0, warns),
+            "{answer:?}"
+        );
+    }
+    one.fails("cert renew c --rsa --dir m", "not an RSA key");
+    one.fails(
+        "cert issue edge --proxy --role root --dir m",
+        "no permissions",
+    );
+    one.ok("cert issue edge --proxy --dir m");
+    one.ok("cert revoke edge --dir m");
+    assert!(one.identity("edge").is_locked_out(&one));
+    for verb in ["issue", "renew"] {
+        assert_has(&one.ok(&format!("cert {verb} --help")), "--out DIR");
+    }
+}
