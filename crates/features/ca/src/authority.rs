@@ -208,7 +208,8 @@ impl Ca {
     /// The certificates to trust.
     pub fn trusted(&self) -> Vec<String> {
         let all = std::iter::once(&self.certificate).chain(&self.previous);
-        all.cloned().collect()
+        let each = all.flat_map(|pem| pem.split_inclusive("-----END CERTIFICATE-----\n"));
+        each.map(str::to_owned).collect()
     }
 
     /// Signs [`Key::public`]. Returns the chain in PEM.
