@@ -17,8 +17,6 @@ struct Year {
     nodes: [Member; 3],
     /// The operator's machine, with the clients' files and the backups.
     desk: Member,
-    /// The backup options of the first member.
-    settings: String,
     /// Never restarted.
     own: OwnClients,
     /// A client that reads its files only when the operator restarts it.
@@ -46,7 +44,7 @@ impl Year {
         ));
         for index in 1..3 {
             let token = nodes[0].token();
-            nodes[index].start(&format!("join {token} --name m{index} {settings}"));
+            nodes[index].start(&format!("join {token} --name m{index}"));
         }
         let dir = nodes[0].path("m");
         desk.ok(&format!(
@@ -58,7 +56,6 @@ impl Year {
             shop: desk.identity("shop"),
             nodes,
             desk,
-            settings,
             ended: Vec::new(),
             model: String::new(),
             samples: Vec::new(),
@@ -156,13 +153,13 @@ impl Year {
         }
     }
 
-    /// The new machine then leads, so it uploads the backups.
+    /// The new machine then leads, so it uploads the backups with the options that `join` copied.
     fn replace_machine(&mut self) {
         let [one, _, lost] = &mut self.nodes;
         let token = one.token();
         lost.kill();
         lost.delete("m");
-        lost.start(&format!("join {token} --replace m2 {}", self.settings));
+        lost.start(&format!("join {token} --replace m2"));
         lost.set_command("join");
         let line = format!("etcdctl move-leader {}", lost.id());
         wait::until(LIMIT, "the new leader", || {
