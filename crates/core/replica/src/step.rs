@@ -320,7 +320,9 @@ impl Replica {
             Input::Peer(message) if message.r#type() == raftpb::MessageType::MsgSnap => {}
             Input::Peer(message) if self.is_doubtful(&message) => self.ask_past(now, effects),
             Input::Peer(message) if self.must_wait(&message) => self.keep_forwarded(now, message),
-            Input::Peer(message) if self.must_drop(&message) => {}
+            // A full backlog must not hide a conflict.
+            Input::Peer(message)
+                if self.must_drop(&message) && self.core.conflict_with(&message).is_none() => {}
             Input::Peer(message) if self.core.is_from_rival_leader(&message) => {}
             Input::Peer(message) => self.receive(&message, effects),
             Input::PeerUnreachable(peer) => self.core.report_unreachable(peer.0),

@@ -306,7 +306,9 @@ mod tests {
                 running: (0..running).collect(),
                 witness: None,
             };
-            let text = rest.check().map_or_else(|why| why.to_string(), |()| rest.tolerance());
+            let text = rest
+                .check()
+                .map_or_else(|why| why.to_string(), |()| rest.tolerance());
             assert!(text.contains(expected), "{text}");
         }
     }
