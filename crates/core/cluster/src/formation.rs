@@ -147,8 +147,12 @@ fn may_run(facts: &Facts<'_>, own: u64) -> Result<(), Wait> {
         return Ok(());
     }
     let replacement = facts.survey.clusters().find(|(_, cluster)| {
+        // A replaced cluster stops when it finds this member, unless it runs an earlier release.
+        let will_stop = facts.relation_to(cluster) == Relation::Predecessor
+            && facts.is_listed_by(cluster)
+            && cluster.process().incarnation != 0;
         cluster.may_have_leader()
-            && (facts.mode == Mode::StatefulSet
+            && (facts.mode == Mode::StatefulSet && !will_stop
                 || facts.relation_to(cluster) == Relation::Successor)
     });
     replacement.map_or(Ok(()), |(url, cluster)| {

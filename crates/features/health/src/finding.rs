@@ -166,6 +166,11 @@ templates! {
         others.",
     RecoverPod => "Bring the unreachable pods back if you can. Only if their volumes are lost, \
         preview the recovery of {3}, which has the latest data, and continue as in docs/helm.md.",
+    ScalePods => "Set an odd replicaCount: see docs/helm.md.",
+    ConfigurePodBackups => "Set backup.url or backup.existingClaim, and let the rollout finish: see \
+        docs/helm.md.",
+    GrowVolume => "Grow its volume, or delete old data with \"quorate clean\": see docs/helm.md. The \
+        member resumes automatically.",
     SeparateRepository => "Uploads do not resume by themselves. Give each cluster its own \
         ETCD_BACKUP_URL, unless a recovery has replaced this one: then stop its members.",
     SeeLog => "The member's log has the details.",

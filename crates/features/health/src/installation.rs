@@ -52,6 +52,9 @@ impl Installation {
             (Remedy::RestartOrRejoin, Setup::Auto | Setup::StatefulSet) => Remedy::RestartOrEmpty,
             (Remedy::Rejoin, Setup::StatefulSet) => Remedy::ReplaceVolume,
             (Remedy::Recover, Setup::StatefulSet) => Remedy::RecoverPod,
+            (Remedy::AddMember | Remedy::AddWitness, Setup::StatefulSet) => Remedy::ScalePods,
+            (Remedy::ConfigureBackups, Setup::StatefulSet) => Remedy::ConfigurePodBackups,
+            (Remedy::FreeDisk, Setup::StatefulSet) => Remedy::GrowVolume,
             _ => remedy,
         }
     }

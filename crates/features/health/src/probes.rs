@@ -412,7 +412,12 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         .iter()
         .any(|probe| probe.failure == Failure::LoginTimeout)
     {
-        add(LoginUnavailable, CheckQuorum, &[]);
+        let remedy = if has_leader == Some(true) {
+            CheckLoad
+        } else {
+            CheckQuorum
+        };
+        add(LoginUnavailable, remedy, &[]);
     }
     for probe in probes {
         let values: [&dyn ToString; _] = [&probe.endpoint, &probe.failure.text()];

@@ -420,6 +420,19 @@ fn a_witness_is_suggested_only_to_two_quorate_members() {
 }
 
 #[test]
+fn a_slow_login_beside_a_leader_suggests_no_recovery() {
+    let probe = Probe {
+        failure: Failure::LoginTimeout,
+        metrics: Metrics("etcd_server_has_leader 1".to_owned()),
+        ..Probe::default()
+    };
+    assert_eq!(
+        json!(diagnose(&[probe], NOW))["findings"][0]["remedy"],
+        "check-load"
+    );
+}
+
+#[test]
 fn metrics_alone_explain_every_witness_problem() {
     let reasons = "unreachable missing corrupt foreign retired record-rolled-back \
         disk-rolled-back out-of-sync cold-start";

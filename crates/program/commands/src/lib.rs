@@ -10,6 +10,7 @@ mod agent;
 mod backup;
 mod cert;
 mod check_config;
+mod clean;
 mod completion;
 mod console;
 mod dispatch;

@@ -1,5 +1,5 @@
 //! `quorate recover`: makes a cluster of one from the newest data after a loss of quorum, or from
-//! an earlier point in the backups.
+//! an earlier point in the backups or a snapshot.
 //!
 //! ```text
 //!   assess --> confirm --> stop and lock --> assess again --> build --> swap --> start
@@ -11,6 +11,7 @@
 mod backups;
 mod build;
 mod report;
+mod snapshot;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 use std::net::TcpListener;
@@ -22,17 +23,19 @@ use backup::{RestoreTarget, TargetPoint};
 use clap::{Arg, ArgMatches};
 use cli::flags::{Given as _, repeated, switch, text, unsigned};
 use cli::{CommandError, harmless, say, show};
-use cluster::Survey;
 use cluster::recover::{self, Choice, Facts, Local, Refusal};
 use cluster::restore::{BUMP_MAX, Kind};
+use cluster::{Position, Survey};
 use config::Config;
 use lifecycle::data_dir::{self, is_prepared, migrate_from_etcd};
+use lifecycle::pod::{Hold, is_pod};
 use lifecycle::recover::WitnessCheck;
 use lifecycle::registration::Registration;
 use member::cluster::addresses::is_advertised;
 use member::intent::Intent;
 use state::bootstrap::BOOTSTRAP_TERM;
 use state::membership::{Member, Witness};
+use storage::bolt::Reader;
 use storage::datadir::swap::Swap;
 
 use crate::backup::source::{self, is_given};
@@ -61,9 +64,10 @@ a quorum is alive. If the command is interrupted, run it again.
 
 With `--at`, `--revision` or `--index` it returns to that point in the backups. On a member's own
 host this also replaces a cluster that has a quorum, whose other members then stop by themselves.
+`--snapshot` does the same with a snapshot file.
 
 It reads the member's options as `quorate rejoin` does. It stops and starts `etcd.service` if
-that runs the member; otherwise stop the member first.",
+that runs the member, or the member in its own StatefulSet pod; otherwise stop the member first.",
     flags,
     usage_status: 2,
     syntax: Syntax::WithServerOptions,
@@ -101,6 +105,7 @@ fn flags() -> Vec<Arg> {
         switch("yes", "do not ask for confirmation"),
         text("if-state", "do nothing unless the member is in this state, from a dry run in a pod")
             .value_name("STATE"),
+        text("snapshot", "return to this snapshot file; - reads standard input").value_name("FILE"),
         switch("from-backup", "ignore this member's data, for example if it is corrupt"),
         switch("skip-backups", "do not read the backup repository"),
         switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
@@ -124,6 +129,15 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let point = crate::backup::check_repeated_flags(call.line)
         .and_then(|()| source::restore_target(call.given));
     let point = point.map_err(|why| why.with_code(ROW.usage_status))?;
+    let has_snapshot = is_given(call.given, "snapshot");
+    if has_snapshot && point.target != TargetPoint::Newest {
+        let why = "--snapshot conflicts with --at, --revision and --index".to_owned();
+        return Err(CommandError::from(why).with_code(ROW.usage_status));
+    }
+    // Before the working directory changes.
+    let snapshot = has_snapshot
+        .then(|| snapshot::open(call.given.text("snapshot")))
+        .transpose()?;
     let local_member = LocalMember::of(call)?;
     let config = &local_member.config;
     if config.force_new_cluster || lifecycle::is_proxy(config)? {
@@ -139,6 +153,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let recovery = Recovery {
         given: call.given,
         point,
+        snapshot,
         local_member: &local_member,
         peers: local_member.as_user(|| Peers::new(config))?,
         repository: repository.transpose()?,
@@ -168,6 +183,8 @@ struct Recovery<'a> {
     peers: Peers,
     /// Parsed once, because a time may be relative.
     point: RestoreTarget,
+    /// Takes the place of the backups as the source of the data.
+    snapshot: Option<Reader>,
     repository: Option<Repository>,
 }
 
@@ -212,31 +229,26 @@ impl Recovery<'_> {
             witness.as_ref(),
             bumps,
             self.is_in_place(&first.facts),
+            self.snapshot.is_some(),
         );
         if !first.facts.is_running && !local_member.is_service_active() {
             local_member.as_user(|| check_start(config))?;
         }
-        let runs_in_pod = first.facts.is_running && !config.bootstrap.auto.statefulset.is_empty();
-        if runs_in_pod && self.rewinds() {
-            return Err(
-                "a running pod cannot return to an earlier point; use `quorate backup undo`".into(),
+        if is_pod(config) && self.given.is_on("dry-run") {
+            report::steps_in_a_pod(
+                state_of(config, &first.facts.local).filter(|_| !self.rewinds()),
             );
-        }
-        if runs_in_pod {
-            report::steps_in_a_pod(state_of(config, &first.facts.local));
         }
         if self.given.is_on("dry-run") {
             local_member.as_user(|| build::rehearse(self, &first))?;
             say!("Dry run: nothing was changed.");
             return Ok(());
         }
-        if runs_in_pod {
-            return Err("a running pod cannot recover itself; follow the steps above".into());
-        }
-        if first.facts.is_running && !local_member.is_service_active() {
+        if first.facts.is_running && !local_member.is_service_active() && !is_pod(config) {
             return Err("this member is running; stop it, and run this command again".into());
         }
         self.confirm()?;
+        let _hold = Hold::take(config)?;
         local_member.systemctl(&["stop"])?;
         let replaced = local_member.as_user(|| self.replace(&first, witness.as_ref()));
         if replaced.is_err() && first.facts.is_running && !is_prepared(config) {
@@ -247,7 +259,7 @@ impl Recovery<'_> {
     }
 
     fn rewinds(&self) -> bool {
-        self.point.target != TargetPoint::Newest
+        self.point.target != TargetPoint::Newest || self.snapshot.is_some()
     }
 
     /// Whether the new member takes the place of an old one. If not, this may be a drill.
@@ -269,6 +281,7 @@ impl Recovery<'_> {
             return Ok(());
         }
         if is_prepared(config) {
+            let _hold = Hold::take(config)?;
             local_member.systemctl(&["stop"])?;
             local_member.as_user(|| finish(&data_dir::lock(config)?))?;
         }
@@ -330,9 +343,12 @@ impl Recovery<'_> {
         if prints {
             report::backups(config, backups.as_ref());
         }
-        let newest = backups.as_ref().and_then(Backups::position);
+        let newest = match self.snapshot {
+            Some(_) => Some(Position::default()),
+            None => backups.as_ref().and_then(Backups::position),
+        };
         let choice = recover::choose(&facts, newest).map_err(explain)?;
-        if let (Choice::Backup, Some(backups)) = (choice, &mut backups) {
+        if let (Choice::Backup, Some(backups), None) = (choice, &mut backups, &self.snapshot) {
             backups.source.allows_unverified = self.given.is_on("allow-unverified");
             if facts.rewinds && prints {
                 backups.source.plan(backups.point).map_err(|why| why.text)?;
@@ -524,6 +540,10 @@ fn configured_members(config: &Config) -> Vec<Member> {
 
 /// Finds what would keep the recovered member from starting, such as an outdated address.
 fn check_start(config: &Config) -> Result<(), String> {
+    // The first process of a pod has started with these options, and keeps its client ports.
+    if is_pod(config) {
+        return Ok(());
+    }
     let mut alone = config.clone();
     // A bootstrap right below existing data would be refused.
     alone.data_dir.push("recover.check");

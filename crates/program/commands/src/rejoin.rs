@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod local;
 pub(crate) mod plan;
+mod pod;
 pub(crate) mod steps;
 pub(crate) mod target;
 
@@ -55,7 +56,7 @@ pub(crate) const ROW: Row = Row {
     description: "\
 Removes this member from its cluster, adds it again as a learner, runs it until it has caught up,
 promotes it and stops it. The other members must have a quorum. If the command is interrupted,
-run it again.
+run it again. In a StatefulSet's pod it only sets the data aside, and the pod joins by itself.
 
 The member's options come from server flags and `ETCD_*` variables. If there are none, they are
 read from FILE or from the configuration file of `etcd.service`.",
@@ -91,6 +92,9 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
     let local_member = LocalMember::of(call)?;
+    if lifecycle::pod::is_pod(&local_member.config) {
+        return Ok(pod::rejoin(&arguments, &local_member.config)?);
+    }
     CommandError::exit_with(rejoin(&arguments, &local_member)?)
 }
 

@@ -26,6 +26,7 @@ pub(crate) const GROUPS: &[(&str, &[Row])] = &[
         crate::leave::ROW,
         crate::rejoin::ROW,
         crate::recover::ROW,
+crate::clean::ROW,
     ]),
     ("Data", &[
         crate::etcd_tools::ETCDCTL,

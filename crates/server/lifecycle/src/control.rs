@@ -13,6 +13,8 @@ use super::StartError;
 #[derive(Debug, Default)]
 pub struct Control {
     is_stopping: watch::Sender<bool>,
+    /// Whether the stop is more than an interruption.
+    is_final: AtomicBool,
     has_started: AtomicBool,
     socket_files: Mutex<Vec<Weak<SocketFile>>>,
 }
@@ -20,7 +22,28 @@ pub struct Control {
 impl Control {
     /// Ends the start, or the serving.
     pub fn request_stop(&self) {
+        self.is_final.store(true, Ordering::SeqCst);
+        self.interrupt();
+    }
+
+    /// Stops the member until [`Control::resume`].
+    pub(super) fn interrupt(&self) {
         self.is_stopping.send_replace(true);
+    }
+
+    /// Allows the next start, unless a stop was requested.
+    pub(super) fn resume(&self) -> Result<(), StartError> {
+        self.is_stopping.send_modify(|is| *is = self.is_final());
+        if self.is_final() {
+            Err(StartError::Stopped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether [`Control::request_stop`] was called.
+    pub fn is_final(&self) -> bool {
+        self.is_final.load(Ordering::SeqCst)
     }
 
     /// Removes the files of the member's Unix sockets. For a process that ends while they are open.

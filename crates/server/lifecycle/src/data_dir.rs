@@ -99,6 +99,15 @@ pub fn lock(config: &Config) -> Result<Swap, Fault> {
     Swap::lock(Arc::new(OsDisk), layout(config))
 }
 
+/// Lets a fenced member start again.
+///
+/// # Errors
+/// The member is running; those of the disk.
+pub fn remove_fence(config: &Config) -> Result<(), String> {
+    let _lock = lock(config)?;
+    Fence::remove(config)
+}
+
 /// The number of members that [`Swap::set_aside`] has left in the data directory.
 pub fn aside_count(config: &Config) -> usize {
     let names = OsDisk.list(&config.data_dir).unwrap_or_default();

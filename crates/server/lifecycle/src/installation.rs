@@ -55,14 +55,21 @@ pub fn local_member(config: &Config) -> Local {
     }
 }
 
-/// Adds `--dir` to the commands in a message, if the member runs from a directory.
+/// Completes the commands in a message: with `--dir` if the member runs from a directory, and with
+/// `kubectl exec` in a pod.
 pub(crate) fn with_dir(config: &Config, message: &str) -> String {
-    let Some(dir) = of(config, None).dir else {
-        return message.to_owned();
-    };
-    let complete = |part: &str| match part.starts_with("quorate ") {
-        true => format!("{part} --dir {}", health::shell_quote(&dir)),
-        false => part.to_owned(),
+    let Installation { dir, namespace, .. } = of(config, None);
+    let complete = |part: &str| match (&dir, &namespace) {
+        _ if !part.starts_with("quorate ") => part.to_owned(),
+        (Some(dir), _) => format!("{part} --dir {}", health::shell_quote(dir)),
+        // A recovery usually runs in another pod.
+        (_, Some(namespace)) if !part.starts_with("quorate recover") => {
+            format!(
+                "kubectl --namespace {namespace} exec {} -- {part}",
+                config.name
+            )
+        }
+        _ => part.to_owned(),
     };
     message
         .split('`')

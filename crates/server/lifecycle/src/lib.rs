@@ -25,6 +25,7 @@ mod listeners;
 mod log_messages;
 mod managed;
 mod migration;
+pub mod pod;
 mod preflight;
 pub mod recover;
 pub mod registration;
@@ -52,11 +53,6 @@ use config::{Config, ProxyMode};
 
 /// etcd's text for [`End::Removed`].
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
-
-/// Whether to start again after [`End::Removed`], because a StatefulSet defines the membership.
-pub fn rejoins_after_removal(config: &Config) -> bool {
-    !config.bootstrap.auto.statefulset.is_empty()
-}
 
 /// The directory in the data directory that has the member.
 pub fn member_dir(config: &Config) -> std::path::PathBuf {

@@ -41,16 +41,12 @@ impl Sockets {
         Ok(Sockets { peers, clients })
     }
 
-    pub(super) fn metrics_listeners(&self) -> Vec<&Listener> {
-        let all = self.clients.iter();
-        let metrics = all.filter(|listening| listening.protocols == Protocols::Metrics);
-        metrics.map(|listening| &listening.listener).collect()
-    }
-
-    pub(super) fn client_listeners(&self) -> Vec<&Listener> {
-        let all = self.clients.iter();
-        let clients = all.filter(|listening| listening.protocols != Protocols::Metrics);
-        clients.map(|listening| &listening.listener).collect()
+    /// Selects the listeners for metrics, or else all others.
+    pub(super) fn listeners_of(clients: &[Listening], for_metrics: bool) -> Vec<&Listener> {
+        let selected = clients
+            .iter()
+            .filter(|each| (each.protocols == Protocols::Metrics) == for_metrics);
+        selected.map(|each| &each.listener).collect()
     }
 
     /// Replaces the port 0 in the URLs of `config`. One that is advertised gets the port of a listener

@@ -97,7 +97,7 @@ pub(super) fn log_ready<'a>(listeners: impl Iterator<Item = &'a Listening>) {
 }
 
 pub(super) fn log_removed(config: &Config) {
-    if crate::rejoins_after_removal(config) {
+    if crate::pod::is_pod(config) {
         tracing::info!("this member was removed; it rejoins if the replica count includes its pod");
         return;
     }

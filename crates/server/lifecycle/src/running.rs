@@ -253,9 +253,7 @@ impl Running {
         match end {
             // A write may have met the loss first.
             End::Fault(_) => dir_monitor.loss().map_or(end, End::DataGone),
-            End::Removed
-                if crate::rejoins_after_removal(config) && self.control.check().is_err() =>
-            {
+            End::Removed if crate::pod::is_pod(config) && self.control.check().is_err() => {
                 // `stop` must not wait for the removal again.
                 member.was_removed();
                 End::Requested

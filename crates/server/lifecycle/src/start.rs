@@ -131,8 +131,8 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             managed: checked.managed.as_deref(),
             accepts_any_client: !tls.clients.demands_certificate(),
             repository: checked.backups.as_ref().map(|backups| &backups.archive),
-            metrics_listeners: sockets.metrics_listeners(),
-            client_listeners: sockets.client_listeners(),
+            metrics_listeners: Sockets::listeners_of(&sockets.clients, true),
+            client_listeners: Sockets::listeners_of(&sockets.clients, false),
         }),
     })?;
 
@@ -363,6 +363,12 @@ fn spawn_tasks(
     }
     if let Some(dir) = config.managed_dir.clone() {
         tasks.spawn("registration", registration::maintain(member.clone(), dir));
+    }
+    if crate::pod::is_pod(config) {
+        tasks.spawn(
+            "old data",
+            crate::pod::report_aside(member.clone(), config.clone()),
+        );
     }
     tasks.spawn("scale-down", auto::scale_down::run(member.clone()));
     tasks.spawn("version monitor", monitor::run(member.clone()));

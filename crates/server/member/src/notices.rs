@@ -41,6 +41,7 @@ impl Topic {
     pub const DIVERGED: Topic = Topic::recurring("diverged-follower");
     pub const DROPPED_WRITES: Topic = Topic::recurring("dropped-writes");
     pub const AUDIT: Topic = Topic::recurring("audit-log");
+    pub const OLD_DATA: Topic = Topic::lasting("old-data").advice();
     pub const CLOCK: Topic = Topic::recurring("clock-drift").advice();
     pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
     pub const DNS: Topic = Topic::lasting("dns");

@@ -5,6 +5,7 @@
 mod statefulset;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use config::Config;
@@ -22,10 +23,11 @@ pub struct Roster {
     /// `--initial-cluster`, ordered by name.
     listed: Vec<Vec<String>>,
     pub statefulset: Option<StatefulSet>,
-
+    /// The time at which this listed member started while the others had a quorum without it.
+    pub redundant_since: OnceLock<Instant>,
     pub(crate) has_plain_peer_port: bool,
     /// Authentication is about to be enabled, if it is not yet.
-    pub(crate) has_root_password: bool,
+    pub has_root_password: bool,
     /// Held by the leader during an automatic membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// A disconnected learner that blocks an applicant, and the time when it first did.
@@ -93,7 +95,7 @@ impl Roster {
                 .map(|urls| sorted(urls))
                 .collect(),
             statefulset: None,
-
+            redundant_since: OnceLock::new(),
             has_plain_peer_port: !config.urls.listen_peer.iter().all(Url::is_tls),
             has_root_password,
             changing: tokio::sync::Mutex::default(),

@@ -57,7 +57,7 @@ impl Backups {
             Some(number) => Some(numbered(&source.inventory, number, facts)?),
             None => current(&source.inventory, facts.cluster_id())?,
         };
-        if facts.rewinds && point.timeline.is_none() {
+        if point.target != TargetPoint::Newest && point.timeline.is_none() {
             timeline = Some(containing(&source.inventory, point, facts)?);
         }
         point.timeline = timeline.map(|timeline| timeline.number);

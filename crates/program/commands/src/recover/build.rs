@@ -16,7 +16,7 @@ use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
 
 use super::backups::Backups;
-use super::{Assessment, Recovery, report};
+use super::{Assessment, Recovery, report, snapshot};
 use crate::backup::scratch::Scratch;
 use crate::backup::source::requested_bump;
 use crate::rejoin::texts;
@@ -64,8 +64,11 @@ pub(super) fn member(
 
     let store = new.begin_restore().map_err(explain)?;
     let (mut facts, mut other_witness) = (facts.clone(), None);
-    let (data, (revision, mut members)) = if let (Choice::Backup, Some(backups)) = (choice, backups)
-    {
+    let (data, (revision, mut members)) = if let Some(file) = &recovery.snapshot {
+        let (data, saved) = ctl::restore::load(&store, id, file).map_err(explain)?;
+        let members = facts.lists().next().unwrap_or_default().to_vec();
+        (data, (saved.revision, members))
+    } else if let (Choice::Backup, Some(backups)) = (choice, backups) {
         let restored = (backups.source).restore(&backups.plan()?, disk, &store, id as u32)?;
         other_witness = check_backup(recovery, &mut facts, backups, &restored, id)?;
         let revision = restored.at.revision;
@@ -79,12 +82,15 @@ pub(super) fn member(
     };
     let is_in_place = recovery.is_in_place(&facts);
     let urls = urls_of(facts.lists().flatten().chain(&members));
-    let origin = Origin {
+    let mut origin = Origin {
         revision,
         is_in_place,
         peer_urls: BTreeSet::from_iter(urls).into_iter().collect(),
         ..origin(&facts, backups.as_ref())
     };
+    if recovery.snapshot.is_some() {
+        origin.revision_max = origin.revision_max.max(snapshot::revision_max(old, &facts));
+    }
     migrate::create_member(new, data, &origin, &request).map_err(explain)?;
     // Last, so that a failed build leaves the old cluster its witness.
     for check in other_witness.iter().chain(witness) {
@@ -100,7 +106,11 @@ pub(super) fn member(
 /// Makes the checks of [`member`] in a dry run, if only the backup can name the other members.
 pub(super) fn rehearse(recovery: &Recovery<'_>, assessment: &Assessment) -> Result<(), String> {
     let mut facts = assessment.facts.clone();
-    let (false, Some(backups)) = (facts.knows_members(), &assessment.backups) else {
+    let (false, Some(backups), None) = (
+        facts.knows_members(),
+        &assessment.backups,
+        &recovery.snapshot,
+    ) else {
         return Ok(());
     };
     let Ok(scratch) = Scratch::temporary() else {

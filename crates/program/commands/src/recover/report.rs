@@ -91,6 +91,7 @@ pub(super) fn plan(
     witness: Option<&WitnessCheck>,
     bumps: bool,
     is_in_place: bool,
+    has_snapshot: bool,
 ) {
     let Assessment {
         facts,
@@ -101,6 +102,8 @@ pub(super) fn plan(
     let used = stored.filter(|_| *choice == Choice::Local);
     let origin = if used.is_some() {
         "its own data"
+    } else if has_snapshot {
+        "the snapshot"
     } else {
         "the backups"
     };
@@ -132,8 +135,11 @@ pub(super) fn plan(
     }
 
     say!("\nWhat may be lost:");
-    if let Some(backups) = backups.filter(|_| facts.rewinds) {
-        return losses_after_point(facts, backups);
+    if facts.rewinds {
+        return losses_after_point(
+            facts,
+            backups.map_or(TargetPoint::Newest, |it| it.point.target),
+        );
     }
     let point = backups.and_then(Backups::newest).unwrap_or_default();
     let end = used.map_or(point.index, |stored| stored.last.index);
@@ -181,12 +187,12 @@ pub(super) fn elsewhere() {
     );
 }
 
-fn losses_after_point(facts: &Facts, backups: &Backups) {
-    let point = match backups.point.target {
+fn losses_after_point(facts: &Facts, point: TargetPoint) {
+    let point = match point {
         TargetPoint::Time(time) => show(time),
         TargetPoint::Revision(revision) => format!("revision {revision}"),
         TargetPoint::Index(index) => format!("index {index}"),
-        TargetPoint::Newest => "the last backup".to_owned(),
+        TargetPoint::Newest => "the snapshot".to_owned(),
     };
     say!("  All writes after {point}, including changes to users and leases.");
     if facts.check_quorum_is_lost().is_err() {
@@ -262,7 +268,7 @@ pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) 
         ),
         Refusal::NoData => format!(
             "found no data to recover from. Check --data-dir ({dir}) and --backup-url, run this on \
-             a member that has its data, or use `etcdutl snapshot restore`"
+             a member that has its data, or add --snapshot"
         ),
     }
 }
@@ -272,18 +278,12 @@ fn rejoin_command(endpoints: &[String]) -> String {
     format!("quorate rejoin --set-aside --endpoints={list}")
 }
 
-/// A container ends with its member, so the recovery must run in an init container.
 pub(super) fn steps_in_a_pod(state: Option<String>) {
-    match state {
-        Some(state) => say!(
-            "To recover, upgrade the Helm release with this value, and delete this pod:\n  \
-             recovery.state={state}\n\
-             Without the chart, run `quorate recover --yes --if-state STATE` in an init container."
-        ),
-        None => say!(
-            "To restore the backups, start all pods with empty volumes and --auto-restore \
-             (backup.restore in the Helm chart)."
-        ),
+    say!("To recover, repeat this command with --yes instead of --dry-run.");
+    if let Some(state) = state {
+        say!(
+            "To use an init container instead, set the Helm value recovery.state={state} and delete this pod."
+        );
     }
 }
 
@@ -294,6 +294,12 @@ pub(super) fn next_steps(
     rewinds: bool,
 ) {
     let config = &local_member.config;
+    if lifecycle::pod::is_pod(config) {
+        say!(
+            "\nEmpty pods join by themselves. In each other pod, run `quorate rejoin --set-aside`."
+        );
+        return;
+    }
     if config.bootstrap.auto.is_enabled {
         say!(
             "\nEmpty members join by themselves, if their --initial-cluster or StatefulSet includes \

@@ -133,6 +133,9 @@ impl LocalMember {
 
     /// The sentence that says how to go on.
     pub(crate) fn how_to_start(&self) -> String {
+        if lifecycle::pod::is_pod(&self.config) {
+            return "Its pod starts it.".to_owned();
+        }
         if let Some(dir) = &self.config.managed_dir {
             let flag = crate::setup::dir_argument(dir, self.has_service());
             return format!("Start it with `quorate join{flag}`, which needs no token now.");

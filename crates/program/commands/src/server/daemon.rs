@@ -2,10 +2,11 @@
 //! and its end decides the exit code.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use cluster::Backoff;
 use config::{Config, Console};
-use lifecycle::{End, StartError};
+use lifecycle::{End, StartError, pod};
 use machine::service_manager;
 use transport::url::Url;
 
@@ -17,6 +18,8 @@ use crate::signals::{self, Signals};
 const EXIT_DATA_GONE: u8 = 66;
 /// Pause before a removed pod starts over. It limits the rate if the removal was falsely reported.
 const REJOIN_PAUSE: Duration = Duration::from_millis(500);
+const FAULT_PAUSE_MAX: Duration = Duration::from_secs(300);
+const FAULT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), FAULT_PAUSE_MAX);
 
 /// Runs a member until a signal, its removal or a fault ends it.
 pub(crate) fn run(config: &Config) -> ExitCode {
@@ -24,32 +27,64 @@ pub(crate) fn run(config: &Config) -> ExitCode {
         Ok(signals) => signals,
         Err(why) => return fatal(format!("cannot handle signals: {why}")),
     };
-    loop {
-        if let Some(code) = run_once(config, &signals) {
-            return code;
+    if pod::is_pod(config) {
+        let (config, control) = (config.clone(), signals.control.clone());
+        let thread = std::thread::Builder::new().name("holds".to_owned());
+        if let Err(why) = thread.spawn(move || pod::watch_holds(&config, &control)) {
+            return fatal(format!("cannot start a thread: {why}"));
         }
+    }
+    let mut backoff = FAULT_BACKOFF;
+    loop {
+        let begun = Instant::now();
+        let (fault, pause) = match run_once(config, &signals) {
+            Next::Exit(code) => return code,
+            Next::Start => (None, Duration::ZERO),
+            Next::Retry(fault) => {
+                if begun.elapsed() > FAULT_PAUSE_MAX {
+                    backoff = FAULT_BACKOFF;
+                }
+                (Some(fault), backoff.pause())
+            }
+        };
         member::allocator_trim::ask();
         member::allocator_trim::give();
+        if pod::is_pod(config) {
+            match pod::stand_by(config, &signals.control, fault.as_deref(), pause) {
+                Ok(()) => {}
+                Err(StartError::Stopped) => return signals::die_by(signals.first()),
+                Err(why) => return fatal(why.to_string()),
+            }
+        }
     }
 }
 
-/// Returns `None` if the member must start again.
-fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
+/// The step after a member's end.
+enum Next {
+    Exit(ExitCode),
+    Start,
+    /// Start after a pause. A pod does not exit at this fault, because its repair needs the container.
+    Retry(String),
+}
+
+fn run_once(config: &Config, signals: &Signals) -> Next {
     let name = || signals::name(signals.first());
     let running = match lifecycle::start(config.clone(), signals.control.clone()) {
         Ok(running) => running,
+        Err(StartError::Stopped) if !signals.control.is_final() => return Next::Start,
+        Err(StartError::Data(why)) if pod::is_pod(config) => return Next::Retry(why),
         Err(StartError::Stopped) => {
             tracing::info!(
                 signal = name(),
                 "received signal while starting; shutting down"
             );
-            return Some(signals::die_by(signals.first()));
+            return Next::Exit(signals::die_by(signals.first()));
         }
         Err(StartError::ClusterFull(error)) => {
             tracing::warn!(error, "discovery cluster is full, falling back to proxy");
-            return Some(v2_proxy::run(config));
+            return Next::Exit(v2_proxy::run(config));
         }
-        Err(why) => return Some(fatal(why.to_string())),
+        Err(why) => return Next::Exit(fatal(why.to_string())),
     };
     signals.serving();
     let end = running.serve(
@@ -63,21 +98,29 @@ fn run_once(config: &Config, signals: &Signals) -> Option<ExitCode> {
         }),
     );
     if matches!(end, End::Requested) {
-        tracing::info!(signal = name(), "received signal; shutting down");
+        match signals.control.is_final() {
+            true => tracing::info!(signal = name(), "received signal; shutting down"),
+            false => tracing::info!("stopping until a command in this pod has finished"),
+        }
     }
     let stopped_member = running.stop(&end);
-    if let End::Restart(why) = end {
-        tracing::warn!(reason = why, "restarting the member");
-        return None;
-    }
-    if matches!(end, End::Removed) && lifecycle::rejoins_after_removal(config) {
-        std::thread::sleep(REJOIN_PAUSE);
-        return None;
+    match end {
+        End::Restart(why) => {
+            tracing::warn!(reason = why, "restarting the member");
+            return Next::Start;
+        }
+        End::Requested if !signals.control.is_final() => return Next::Start,
+        End::Removed if pod::is_pod(config) => {
+            std::thread::sleep(REJOIN_PAUSE);
+            return Next::Start;
+        }
+        End::Fault(why) if pod::is_pod(config) => return Next::Retry(why),
+        _ => {}
     }
     stopped_member.leave();
     // After a fault, threads may still hold the sockets.
     signals.control.remove_socket_files();
-    Some(match end {
+    Next::Exit(match end {
         End::Requested => signals::die_by(signals.first()),
         End::Removed => ExitCode::SUCCESS,
         End::Fault(why) | End::Restart(why) => fatal(why),

@@ -138,8 +138,20 @@ fn create(
     })
 }
 
+/// Opens a snapshot whose checksum is correct.
+pub fn open_verified(path: &Path) -> Result<Reader, String> {
+    let file = SnapshotFile::open(path)?;
+    if !file.has_hash {
+        return Err(
+            "it has no checksum, so it is truncated or not from `snapshot save`".to_owned(),
+        );
+    }
+    file.check_hash()?;
+    file.reader()
+}
+
 /// Copies the rows of the file into `store`.
-fn load(store: &Path, member_id: u64, reader: &Reader) -> Result<(OldData, Origin), Fault> {
+pub fn load(store: &Path, member_id: u64, reader: &Reader) -> Result<(OldData, Origin), Fault> {
     let options = SegmentsOptions {
         salt: member_id as u32,
         ..SegmentsOptions::default()

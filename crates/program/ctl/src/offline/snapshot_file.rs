@@ -52,7 +52,7 @@ pub(crate) struct SnapshotFile {
     file: Arc<dyn File>,
     path: PathBuf,
     len: u64,
-    has_hash: bool,
+    pub(crate) has_hash: bool,
 }
 
 impl SnapshotFile {

@@ -1,7 +1,7 @@
-//! `snapshot save`: stores a backup of one member in a file.
+//! `snapshot save`: stores a backup of one member in a file, or writes it to standard output.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -47,13 +47,27 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
             format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(interrupted(why));
     }
-    let saving = save(&session, &path);
+    let is_stdout = path.as_os_str() == "-" || path.as_os_str() == "/dev/stdout";
+    if is_stdout && io::stdout().is_terminal() {
+        return Err(CommandError::bad_args(
+            "redirect the snapshot to a file; with `kubectl exec`, omit -t",
+        ));
+    }
+    let saving = async {
+        match is_stdout {
+            true => receive(&session.channel().await?, &mut io::stdout(), &path).await,
+            false => save(&session, &path).await,
+        }
+    };
     let version = match session.long_deadline() {
         None => saving.await?,
         Some(until) => tokio::time::timeout_at(until, saving)
             .await
             .unwrap_or_else(|_| Err(interrupted("context deadline exceeded".to_owned())))?,
     };
+    if is_stdout {
+        return Ok(());
+    }
     say!("Snapshot saved at {}", path.display());
     if !version.is_empty() {
         say!("Server version {version}");
@@ -81,13 +95,6 @@ async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = Unfinished(PathBuf::from(part));
-    let failed = |doing: &'static str, at: &Path, why: &std::io::Error| {
-        interrupted(format!(
-            "could not {doing} {} ({})",
-            at.display(),
-            path_error(doing, at, why)
-        ))
-    };
     let mut file = File::options()
         .write(true)
         .create(true)
@@ -95,23 +102,7 @@ async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
         .mode(0o600)
         .open(&part.0)
         .map_err(|why| failed("open", &part.0, &why))?;
-    let begun = channel.stream(Method::Snapshot, &SnapshotRequest {}).await;
-    let code = |why: client::Error| interrupted(why.in_full());
-    let mut stream = begun.map_err(code)?;
-    let (mut version, mut bytes) = (String::new(), 0);
-    while let Some(piece) = stream.next::<SnapshotResponse>().await.map_err(code)? {
-        file.write_all(&piece.blob)
-            .map_err(|why| failed("write", &part.0, &why))?;
-        bytes += piece.blob.len() as u64;
-        if !piece.version.is_empty() {
-            version = piece.version;
-        }
-    }
-    if bytes % PAGE_BYTES_MIN != CHECKSUM_BYTES {
-        return Err(interrupted(format!(
-            "sha256 checksum not found [bytes: {bytes}]"
-        )));
-    }
+    let version = receive(&channel, &mut file, &part.0).await?;
     file.sync_all()
         .map_err(|why| failed("sync", &part.0, &why))?;
     fs::rename(&part.0, path).map_err(|why| failed("rename", &part.0, &why))?;
@@ -122,4 +113,39 @@ async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|why| failed("sync", folder, &why))?;
     Ok(version)
+}
+
+/// Writes the whole backup to `file`. Returns the version of the server.
+async fn receive(
+    channel: &client::Channel,
+    file: &mut impl Write,
+    path: &Path,
+) -> Result<String, CommandError> {
+    let begun = channel.stream(Method::Snapshot, &SnapshotRequest {}).await;
+    let code = |why: client::Error| interrupted(why.in_full());
+    let mut stream = begun.map_err(code)?;
+    let (mut version, mut bytes) = (String::new(), 0);
+    while let Some(piece) = stream.next::<SnapshotResponse>().await.map_err(code)? {
+        file.write_all(&piece.blob)
+            .map_err(|why| failed("write", path, &why))?;
+        bytes += piece.blob.len() as u64;
+        if !piece.version.is_empty() {
+            version = piece.version;
+        }
+    }
+    if bytes % PAGE_BYTES_MIN != CHECKSUM_BYTES {
+        return Err(interrupted(format!(
+            "sha256 checksum not found [bytes: {bytes}]"
+        )));
+    }
+    file.flush().map_err(|why| failed("write", path, &why))?;
+    Ok(version)
+}
+
+fn failed(doing: &str, at: &Path, why: &io::Error) -> CommandError {
+    interrupted(format!(
+        "could not {doing} {} ({})",
+        at.display(),
+        path_error(doing, at, why)
+    ))
 }

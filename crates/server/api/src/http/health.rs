@@ -119,6 +119,10 @@ pub(crate) async fn check(client: &Anonymous, path: &str, query: &Query) -> Resp
             }
         }
     }
+    if kind == "readyz" && is_delayed(&client.shard, query) {
+        is_well = false;
+        lines += "[-]delay failed: DNS caches may still have this member's previous address\n";
+    }
     if !is_well {
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
@@ -133,6 +137,15 @@ pub(crate) async fn check(client: &Anonymous, path: &str, query: &Query) -> Resp
         .headers_mut()
         .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     response
+}
+
+/// `?delay=SECONDS` paces rollouts and evictions. Unlike a probe's initial delay, it does not prolong
+/// an outage, because it applies only to a member that the quorum did not need.
+fn is_delayed(shard: &Shard, query: &Query) -> bool {
+    let delay = Duration::from_secs(query.get("delay").parse().unwrap_or(0));
+    let roster = shard.member.settings().roster.as_ref();
+    let since = roster.and_then(|roster| roster.redundant_since.get());
+    since.is_some_and(|since| since.elapsed() < delay)
 }
 
 async fn run(client: &Anonymous, name: &str) -> Result<(), String> {

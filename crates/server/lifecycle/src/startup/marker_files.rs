@@ -45,10 +45,13 @@ impl Fence {
         let is_known = lines.next() == Some(VERSION);
         let member = lines.next().filter(|_| is_known).and_then(id_from_hex);
         let finding = lines.next().unwrap_or_default().trim_end();
+        let removal = match crate::pod::is_pod(config) {
+            true => "run `quorate clean --fence --yes`".to_owned(),
+            false => format!("delete {}", path.display()),
+        };
         let refusal = format!(
             "an earlier start has fenced this member: {finding} If you have replaced that cluster on \
-             purpose, stop all its members and delete {}",
-            path.display()
+             purpose, stop all its members and {removal}"
         );
         Some(Fence { member, refusal })
     }
@@ -67,7 +70,7 @@ impl Fence {
     }
 
     /// Removes the fences of a member that may run.
-    pub(super) fn remove(config: &Config) -> Result<(), String> {
+    pub(crate) fn remove(config: &Config) -> Result<(), String> {
         [config.data_dir.clone(), fence_dir(config)]
             .iter()
             .try_for_each(|dir| {

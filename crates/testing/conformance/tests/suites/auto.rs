@@ -3,6 +3,7 @@
 pub(crate) mod api_server;
 pub(crate) mod hosts;
 mod neighbors;
+mod repairs;
 mod scaling;
 
 use conformance::cluster::admin;

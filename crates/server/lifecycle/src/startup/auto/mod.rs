@@ -88,7 +88,7 @@ impl Auto<'_> {
                 runtime.block_on(until_closed(working, async {
                     tokio::join!(
                         waiting.serve_probes(listeners),
-                        waiting.serve_status(clients, roster)
+                        waiting.serve_status(clients, roster.has_root_password)
                     );
                 }))
             };

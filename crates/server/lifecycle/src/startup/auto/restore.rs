@@ -48,6 +48,11 @@ pub(super) fn find(config: &Config, repository: &Archive) -> Result<Option<Inven
             Ok(None)
         }
         (false, true) => Ok(Some(listing.all)),
+        (false, false) if crate::pod::is_pod(config) => Err(format!(
+            "all pods are empty, but {} has backups. To restore them, set backup.restore=true in the \
+             Helm chart (--auto-restore); for a new cluster, set another backup.url",
+            repository.location()
+        )),
         (false, false) => Err(format!(
             "all initial members are empty, but {} has backups. Set --auto-restore to restore \
              them, or use another --backup-url for a new cluster",
@@ -118,7 +123,9 @@ pub(super) fn restore(
                 "they are encrypted, and no key in --auto-restore-identity-file matches".into()
             }
             Failure::Locked => {
-                "they are encrypted; put their secret key in --auto-restore-identity-file".into()
+                "they are encrypted; put their secret key in --auto-restore-identity-file \
+                 (backup.identitySecret in the Helm chart)"
+                    .into()
             }
             Failure::Store(why) => why,
             Failure::RestoreContext(fault) => fault.finding().to_owned(),

@@ -7,7 +7,7 @@ use cluster::conflict::{self, Stop};
 use cluster::formation::{self, Data, Facts, Mode, Plan, Wait};
 use cluster::identity::{Process, Relation};
 use cluster::startup::LISTEN;
-use cluster::{Applicant, Backoff, RemoteCluster, Survey};
+use cluster::{Applicant, Backoff, RemoteCluster, Survey, Voters};
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::intent::Intent;
 use member::notices::Topic;
@@ -111,6 +111,7 @@ impl<'a> Rounds<'a> {
                 data = Data::Removed;
                 continue;
             }
+            self.record_redundancy(&probes);
             let facts = Facts {
                 data,
                 me: &self.me,
@@ -141,10 +142,10 @@ impl<'a> Rounds<'a> {
                 }
                 (Plan::Wait(why @ Wait::OtherCluster { .. }), _) => {
                     self.fence_if_replaced(&probes);
-                    Err(Setback::Wait(why.to_string()))
+                    Err(Setback::Wait(self.explain(&why)))
                 }
                 (Plan::Wait(Wait::UnknownFounders), Some(why)) => Err(Setback::Wait(why)),
-                (Plan::Wait(why), _) => Err(Setback::Wait(why.to_string())),
+                (Plan::Wait(why), _) => Err(Setback::Wait(self.explain(&why))),
             };
             match attempt {
                 Ok(outcome) => return Ok(outcome),
@@ -167,6 +168,34 @@ impl<'a> Rounds<'a> {
                 Some((_, cluster)) => return Ok(cluster.members.clone()),
                 None => self.pause(Wait::NoQuorum.to_string())?,
             }
+        }
+    }
+
+    /// Starts the readiness delay if the other members list this one, and have a quorum without it.
+    fn record_redundancy(&self, survey: &Survey) {
+        let is_redundant = survey.clusters().any(|(_, cluster)| {
+            let responds = |member: &Member| survey.responds(cluster.id, member.peer_urls());
+            cluster.member_at(&self.me.peer_urls).is_some()
+                && Voters::of(&cluster.members, responds).has_quorum()
+        });
+        if is_redundant {
+            self.auto.roster.redundant_since.get_or_init(Instant::now);
+        }
+    }
+
+    /// The reason to wait. A pod has no `--initial-cluster`, and no command that empties a directory.
+    fn explain(&self, why: &Wait) -> String {
+        match (why, self.mode()) {
+            (Wait::OtherCluster { own, other, url }, Mode::StatefulSet) => format!(
+                "this member's data is of cluster {own:x}, but cluster {other:x} runs at {url}. That \
+                 cluster may lack this data. To join it and keep a copy, run `quorate rejoin --set-aside`"
+            ),
+            (Wait::EarlierCluster(name), Mode::StatefulSet) => format!(
+                "{name} has old data or was contacted by an existing cluster, but no member responds. \
+                 Restore the previous replica count; if the members are lost, run `quorate recover` in \
+                 a pod that has data. For a new cluster, delete all claims and pods"
+            ),
+            _ => why.to_string(),
         }
     }
 
@@ -298,8 +327,8 @@ impl<'a> Rounds<'a> {
         let config = self.starter.config;
         if self.stored.is_some() && data_dir::aside_count(config) >= ASIDE_MAX {
             return Err(Setback::Wait(format!(
-                "{} already holds the data of {ASIDE_MAX} former members; delete an aside.N \
-                 directory there, or replace the volume",
+                "{} already holds the data of {ASIDE_MAX} former members; run `quorate clean --yes`, \
+                 or replace the volume",
                 config.data_dir.display()
             )));
         }
@@ -440,14 +469,18 @@ impl<'a> Rounds<'a> {
 
     fn pause(&mut self, reason: String) -> Result<(), StartError> {
         let reason = with_dir(self.starter.config, &reason);
+        let public = [Wait::NoQuorum, Wait::NoPeers, Wait::Unlisted].map(|why| why.to_string());
         self.starter.notices.report(
             Topic::BOOTSTRAP,
             "waiting to join or bootstrap the cluster",
             &reason,
         );
-        if self.waiting.state().reason.replace(reason.clone()) != Some(reason) {
+        let mut state = self.waiting.state();
+        state.is_reason_public = public.contains(&reason);
+        if state.reason.replace(reason.clone()) != Some(reason) {
             self.backoff = BACKOFF;
         }
+        drop(state);
         let pause = self.backoff.pause();
         self.block_on(async { tokio::time::sleep(pause).await })
     }

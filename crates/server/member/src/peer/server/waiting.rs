@@ -5,7 +5,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cluster::Applicant;
-use cluster::formation::Wait;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use state::membership::id_from_hex;
@@ -16,7 +15,6 @@ use super::{CLUSTER_ID, Ports, TEXT, rafthttp, refuse, with_type};
 
 use crate::overview::STATUS_DELAY;
 use crate::peer::client::starting;
-use crate::roster::Roster;
 
 /// Further callers are ignored. One suffices to prevent a bootstrap.
 const CALLERS_MAX: usize = 256;
@@ -34,6 +32,8 @@ pub struct WaitingState {
     pub cluster_id: u64,
     /// `None` before the first wait, so that a startup probe still covers opening the data.
     pub reason: Option<String>,
+    /// Whether any client may read the reason.
+    pub is_reason_public: bool,
     /// A peer URL of each member that has sent a request here.
     pub callers: BTreeSet<String>,
 }
@@ -69,16 +69,15 @@ impl Waiting {
     ///
     /// No password can be checked without data. A reason that names addresses or files therefore needs
     /// a client certificate, or a local client of a member without a root password.
-    pub async fn serve_status(&self, listeners: &[&Listener], roster: &Roster) {
-        let public = [Wait::NoQuorum, Wait::NoPeers, Wait::Unlisted].map(|why| why.to_string());
+    pub async fn serve_status(&self, listeners: &[&Listener], has_root_password: bool) {
         let respond = |_: &Request<Incoming>, remote: &Remote| {
             let is_local = remote.address.is_some_and(|from| from.ip().is_loopback());
-            let is_trusted = remote.certificate.is_some() || is_local && !roster.has_root_password;
-            let reason = self
-                .state()
+            let is_trusted = remote.certificate.is_some() || is_local && !has_root_password;
+            let state = self.state();
+            let reason = state
                 .reason
                 .clone()
-                .filter(|reason| is_trusted || public.contains(reason));
+                .filter(|_| is_trusted || state.is_reason_public);
             let waiting = reason
                 .unwrap_or_else(|| "it is waiting for the other members; see its log".to_owned());
             *refuse(

@@ -8,7 +8,7 @@ use super::SUITE;
 use super::api_server::ApiServer;
 use super::hosts::{Hosts, LIMIT};
 
-fn three_pods(quorate: Program) -> (Hosts, ApiServer, Vec<u64>) {
+pub fn three_pods(quorate: Program) -> (Hosts, ApiServer, Vec<u64>) {
     let mut pods = Hosts::new(quorate, 0..5);
     let api = ApiServer::start(&mut pods);
     api.respond(403, "{}");
@@ -94,7 +94,7 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     copies.for_each(|dir| std::fs::create_dir(dir).expect("a directory"));
     api.scale(2);
     pods.start(1..2);
-    pods.await_reason(1, "delete an aside.N directory");
+    pods.await_reason(1, "exec db-1 -- quorate clean --yes");
     pods.wipe(0..1);
     pods.start(0..1);
     pods.await_reason(0, "has old data");
