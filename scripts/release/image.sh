@@ -54,9 +54,11 @@ jq -c "${names[@]}" '{schemaVersion, mediaType: $type, manifests: [.manifests[] 
     {mediaType, digest, size, platform: {os: "linux", architecture: .annotations[$tag]}}]}' \
     "$layout/index.json" >"$work/index"
 read -r digest _ < <(sha256sum "$work/index")
+# A local import gets the name to which container runtimes expand `quorate:VERSION`.
 jq -cn "${names[@]}" --arg digest "sha256:$digest" --arg version "$version" \
     --argjson size "$(wc -c <"$work/index")" '{schemaVersion: 2, mediaType: $type,
-    manifests: [{mediaType: $type, $digest, $size, annotations: {($tag): $version}}]}' \
+    manifests: [{mediaType: $type, $digest, $size, annotations: {($tag): $version,
+    "io.containerd.image.name": "docker.io/library/quorate:\($version)"}}]}' \
     >"$layout/index.json"
 mv "$work/index" "$layout/blobs/sha256/$digest"
 reproducible_tar --mode=go=u-w -C "$layout" oci-layout index.json blobs
