@@ -57,8 +57,10 @@ tls:
       enabled: false
       issuerRef: {}
 
-# The volume claim template, which cannot change after the installation.
+# The volume claim template. Only its size can change later, as docs/helm.md describes.
 persistence:
+  # Must be true.
+  enabled: true
   size: 8Gi
   # Empty selects the default class, and "-" no class.
   storageClass: ""
@@ -82,12 +84,16 @@ backup:
   # Secret with the age secret key in key.txt. Only restores and recoveries need it.
   identitySecret: ""
 
-# Runs `quorate recover` in an init container, after a permanent loss of quorum.
+# Runs `quorate recover` in an init container, as an alternative to `kubectl exec`.
 recovery:
   # The value that `quorate recover --dry-run` prints on the surviving member.
   state: ""
   # Further flags, such as --skip-backups.
   extraArgs: []
+
+adoption:
+  # Settings of a Bitnami release that its adoption may drop, named as in the error message.
+  discard: []
 
 # Converts the volumes to etcd's format, and runs `etcd` from this image instead of Quorate.
 rollbackToEtcd:
@@ -103,6 +109,14 @@ service:
   type: ClusterIP
   port: 2379
   annotations: {}
+  # Fields of the Service. Empty ones are omitted.
+  loadBalancerSourceRanges: []
+  loadBalancerIP: ""
+  loadBalancerClass: ""
+  externalIPs: []
+  externalTrafficPolicy: ""
+  sessionAffinity: ""
+  sessionAffinityConfig: {}
 
 # Only members may reach the peer port.
 networkPolicy:
@@ -134,10 +148,11 @@ resources:
   limits: {memory: 1Gi}
 
 # Allows an hour for opening or migrating the data.
-startupProbe: {periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1800}
+startupProbe: {periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 3600}
 livenessProbe: {periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 6}
 # The delay holds a rollout until DNS caches have dropped the pod's previous address.
-readinessProbe: {initialDelaySeconds: 30, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 3}
+# It applies only to a pod that starts while the others have a quorum.
+readinessProbe: {initialDelaySeconds: 30, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 3}
 # During a scale-down, a member waits up to 60 seconds for its removal.
 terminationGracePeriodSeconds: 120
 

@@ -10,6 +10,18 @@
 {{- else if and (or $auth.rootPassword $auth.existingSecret) (not $auth.enabled) }}
   {{- fail "a root password needs auth.enabled=true" }}
 {{- end }}
+{{- /* The templates of a parent chart may read these values. They must not contradict ours. */}}
+{{- $foreign := keys (pick .Values "name" "prefix" "timeout") (pick $auth "rbac" "tls") }}
+{{- if and .Chart.IsRoot $foreign }}
+  {{- fail (print "only a parent chart may set " (sortAlpha $foreign | join ", ") "; see docs/helm.md") }}
+{{- else if ne (dig "rbac" "create" $auth.enabled $auth) $auth.enabled }}
+  {{- fail "auth.enabled must equal the parent chart's auth.rbac.create" }}
+{{- else if ne (dig "tls" "enabled" .Values.tls.client.enabled $auth) .Values.tls.client.enabled }}
+  {{- fail "tls.client.enabled must equal the parent chart's auth.tls.enabled" }}
+{{- end }}
+{{- if eq (toString .Values.persistence.enabled) "false" }}
+  {{- fail "persistence.enabled must be true: a restart of all pods would lose the data" }}
+{{- end }}
 {{- range $side, $tls := .Values.tls }}
   {{- $sources := compact (list $tls.existingSecret $tls.certManager.enabled $tls.autoTLS) }}
   {{- $hasDefaultKeys := deepEqual $tls.keys (dict "cert" "tls.crt" "key" "tls.key" "ca" "ca.crt") }}
@@ -50,7 +62,7 @@
   "wal-dir" "the WAL must stay on the data volume"
   "initial-cluster-state" "the members manage their own membership"
   "config-file" "it would override all options of the chart"
-  "force-new-cluster" "use recovery.state instead; see docs/helm.md"
+  "force-new-cluster" "use `quorate recover` or recovery.state instead; see docs/helm.md"
   "read-replica" "every pod is a voting member" }}
 {{- range $option, $reason := $forbidden }}
   {{- $variable := print "ETCD_" (upper $option | replace "-" "_") }}
@@ -73,13 +85,25 @@
 {{- end }}
 {{- end }}
 
-{{/* The variables of a StatefulSet's first container, as a JSON object. */}}
-{{- define "quorate.liveEnv" -}}
-{{- $env := dict -}}
-{{- range (first .spec.template.spec.containers).env -}}
-  {{- $_ := set $env .name (default "" .value) -}}
-{{- end -}}
-{{ toJson $env }}
+{{/*
+Takes the root context and a container. Returns its variables as a JSON object, including those of
+envFrom. A variable from a Secret has its reference as the value.
+*/}}
+{{- define "quorate.effectiveEnv" -}}
+{{- $namespace := (first .).Release.Namespace }}
+{{- $env := dict }}
+{{- range $source := (last .).envFrom }}
+  {{- $name := (or .secretRef .configMapRef).name }}
+  {{- $found := lookup "v1" (empty .secretRef | ternary "ConfigMap" "Secret") $namespace $name }}
+  {{- range $key, $value := $found.data }}
+    {{- if $source.secretRef }}{{ $value = dict "secretKeyRef" (dict "name" $name "key" $key) }}{{ end }}
+    {{- $_ := set $env (print (default "" $source.prefix) $key) $value }}
+  {{- end }}
+{{- end }}
+{{- range (last .).env }}
+  {{- $_ := set $env .name (or .valueFrom .value "") }}
+{{- end }}
+{{- toJson $env | replace "$(MY_POD_NAME)" "$(POD_NAME)" }}
 {{- end }}
 
 {{/*
@@ -90,8 +114,8 @@ and only after Helm has changed the Services and Secrets.
 {{- $name := include "quorate.fullname" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if $live }}
-  {{- $env := include "quorate.liveEnv" $live | fromJson }}
-  {{- $url := get $env "ETCD_INITIAL_ADVERTISE_PEER_URLS" | replace "MY_POD_NAME" "POD_NAME" }}
+  {{- $env := include "quorate.effectiveEnv" (list . (first $live.spec.template.spec.containers)) | fromJson }}
+  {{- $url := get $env "ETCD_INITIAL_ADVERTISE_PEER_URLS" }}
   {{- if ne $url (include "quorate.peerURL" .) }}
     {{- fail (printf "the peer URL must remain %s; check tls.peer.enabled and clusterDomain" $url) }}
   {{- end }}
@@ -102,6 +126,17 @@ and only after Helm has changed the Services and Secrets.
   {{- end }}
   {{- if hasKey $env "MY_STS_NAME" }}
     {{- include "quorate.checkAdoption" (list . $live.spec $env) }}
+  {{- else }}
+    {{- $size := (first $live.spec.volumeClaimTemplates).spec.resources.requests.storage }}
+    {{- $count := int .Values.replicaCount }}
+    {{- if ne (include "quorate.bytes" $size) (include "quorate.bytes" .Values.persistence.size) }}
+      {{- fail (print "persistence.size must remain " $size
+        " while the StatefulSet exists; see \"Grow the volumes\" in docs/helm.md") }}
+    {{- else if and $count (lt $count (int $live.spec.replicas))
+      (ne (dig "annotations" "checksum/pod" "" $live.metadata) (include "quorate.pod" . | sha256sum)) }}
+      {{- fail (print "this would restart pods during a scale-down; first upgrade with replicaCount="
+        $live.spec.replicas ", and lower it when all pods are ready") }}
+    {{- end }}
   {{- end }}
 {{- else if and .Release.IsUpgrade .Chart.IsRoot }}
   {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
@@ -111,88 +146,5 @@ and only after Helm has changed the Services and Secrets.
         ", and use values-bitnami.yaml for a release that Bitnami's chart created") }}
     {{- end }}
   {{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Takes the root context, and the spec and variables of Bitnami's StatefulSet. */}}
-{{- define "quorate.checkAdoption" -}}
-{{- $values := (first .).Values }}
-{{- $spec := index . 1 }}
-{{- $env := last . }}
-{{- $container := first $spec.template.spec.containers }}
-{{- if not $spec.volumeClaimTemplates }}
-  {{- fail "this release has no persistent volumes; copy its data to a new release instead" }}
-{{- else if ($container.lifecycle).preStop }}
-  {{- fail (print "a preStop hook may remove each member as it stops; first upgrade with Bitnami's "
-    "chart and removeMemberOnContainerTermination=false") }}
-{{- else if or (ne (get $env "ETCD_DATA_DIR") "/bitnami/etcd/data") $env.ETCD_WAL_DIR }}
-  {{- fail "adoption needs the data and the WAL in /bitnami/etcd/data" }}
-{{- else if $env.ETCD_CONFIG_FILE }}
-  {{- fail (print "a configuration file may override the data directory and URLs; first move its "
-    "options to extraEnvVars with Bitnami's chart") }}
-{{- else if ne $spec.podManagementPolicy "Parallel" }}
-  {{- fail "adoption needs podManagementPolicy=Parallel; see docs/helm.md" }}
-{{- end }}
-{{- $claim := (first $spec.volumeClaimTemplates).spec }}
-{{- $class := hasKey $claim "storageClassName" | ternary (default "-" $claim.storageClassName) "" }}
-{{- $user := $values.podSecurityContext.runAsUser }}
-{{- $hasPassword := or (hasKey $env "ETCD_ROOT_PASSWORD") (hasKey $env "ETCD_ROOT_PASSWORD_FILE") }}
-{{- $changes := list }}
-{{- /* Each row has the name of a value, its setting, and the setting that the release needs. */}}
-{{- range list
-  (list "replicaCount" (int $values.replicaCount) $spec.replicas)
-  (list "persistence.size" $values.persistence.size $claim.resources.requests.storage)
-  (list "persistence.storageClass" (include "quorate.storageClass" (first .)) $class)
-  (list "podSecurityContext.runAsUser" (int $user)
-    (($container.securityContext).runAsUser | default $user | int))
-  (list "auth.enabled" $values.auth.enabled $hasPassword)
-  (list "tls.client.enabled" $values.tls.client.enabled
-    (get $env "ETCD_LISTEN_CLIENT_URLS" | hasPrefix "https"))
-  (list "tls.client.requireCertificate" $values.tls.client.requireCertificate
-    (hasKey $env "ETCD_TRUSTED_CA_FILE"))
-  (list "tls.peer.autoTLS" $values.tls.peer.autoTLS (hasKey $env "ETCD_PEER_AUTO_TLS")) }}
-  {{- if ne (toString (index . 1)) (toString (last .)) }}
-    {{- $changes = append $changes (printf "%s=%v" (first .) (last .)) }}
-  {{- end }}
-{{- end }}
-{{- range $side, $variable := dict "client" "ETCD_CERT_FILE" "peer" "ETCD_PEER_CERT_FILE" }}
-  {{- if and (hasKey $env $variable) (not (get $values.tls $side).existingSecret) }}
-    {{- $changes = append $changes (printf "tls.%s.existingSecret" $side) }}
-  {{- end }}
-{{- end }}
-{{- range list "quota-backend-bytes" "auto-compaction-mode" "auto-compaction-retention" }}
-  {{- $live := get $env (print "ETCD_" (upper . | replace "-" "_")) }}
-  {{- if and $live (ne $live (get $values.config . | toJson | trimAll "\"")) }}
-    {{- $changes = append $changes (printf "config.%s=%s" . $live) }}
-  {{- end }}
-{{- end }}
-{{- /* The default limit must not replace a higher one. */}}
-{{- $memory := dig "resources" "limits" "memory" "null" $container }}
-{{- $isDefault := eq (toString (($values.resources).limits).memory) "1Gi" }}
-{{- if and $isDefault (not (regexMatch "^([0-9]{1,3}Mi?|1Gi?)$" $memory)) }}
-  {{- $changes = append $changes (print "resources.limits.memory=" $memory) }}
-{{- end }}
-{{- $release := (first .).Release }}
-{{- $name := include "quorate.fullname" (first .) }}
-{{- $policy := lookup "networking.k8s.io/v1" "NetworkPolicy" $release.Namespace $name }}
-{{- /* Bitnami's first rule covers the client port. */}}
-{{- with ($policy.spec).ingress }}
-  {{- if and (first .).from $values.networkPolicy.enabled (not $values.networkPolicy.clientsFrom) }}
-    {{- $changes = append $changes "networkPolicy.clientsFrom" }}
-  {{- end }}
-{{- end }}
-{{- range $spec.template.spec.volumes }}
-  {{- with (.persistentVolumeClaim).claimName }}
-    {{- $found := lookup "v1" "PersistentVolumeClaim" $release.Namespace . }}
-    {{- $annotations := dig "metadata" "annotations" dict $found }}
-    {{- if and (eq (get $annotations "meta.helm.sh/release-name") $release.Name)
-      (ne (get $annotations "helm.sh/resource-policy") "keep") }}
-      {{- fail (print "Helm would delete a volume; first run `kubectl -n " $release.Namespace
-        " annotate pvc " . " helm.sh/resource-policy=keep`") }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- with $changes }}
-  {{- fail (print "to adopt this release, set " (join "," .)) }}
 {{- end }}
 {{- end }}

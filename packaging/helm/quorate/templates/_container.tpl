@@ -24,7 +24,7 @@ kubernetes-statefulset: {{ include "quorate.fullname" . | quote }}
 {{- /* An empty file stops the member, whereas an empty variable would leave it open. */}}
 root-password-file: /etc/quorate/auth/{{ .Values.auth.passwordKey }}
 {{- end }}
-{{- if and .Values.auth.enabled .Values.auth.jwt.enabled }}
+{{- if .Values.auth.jwt.enabled }}
 auth-token: jwt,priv-key=/etc/quorate/jwt/jwt-token.pem,sign-method=RS256,ttl={{ .Values.auth.jwt.ttl }}
 {{- end }}
 {{- if $client.enabled }}
@@ -73,12 +73,38 @@ auth: {{ include "quorate.passwordSecret" . | quote }}
 {{ $side }}: {{ quote . }}
 {{- end }}
 {{- end }}
-{{- if and .Values.auth.enabled .Values.auth.jwt.enabled }}
+{{- if .Values.auth.jwt.enabled }}
 {{- $generated := print (include "quorate.fullname" .) "-jwt-token" }}
 jwt: {{ .Values.auth.jwt.existingSecret | default $generated | quote }}
 {{- end }}
 {{- with .Values.backup.identitySecret }}
 identity: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The credentials of etcdctl. */}}
+{{- define "quorate.clientEnv" -}}
+{{- if .Values.auth.enabled }}
+- name: CLI_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      name: {{ include "quorate.passwordSecret" . | quote }}
+      key: {{ .Values.auth.passwordKey | quote }}
+- name: ETCDCTL_USER
+  value: root:$(CLI_PASSWORD)
+{{- end }}
+{{- $client := .Values.tls.client }}
+{{- if $client.enabled }}
+{{- with $client.keys.ca }}
+- name: ETCDCTL_CACERT
+  value: /etc/quorate/client/{{ . }}
+{{- end }}
+{{- end }}
+{{- if $client.requireCertificate }}
+- name: ETCDCTL_CERT
+  value: /etc/quorate/client/{{ $client.keys.cert }}
+- name: ETCDCTL_KEY
+  value: /etc/quorate/client/{{ $client.keys.key }}
 {{- end }}
 {{- end }}
 
@@ -116,30 +142,11 @@ env:
   - name: ETCD_{{ $name | upper | replace "-" "_" }}
     value: {{ quote $value }}
   {{- end }}
-  {{- if .Values.auth.enabled }}
-  - name: CLI_PASSWORD
-    valueFrom:
-      secretKeyRef:
-        name: {{ include "quorate.passwordSecret" . | quote }}
-        key: {{ .Values.auth.passwordKey | quote }}
-  - name: ETCDCTL_USER
-    value: root:$(CLI_PASSWORD)
-  {{- end }}
-  {{- $client := .Values.tls.client }}
-  {{- if $client.enabled }}
+  {{- if .Values.tls.client.enabled }}
   - name: ETCDCTL_ENDPOINTS
     value: $(ETCD_ADVERTISE_CLIENT_URLS)
-  {{- with $client.keys.ca }}
-  - name: ETCDCTL_CACERT
-    value: /etc/quorate/client/{{ . }}
   {{- end }}
-  {{- end }}
-  {{- if $client.requireCertificate }}
-  - name: ETCDCTL_CERT
-    value: $(ETCD_CERT_FILE)
-  - name: ETCDCTL_KEY
-    value: $(ETCD_KEY_FILE)
-  {{- end }}
+  {{- include "quorate.clientEnv" . | nindent 2 }}
   - name: TMPDIR
     value: /tmp
   {{- with .Values.extraEnv }}{{ toYaml . | nindent 2 }}{{ end }}

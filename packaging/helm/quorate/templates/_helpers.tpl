@@ -40,6 +40,19 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
+{{/* The pod of `helm test`, which the members' selector must not match. */}}
+{{- define "quorate.testLabels" -}}
+app.kubernetes.io/name: {{ include "quorate.name" . | trunc 58 }}-test
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Takes a size. The API server rewrites sizes, for example 1024Mi as 1Gi. */}}
+{{- define "quorate.bytes" -}}
+{{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12
+  "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{ mulf (regexFind "^[0-9.]+" .) (regexFind "[a-zA-Z]*$" . | get $units) | ceil | int64 }}
+{{- end }}
+
 {{/* Takes the root context, a suffix for the name, and optionally a map of further labels. */}}
 {{- define "quorate.metadata" -}}
 {{- $root := first . -}}

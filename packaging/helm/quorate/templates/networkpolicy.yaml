@@ -14,7 +14,10 @@ spec:
             matchLabels: {{- include "quorate.selectorLabels" . | nindent 14 }}
     - ports: [{port: 2379}]
       {{- with .Values.networkPolicy.clientsFrom }}
-      from: {{- toYaml . | nindent 8 }}
+      from:
+        {{- toYaml . | nindent 8 }}
+        - podSelector:
+            matchLabels: {{- include "quorate.testLabels" $ | nindent 14 }}
       {{- end }}
     - ports: [{port: 2381}]
       {{- with .Values.networkPolicy.metricsFrom }}

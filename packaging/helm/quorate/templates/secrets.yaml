@@ -41,7 +41,7 @@ immutable: true
   {{- include "quorate.secret" (list . "" $data (or $live.immutable (not $known))) }}
 {{- end }}
 
-{{- if and $auth.enabled $auth.jwt.enabled (not $auth.jwt.existingSecret) }}
+{{- if and $auth.jwt.enabled (not $auth.jwt.existingSecret) }}
   {{- $live := lookup "v1" "Secret" $namespace (print $name "-jwt-token") }}
   {{- $data := $live.data }}
   {{- if not $live }}
