@@ -1,29 +1,86 @@
-"""Runs tests of the Helm chart, as root: run.py [-k PATTERN] test_install test_failures ...
+"""Runs tests of the Helm chart and the image on a real Kubernetes node, as root.
 
-The tests run in private network, mount and PID namespaces, so no process or mount outlives them.
 QUORATE_BIN, QUORATE_PEERS and QUORATE_HELM select the programs, and QUORATE_TIMEOUT_SECONDS limits
-each wait.
+each wait. Each test is a process with its own Kubernetes namespace, and several share the node.
 
-    tools.py          programs and waiting
-    control_plane.py  the real kube-apiserver and kube-controller-manager
-    kubelet.py        the simulated node: pod lifecycle, probes and DNS
-    sandbox.py        the simulated runtime: network, volumes and containers of one pod
-    writer.py         the client that detects lost writes and second clusters
-    scenario.py       the base class of the tests
+    node.sh      the isolated node, which nothing outlives
+    tools.py     programs, the manual's commands, and waiting
+    kube.py      the API server, pods and volumes
+    writer.py    the client that detects lost writes and second clusters
+    scenario.py  the base class of the tests
 """
 
+import argparse
 import os
 import subprocess
 import sys
 import tempfile
+import time
+import unittest
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-if __name__ == "__main__":
-    isolated = ["unshare", "--net", "--mount-proc", "--pid", "--fork", "--kill-child"]
-    unittest = [sys.executable, "-B", "-W", "ignore::ResourceWarning", "-m", "unittest", "-v"]
-    with tempfile.TemporaryDirectory(prefix="quorate-chart-") as scratch:
+HERE = Path(__file__).resolve().parent
+
+
+def start_node(options: argparse.Namespace) -> int:
+    target = HERE.parents[3] / "target"
+    peers = Path(os.getenv("QUORATE_PEERS", target / "peers")).resolve()
+    binary = Path(os.getenv("QUORATE_BIN", target / "debug/quorate")).resolve()
+    helm = Path(os.getenv("QUORATE_HELM", peers / "helm/helm")).resolve()
+    parts = ["kubernetes", "kube-apiserver", "kubelet/bin", "consumers", "etcd-3.5.1"]
+    with tempfile.TemporaryDirectory(prefix="quorate-node-") as state:
+        path = [helm.parent, *(peers / part for part in parts), f"{state}/root/usr/local/bin"]
         # The caller's kubeconfig, Helm settings and proxies must not apply.
         env = {name: value for name, value in os.environ.items() if name.startswith("QUORATE_")}
-        env |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(Path(__file__).resolve().parent)}
-        env |= {"HOME": scratch, "TMPDIR": scratch, "QUORATE_SCRATCH": scratch}
-        sys.exit(subprocess.call(isolated + unittest + sys.argv[1:], env=env))
+        env |= {"QUORATE_PEERS": str(peers), "QUORATE_BIN": str(binary), "PYTHONPATH": str(HERE)}
+        env |= {"HOME": state, "TMPDIR": state}
+        env["PATH"] = ":".join(map(str, [*path, os.environ["PATH"]]))
+        mode = "kubeadm" if options.kubeadm else "processes"
+        node = [f"{HERE}/node.sh", state, mode, str(options.dns_ttl)]
+        status = subprocess.call([*node, sys.executable, "-B", *sys.argv, "--inside"], env=env)
+        if status:
+            for log in Path(state).glob("var/log/*.log"):
+                lines = [line[:300] for line in log.read_text().splitlines()[-5:]]
+                print(f"--- {log.name}", *lines, sep="\n", file=sys.stderr)
+        return status
+
+
+def names(tests: unittest.TestSuite | unittest.TestCase) -> Iterator[str]:
+    if isinstance(tests, unittest.TestSuite):
+        for test in tests:
+            yield from names(test)
+    else:
+        yield tests.id()
+
+
+def passes(name: str) -> bool:
+    begun = time.monotonic()
+    command = [sys.executable, "-B", "-W", "ignore::ResourceWarning", "-m", "unittest", name]
+    env = os.environ | {"HOME": tempfile.mkdtemp(), "GOGC": "400"}
+    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    result = f"FAILED\n{done.stderr}" if done.returncode else "ok"
+    print(f"{name} ({time.monotonic() - begun:.0f} s) {done.stdout}{result}", file=sys.stderr)
+    return done.returncode == 0
+
+
+def run_tests(options: argparse.Namespace) -> int:
+    loader = unittest.TestLoader()
+    loader.testNamePatterns = options.k and [f"*{part}*" for part in options.k]
+    found = list(names(loader.loadTestsFromNames(options.tests)))
+    assert found and not loader.errors, loader.errors
+    with ThreadPoolExecutor(options.jobs) as pool:
+        return int(False in list(pool.map(passes, found)))
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("tests", nargs="+", help="modules or classes, such as test_install")
+    parser.add_argument("-k", action="append", help="only tests with this text in their name")
+    parser.add_argument("--jobs", type=int, default=6, help="tests that run at once")
+    parser.add_argument("--dns-ttl", type=int, default=30, help="seconds that CoreDNS caches")
+    parser.add_argument("--kubeadm", action="store_true", help="control plane in static pods")
+    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
+    given = parser.parse_args()
+    sys.exit(run_tests(given) if given.inside else start_node(given))

@@ -1,62 +1,68 @@
 """The base class of tests that install the release `db`, each in a new namespace."""
 
-import functools
-import itertools
 import json
+import os
 import re
-import shlex
+import signal
 import ssl
 import sys
 import unittest
 from base64 import b64decode
-from string import Template
 
-from control_plane import ControlPlane, Namespace
-from kubelet import Kubelet, Pod
-from tools import CHART, HELM, KUBECTL, REPOSITORY, Json, run, until
+from kube import Namespace, Pod
+from tools import CHART, HELM, KUBECTL, CommandFailed, Json, run, until
 from writer import Writer
-
-NAMESPACE_NUMBERS = itertools.count()
-control_plane = functools.cache(ControlPlane)
 
 
 class Scenario(unittest.TestCase):
     name = "db-quorate"
+    profile = "restricted"
+    volumes = 10
 
     def setUp(self) -> None:
-        self.api = Namespace(control_plane(), f"test-{next(NAMESPACE_NUMBERS)}")
-        self.kubelet = Kubelet(self.api)
-        self.addCleanup(self.kubelet.close)
+        self.api = Namespace(self.profile)
+        self.api.add_volumes(self.volumes)
 
     def run(self, result: unittest.TestResult | None = None) -> unittest.TestResult:
-        """Prints the last pods' logs after a failure."""
+        """Prints events and logs after a failure, and frees the node."""
         assert result is not None
-        before = len(result.errors + result.failures)
         super().run(result)
-        if len(result.errors + result.failures) > before and hasattr(self, "kubelet"):
-            for pod in list(self.kubelet.history.values())[-6:]:
-                lines = [s[:500] for s in pod.log.read_text().splitlines() if "rafthttp/" not in s]
-                print(f"--- {pod.name} {pod.sandbox.ip}", *lines[-12:], sep="\n", file=sys.stderr)
+        if hasattr(self, "api"):
+            if not result.wasSuccessful():
+                print(run(KUBECTL, "events")[-800:], run(KUBECTL, "get", "pod"), file=sys.stderr)
+                for pod in self.api.pods().values():
+                    lines = [s[40:440] for s in pod.log().splitlines() if "rafthttp/" not in s]
+                    print(f"--- {pod.name} {pod.ip}", *lines[-6:], sep="\n", file=sys.stderr)
+            self.api.call("DELETE", f"/apis/apps/v1/namespaces/{self.api.name}/statefulsets")
         return result
 
     def apply(self, values: Json) -> None:
-        """Installs the release, or adds to its values."""
+        """Installs the release, or adds to its values. Many releases must fit on the node."""
+        values = {"resources": {"requests": {"cpu": "10m", "memory": "32Mi"}}} | values
+        values["config"] = {"bcrypt-cost": 4} | values.get("config", {})
         run(HELM, "upgrade", "-i", "db", CHART, "--reuse-values", "-f-", stdin=json.dumps(values))
 
-    def follow(self, heading: str, block: int = 0, stdin: str = "", **variables: object) -> str:
-        """Runs a command block of docs/helm.md, and returns its output."""
-        manual = (REPOSITORY / "docs/helm.md").read_text()
-        section = manual.split(f"# {heading}\n")[1].split("\n#")[0]
-        output = ""
-        for line in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block].splitlines():
-            match [Template(word).substitute(variables) for word in shlex.split(line)]:
-                case ["kubectl", "exec", *words]:
-                    end = words.index("--")
-                    pod = self.kubelet.pods()[words[end - 1]]
-                    output += pod.exec(*words[end + 1 :], stdin=stdin)
-                case [program, *words]:
-                    output += run({"helm": HELM, "kubectl": KUBECTL}[program], *words)
-        return output
+    def create_backup_claim(self) -> None:
+        spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        claim = {"metadata": {"name": "backups"}, "spec": spec}
+        self.api.call("POST", "persistentvolumeclaims", claim)
+
+    def await_backup(self) -> None:
+        def is_backed_up() -> bool:
+            urls = (f"http://{pod.ip}:2381/metrics" for pod in self.api.pods().values())
+            found = re.findall(r"\nquorate_backup_restorable_revision (\S+)", run("curl", *urls))
+            return max(map(float, found)) >= int(header["revision"])
+
+        header = json.loads(self.pod(0).exec("etcdctl", "get", "a", "-w", "json"))["header"]
+        until("the upload", is_backed_up)
+
+    def status(self, ordinal: int) -> str:
+        """The output of `quorate status` on one line, whatever the health."""
+        try:
+            output = run(KUBECTL, "exec", self.pod(ordinal).name, "--", "quorate", "status")
+        except CommandFailed as failure:
+            output = str(failure)
+        return " ".join(output.split())
 
     def secret(self, name: str, key: str) -> str:
         return b64decode(self.api.get(f"secrets/{name}")["data"][key]).decode()
@@ -64,7 +70,7 @@ class Scenario(unittest.TestCase):
     def start_writer(self, password: str | None = None, tls: ssl.SSLContext | None = None) -> None:
         if password is None:
             password = self.secret(self.name, "root-password")
-        self.writer = Writer(self.kubelet, password, tls)
+        self.writer = Writer(self.api, password, tls)
         self.addCleanup(self.writer.close)
 
     def install(self, values: Json) -> dict[str, str]:
@@ -73,22 +79,28 @@ class Scenario(unittest.TestCase):
         return self.settle()
 
     def pod(self, ordinal: int) -> Pod:
-        until(f"pod {ordinal}", lambda: f"{self.name}-{ordinal}" in self.kubelet.pods())
-        return self.kubelet.pods()[f"{self.name}-{ordinal}"]
+        return until(f"pod {ordinal}", lambda: self.api.pods().get(f"{self.name}-{ordinal}"))
 
     def await_log(self, ordinal: int, text: str) -> None:
-        until(f"{text!r} in log {ordinal}", lambda: text in self.pod(ordinal).log.read_text())
+        until(f"{text!r} in log {ordinal}", lambda: text in self.pod(ordinal).log())
 
     def kill(self, *ordinals: int) -> None:
-        pods = [self.pod(ordinal) for ordinal in ordinals]
-        for pod in pods:
-            pod.kill()
-        until("the pods to end", lambda: not any(pod.connected for pod in pods))
+        """Ends the pods before they can handle SIGTERM, as the loss of their nodes does."""
+        pids = [self.pod(ordinal).pid() for ordinal in ordinals]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        for ordinal, pid in zip(ordinals, pids, strict=True):
+            self.api.call("DELETE", f"pods/{self.name}-{ordinal}?gracePeriodSeconds=0")
+            os.kill(pid, signal.SIGKILL)
+
+    def stop(self, *ordinals: int) -> None:
+        """Kills the pods, and keeps them down until the next `set_unschedulable`."""
+        self.api.set_unschedulable(*(f"{self.name}-{ordinal}" for ordinal in ordinals))
+        self.kill(*ordinals)
 
     def lose_volumes(self, *ordinals: int) -> None:
         names = {f"{self.name}-{ordinal}" for ordinal in ordinals}
-        self.kubelet.unschedulable |= names
-        self.kill(*ordinals)
+        self.stop(*ordinals)
         claims = [f"data-{name}" for name in names]
 
         def uids() -> set[str]:
@@ -100,7 +112,6 @@ class Scenario(unittest.TestCase):
         run(KUBECTL, "delete", "pvc", "--wait=false", *claims)
         until("the claims to be deleted", lambda: old.isdisjoint(uids()))
         run(KUBECTL, "delete", "pod", "--ignore-not-found", *names)
-        self.kubelet.unschedulable -= names
 
     def settle(self) -> dict[str, str]:
         """Waits until exactly the replicas vote, checks their data, and returns their IDs."""
@@ -109,14 +120,20 @@ class Scenario(unittest.TestCase):
         def is_settled() -> bool:
             found = self.api.get(f"statefulsets/{self.name}", "apis/apps")
             names = [f"{self.name}-{n}" for n in range(found["spec"]["replicas"])]
-            status, pods = found["status"], self.kubelet.pods()
+            status = found["status"]
             if status.get("observedGeneration") != found["metadata"]["generation"]:
                 return False
-            revisions = {p.metadata["labels"]["controller-revision-hash"] for p in pods.values()}
+            if status.get("readyReplicas") != len(names):
+                return False
+            pods = self.api.pods()
+            labels = (pod.manifest["metadata"]["labels"] for pod in pods.values())
+            revisions = {each["controller-revision-hash"] for each in labels}
             if sorted(pods) != names or revisions != {status["updateRevision"]}:
                 return False
-            if not all(pod.ready and self.writer.check(pod) for pod in pods.values()):
+            if not all(pod.ready for pod in pods.values()):
                 return False
+            for pod in pods.values():
+                self.writer.check(pod)
             members = self.writer.call(pods[names[0]], "cluster/member/list", {})["members"]
             ids.clear()
             ids.update({m.get("name", ""): m["ID"] for m in members if not m.get("isLearner")})

@@ -1,10 +1,11 @@
 """Adoption and rollback of a release that has the names and layout of Bitnami's chart."""
 
 import json
+import re
 from pathlib import Path
 
 from scenario import Scenario
-from tools import CHART, ETCD, HELM, KUBECTL, CommandFailed, Json, new_directory, run
+from tools import CHART, HELM, KUBECTL, CommandFailed, Json, follow, new_directory, run
 
 
 class Adoption(Scenario):
@@ -18,19 +19,19 @@ class Adoption(Scenario):
     def adopt(self, values: Json) -> None:
         file = new_directory() / "values.yaml"
         file.write_text(json.dumps(values))
-        self.follow("Adopt a Bitnami release", REPOSITORY="quorate", VALUES=file)
+        follow("Adopt a Bitnami release", REPOSITORY="quorate", VALUES=file)
         self.assertIn("db-etcd-0", self.pod(0).exec("quorate", "etcdctl", "member", "list"))
 
     def roll_back(self) -> None:
-        self.follow("Roll back to Bitnami", ETCD_IMAGE="etcd:3.5.1", ETCD_RELEASE="3.5")
-        self.follow("Roll back to Bitnami", 1, REVISION=1)
-        self.assertEqual(self.pod(0).env["ETCD_DATA_DIR"], "/bitnami/etcd/data")
+        follow("Roll back to Bitnami", ETCD_IMAGE="localhost/etcd:3.5.1", ETCD_RELEASE="3.5")
+        follow("Roll back to Bitnami", 1, REVISION=1)
+        self.assertIn("/bitnami/etcd/data", self.pod(0).log())
 
     def test_three_members_keep_their_data_password_and_tokens(self) -> None:
         self.install_etcd({"replicaCount": 3, "password": "legacy"})
         password = self.secret("db-etcd", "etcd-root-password")
         token_key = self.secret("db-etcd-jwt-token", "jwt-token.pem")
-        etcdctl = [f"{ETCD}ctl", f"--endpoints={self.pod(0).sandbox.ip}:2379"]
+        etcdctl = ["etcdctl", "--command-timeout=60s", f"--endpoints={self.pod(0).ip}:2379"]
         run(*etcdctl, "user", "add", f"root:{password}")
         run(*etcdctl, "auth", "enable")
         self.start_writer(password)
@@ -57,21 +58,40 @@ class Adoption(Scenario):
             self.adopt({"tls": {"peer": {"enabled": True}}})
         run(KUBECTL, "annotate", "pvc", "snapshots", "helm.sh/resource-policy=keep")
         advice = "replicaCount=1,persistence.size=10Gi,auth.enabled=false,tls.peer.autoTLS=true"
-        advice += ",config.auto-compaction-retention=1000,resources.limits.memory=null"
-        advice += ",networkPolicy.clientsFrom"
+        advice += ",resources.limits.memory=null"
         with self.assertRaisesRegex(CommandFailed, advice):
             self.adopt({"tls": {"peer": {"enabled": True}}})
 
         values = {"replicaCount": 1, "persistence": {"size": "10Gi"}, "auth": {"enabled": False}}
-        values["config"] = {"auto-compaction-retention": 1000}
         values["resources"] = {"limits": {"memory": None}}
-        values["networkPolicy"] = {"clientsFrom": [{"podSelector": {}}]}
-        self.adopt(values | {"tls": {"peer": {"enabled": True, "autoTLS": True}}})
+        values["tls"] = {"peer": {"enabled": True, "autoTLS": True}}
+        values["service"] = {"type": "LoadBalancer"}
+        with self.assertRaises(CommandFailed) as refusal:
+            self.adopt(values)
+        named = set(re.findall(r"\n  \w+/\S*?([-\w]+): ", str(refusal.exception)))
+        expected = {"loadBalancerSourceRanges", "internal", "clientsFrom", "metricsFrom"}
+        expected |= {"ETCD_AUTO_COMPACTION_RETENTION", "ETCD_QUOTA_BACKEND_BYTES", "options"}
+        expected |= {"requiredDuringSchedulingIgnoredDuringExecution", "hostAliases"}
+        self.assertEqual(named, expected | {"name", "claimName"}, refusal.exception)
+
+        ranges = {"loadBalancerSourceRanges": ["10.9.0.0/16"]}
+        values["service"] = {"type": "LoadBalancer", "annotations": {"internal": "true"}} | ranges
+        values["config"] = {"auto-compaction-retention": 1000, "quota-backend-bytes": 8 << 30}
+        values["networkPolicy"] = {
+            key: [{"podSelector": {}}] for key in ["clientsFrom", "metricsFrom"]
+        }
+        values["adoption"] = {"discard": ["ConfigMap/options", "hostAliases", "volumes.snapshots"]}
+        values["podAntiAffinity"] = "hard"
+        service = self.api.get("services/db-etcd")["spec"]
+        self.adopt(values)
+        self.assertEqual(self.api.get("services/db-etcd")["spec"], service)
+        self.apply({"podAntiAffinity": "soft"})
+        self.settle()
         claim = self.api.get("persistentvolumeclaims/snapshots")
         self.assertNotIn("deletionTimestamp", claim["metadata"])
         for count in [3, 1]:
-            self.follow("Scale", COUNT=count)
+            follow("Scale", COUNT=count)
             self.assertEqual(len(self.settle()), count)
-        self.follow("Roll back to Bitnami", ETCD_IMAGE="etcd:3.5.1", ETCD_RELEASE="3.5")
+        follow("Roll back to Bitnami", ETCD_IMAGE="localhost/etcd:3.5.1", ETCD_RELEASE="3.5")
         self.install_etcd(former)
         self.assertEqual(self.settle(), members)

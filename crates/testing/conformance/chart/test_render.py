@@ -7,7 +7,18 @@ import unittest
 from base64 import b64decode
 from pathlib import Path
 
-from tools import CHART, HELM, KUBECTL, REPOSITORY, CommandFailed, Json, new_directory, run
+from tools import (
+    CHART,
+    HELM,
+    IMAGE,
+    KUBECTL,
+    REPOSITORY,
+    CommandFailed,
+    Json,
+    blocks,
+    new_directory,
+    run,
+)
 
 MONITORED = (
     "metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true,"
@@ -38,14 +49,14 @@ def panel_queries(objects: Json) -> list[str]:
 class Render(unittest.TestCase):
     def test_the_chart_passes_lint_and_has_the_version_of_the_program(self) -> None:
         run(HELM, "lint", "--strict", CHART, "--set", MONITORED)
-        [version] = re.findall(r'\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())
-        self.assertEqual(pod_spec(render())["containers"][0]["image"], f"quorate:{version}")
+        self.assertEqual(pod_spec(render())["containers"][0]["image"], IMAGE)
 
     def test_invalid_values_are_named(self) -> None:
         for settings, message in {
             "replicas=5": "replicas",
             "replicaCount=-1": "replicaCount",
             "persistence.size=8GB": "size",
+            "persistence.enabled=false": "would lose the data",
             "image.repository=quorate:1": "repository",
             "auth.rbac.create=false": "rbac",
             "auth.rootPassword=123456": "--set-string",
@@ -100,7 +111,10 @@ class Render(unittest.TestCase):
             "[{name: quorate, version: '>=0.0.0-0', alias: etcd, condition: etcd.enabled}]}"
         )
         values = "global: {imageRegistry: mirror.test, imagePullSecrets: [pull], other: 1}"
-        spec = pod_spec(render("etcd.enabled=true", values, chart=parent), "db-etcd")
+        values += "\n" + blocks("APISIX and Milvus", language="yaml")[2]
+        with self.assertRaisesRegex(CommandFailed, "auth.rbac.create"):
+            render("etcd.auth.enabled=true", values, chart=parent)
+        spec = pod_spec(render("etcd.persistence.enabled=true", values, chart=parent), "db-etcd")
         self.assertRegex(spec["containers"][0]["image"], "^mirror.test/quorate:")
         self.assertEqual(spec["imagePullSecrets"], [{"name": "pull"}])
         self.assertFalse(spec["enableServiceLinks"])

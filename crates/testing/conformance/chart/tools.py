@@ -1,24 +1,25 @@
-"""Finds and runs programs, and waits for conditions."""
+"""Runs programs and the manual's commands, and waits for conditions."""
 
 import os
+import re
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from textwrap import dedent
+from typing import Any, TypeVar
 
 Json = Any
+T = TypeVar("T")
 
 REPOSITORY = Path(__file__).resolve().parents[4]
 CHART = REPOSITORY / "packaging/helm/quorate"
-SCRATCH = Path(os.environ["QUORATE_SCRATCH"])
-PEERS = Path(os.getenv("QUORATE_PEERS", REPOSITORY / "target/peers")).resolve()
-QUORATE = Path(os.getenv("QUORATE_BIN", REPOSITORY / "target/debug/quorate")).resolve()
-HELM = Path(os.getenv("QUORATE_HELM", PEERS / "helm/helm")).resolve()
-KUBECTL = PEERS / "kubernetes/kubectl"
-ETCD = PEERS / "etcd-3.5.1/etcd"
-TIMEOUT_SECONDS = int(os.getenv("QUORATE_TIMEOUT_SECONDS", "180"))
+SCRATCH = Path.home()
+PEERS = Path(os.environ["QUORATE_PEERS"])
+HELM, KUBECTL = "helm", "kubectl"
+IMAGE = "quorate:" + re.findall(r'\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())[0]
+TIMEOUT_SECONDS = int(os.getenv("QUORATE_TIMEOUT_SECONDS", "400"))
 
 
 class CommandFailed(Exception):
@@ -41,33 +42,34 @@ def run(*command: str | Path, stdin: str = "", env: dict[str, str] | None = None
     return done.stdout
 
 
-def spawn(
-    *command: str | Path, log: Path | None = None, env: dict[str, str] | None = None
-) -> subprocess.Popen[bytes]:
-    """Starts a program in its own process group."""
-    with (log or SCRATCH / f"{Path(command[0]).name}.log").open("ab") as output:
-        return subprocess.Popen(
-            command,
-            env=env,
-            cwd=SCRATCH,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
+def blocks(heading: str, page: str = "helm", language: str = "(?:sh)?") -> list[str]:
+    """The code blocks of one section of the manual."""
+    text = (REPOSITORY / f"docs/{page}.md").read_text()
+    section = text.split(f"# {heading}\n")[1].split("\n##")[0]
+    found = re.findall(r"```(\w*)\n(.*?) *```", section, re.DOTALL)
+    return [dedent(code) for tag, code in found if re.fullmatch(language, tag)]
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
+def follow(
+    heading: str, block: int = 0, page: str = "helm", stdin: str = "", **variables: object
+) -> str:
+    """Runs a command block of the manual in a shell, and returns its output."""
+    env = os.environ | {name: str(value) for name, value in variables.items()}
+    return run("bash", "-euo", "pipefail", "-c", blocks(heading, page)[block], stdin=stdin, env=env)
+
+
+def until(what: str, condition: Callable[[], T | None]) -> T:
     """Waits for a true result. Network errors count as false."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
-    error = None
+    error, pause = None, 0.2
     while time.monotonic() < deadline:
         try:
-            if condition():
-                return
+            if result := condition():
+                return result
         except OSError as failure:
             error = failure
-        time.sleep(0.2)
+        time.sleep(pause)
+        pause = min(pause * 1.03, 2)
     raise AssertionError(f"timed out waiting for {what}") from error
 
 

@@ -11,7 +11,7 @@ from threading import Event
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from kubelet import Kubelet, Pod
+from kube import Namespace, Pod
 from tools import Json, until
 
 THREADS = 3
@@ -22,8 +22,8 @@ def encode(text: str) -> str:
 
 
 class Writer:
-    def __init__(self, kubelet: Kubelet, password: str, tls: ssl.SSLContext | None) -> None:
-        self.kubelet, self.password, self.tls = kubelet, password, tls
+    def __init__(self, api: Namespace, password: str, tls: ssl.SSLContext | None) -> None:
+        self.api, self.password, self.tls = api, password, tls
         self.tokens: dict[Pod, str] = {}
         self.acknowledged: list[str] = []
         self.cluster_ids: set[str] = set()
@@ -33,10 +33,12 @@ class Writer:
         self.workers = [threads.submit(self.run) for _ in range(THREADS)]
 
     def post(self, pod: Pod, method: str, body: Json, token: str = "") -> Json:
-        url = f"{'https' if self.tls else 'http'}://{pod.sandbox.ip}:2379/v3/{method}"
+        url = f"{'https' if self.tls else 'http'}://{pod.ip}:2379/v3/{method}"
         request = Request(url, json.dumps(body).encode(), {"Authorization": token} if token else {})
+        # On a busy machine, repeating a slow login would only slow it further.
+        timeout = 20 if method == "auth/authenticate" else 5
         try:
-            with urlopen(request, timeout=5, context=self.tls) as response:
+            with urlopen(request, timeout=timeout, context=self.tls) as response:
                 return json.load(response)
         except HTTPException as error:
             raise ConnectionError(url) from error
@@ -55,8 +57,8 @@ class Writer:
         return response
 
     def run(self) -> None:
-        while not self.stopped.wait(0.15):
-            if pods := list(self.kubelet.pods().values()):
+        while not self.stopped.wait(0.4):
+            if pods := list(self.api.pods(max_age=2).values()):
                 number = next(self.numbers)
                 key = encode(f"writer/{number}")
                 with suppress(OSError):
@@ -74,7 +76,7 @@ class Writer:
 
     def await_progress(self) -> None:
         count = len(self.acknowledged)
-        until("acknowledged writes", lambda: len(self.acknowledged) > count + 2 * THREADS)
+        until("acknowledged writes", lambda: len(self.acknowledged) > count + THREADS)
 
     def close(self) -> None:
         self.stopped.set()

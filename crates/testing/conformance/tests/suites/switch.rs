@@ -1,9 +1,7 @@
-//! Quorate takes the place of etcd on a machine and in a pod, and gives it back. The commands are those of
+//! Quorate takes the place of etcd on a machine, and gives it back. The commands are those of
 //! `docs/migration.md`.
 
 mod debian;
-mod kubelet;
-mod pods;
 mod red_hat;
 mod unit;
 
@@ -16,6 +14,7 @@ const PAGE: &str = "migration.md";
 /// The headings of the page that have commands. A test takes all blocks of its heading.
 const DEBIAN: &str = "Debian and Ubuntu";
 const RED_HAT: &str = "Red Hat, CentOS and Fedora";
+/// `chart/test_migration.py` runs these two under a kubelet.
 const KUBEADM: &str = "kubeadm";
 const STATEFUL_SET: &str = "A StatefulSet";
 

@@ -1,46 +1,66 @@
-//! The Helm chart. The tests and their simulated kubelet are in `crates/testing/conformance/chart/`.
+//! The Helm chart and the image under a real kubelet. The tests are in `crates/testing/conformance/chart/`.
 
 use std::process::Command;
+use std::sync::Mutex;
 
 use conformance::need;
 use conformance::programs::{self, peer};
 
 const SUITE: &str = "chart";
 
-/// `helm` is the directory of a peer, and `tests` are names for Python's `unittest`.
-fn run(helm: &str, tests: &[&str]) {
+/// `helm` is the directory of a peer, and `args` are those of `run.py`.
+fn run(helm: &str, args: &str) {
     need!(SUITE, peer("kube-apiserver", "kube-controller-manager"));
-    need!(SUITE, peer("kubernetes", "kubectl"));
-    need!(SUITE, peer("dnsmasq", "bin/dnsmasq"));
+    need!(SUITE, peer("kubernetes", "kubeadm"));
+    need!(SUITE, peer("kubelet", "bin/kubelet"));
+    need!(SUITE, peer("consumers", "coredns"));
     need!(SUITE, programs::etcd("etcd-3.5.1"));
-    let isolated = Command::new("unshare").args(["--net", "true"]).output();
-    let isolated = isolated.ok().filter(|output| output.status.success());
-    need!(SUITE, isolated.ok_or("network namespaces need root"));
+    // Two nodes would starve each other.
+    static NODE: Mutex<()> = Mutex::new(());
+    let _turn = NODE.lock();
     let output = Command::new(need!(SUITE, peer("python", "bin/python")).path)
         .arg(programs::repository().join("crates/testing/conformance/chart/run.py"))
-        .args(tests)
+        .args(args.split(' '))
         .env("QUORATE_BIN", need!(SUITE, programs::quorate()).path)
         .env("QUORATE_HELM", need!(SUITE, peer(helm, "helm")).path)
         .env("QUORATE_PEERS", programs::peers_folder())
         .output()
         .expect("Python starts");
     print!("{}", String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{tests:?} failed");
+    assert!(output.status.success(), "{args} failed");
 }
 
 #[test]
-fn the_chart_installs_and_replaces_a_lost_volume() {
-    run("helm", &["test_render", "test_install"]);
+fn the_chart_installs_and_restarts() {
+    run("helm", "--dns-ttl=0 test_install test_render");
 }
 
 #[test]
 #[ignore = "chart: takes minutes"]
-fn failures_scaling_and_adoption_lose_no_write() {
-    run("helm", &["test_failures", "test_features", "test_adoption"]);
+fn restarts_and_scale_downs_interrupt_clients_only_briefly() {
+    run("helm", "--jobs=1 test_availability");
+}
+
+#[test]
+#[ignore = "chart: takes minutes"]
+fn failures_repairs_scaling_and_adoption_lose_no_write() {
+    run(
+        "helm",
+        "test_failures test_adoption test_features test_repairs test_migration.Pods",
+    );
+}
+
+#[test]
+#[ignore = "chart: takes minutes"]
+fn kubeadm_migrates_upgrades_and_rolls_back() {
+    run("helm", "--kubeadm test_migration.Kubeadm");
 }
 
 #[test]
 #[ignore = "chart: takes minutes"]
 fn helm_3_installs_and_adopts() {
-    run("helm-3", &["test_render", "test_install", "test_adoption"]);
+    run(
+        "helm-3",
+        "--dns-ttl=0 test_adoption test_install test_render",
+    );
 }

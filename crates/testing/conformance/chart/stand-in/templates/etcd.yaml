@@ -25,31 +25,44 @@ spec:
     spec:
       serviceAccountName: db-etcd
       securityContext: {fsGroup: 1001, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      {{- if .Values.customized }}
+      hostAliases: [{ip: 127.0.0.1, hostnames: [legacy]}]
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ $labels }}}}
+      {{- end }}
       volumes:
-        - {name: token, secret: {secretName: db-etcd-jwt-token}}
+        - {name: etcd-jwt-token, secret: {secretName: db-etcd-jwt-token}}
         {{- if .Values.customized }}
         - {name: snapshots, persistentVolumeClaim: {claimName: snapshots}}
         {{- end }}
       containers:
         - name: etcd
-          image: etcd:3.5.1
+          image: localhost/etcd:3.5.1
           command: [etcd]
           {{- if not .Values.customized }}
           resources: {limits: {memory: 384Mi}}
+          {{- else }}
+          envFrom: [{configMapRef: {name: options}}]
           {{- end }}
           securityContext:
             runAsUser: 1001
             runAsGroup: 1001
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          readinessProbe: {httpGet: {path: /health, port: 2379}, periodSeconds: 1}
-          volumeMounts: [{name: data, mountPath: /bitnami/etcd}, {name: token, mountPath: /token}]
+          readinessProbe: {httpGet: {path: /health, port: 2379}, periodSeconds: 2, timeoutSeconds: 5}
+          volumeMounts:
+            - {name: data, mountPath: /bitnami/etcd}
+            - {name: etcd-jwt-token, mountPath: /opt/bitnami/etcd/certs/token}
+          ports: [{name: client, containerPort: 2379}]
           env:
             - {name: MY_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: MY_STS_NAME, value: db-etcd}
             - {name: ETCD_NAME, value: $(MY_POD_NAME)}
             - {name: ETCD_DATA_DIR, value: /bitnami/etcd/data}
-            - {name: ETCD_AUTH_TOKEN, value: "jwt,priv-key=/token/jwt-token.pem,sign-method=RS256"}
+            - name: ETCD_AUTH_TOKEN
+              value: jwt,priv-key=/opt/bitnami/etcd/certs/token/jwt-token.pem,sign-method=RS256,ttl=10m
             - {name: ETCD_LISTEN_CLIENT_URLS, value: "http://0.0.0.0:2379"}
             - {name: ETCD_LISTEN_PEER_URLS, value: "{{ $scheme }}://0.0.0.0:2380"}
             - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "http://$(MY_POD_NAME).{{ $domain }}:2379"}
@@ -88,8 +101,26 @@ spec: {minAvailable: 51%, selector: {matchLabels: {{ $labels }}}}
 apiVersion: v1
 kind: Service
 metadata: {name: db-etcd-headless}
-spec: {clusterIP: None, publishNotReadyAddresses: true, selector: {{ $labels }}}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ $labels }}
+  ports: [{name: client, port: 2379, targetPort: client}]
 {{- if .Values.customized }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: options}
+data: {ETCD_QUOTA_BACKEND_BYTES: "8589934592"}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: db-etcd, annotations: {internal: "true"}}
+spec:
+  type: LoadBalancer
+  loadBalancerSourceRanges: [10.9.0.0/16]
+  selector: {{ $labels }}
+  ports: [{name: client, port: 2379, targetPort: client}]
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
