@@ -175,7 +175,8 @@ impl<'a> Rounds<'a> {
     fn record_redundancy(&self, survey: &Survey) {
         let is_redundant = survey.clusters().any(|(_, cluster)| {
             let responds = |member: &Member| survey.responds(cluster.id, member.peer_urls());
-            cluster.member_at(&self.me.peer_urls).is_some()
+            self.stored.is_none_or(|own| own.cluster_id == cluster.id)
+                && cluster.member_at(&self.me.peer_urls).is_some()
                 && Voters::of(&cluster.members, responds).has_quorum()
         });
         if is_redundant {

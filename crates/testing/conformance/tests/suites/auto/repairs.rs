@@ -45,6 +45,8 @@ fn a_snapshot_replaces_a_running_cluster_and_the_fenced_pods_rejoin() {
     for round in 1..=2 {
         exec(&pods, 0, &recover, 0, "Recovered");
         pods.await_ready(0..1);
+        let probe = http_get(pods.metrics[0], "/readyz?delay=3600").expect("a response");
+        assert_eq!(probe.status, 200);
         let revision = admin::revision(pods.cluster.address(0)).expect("a revision");
         assert_eq!(revision / 1_000_000_000, round);
         for pod in 1..3 {
