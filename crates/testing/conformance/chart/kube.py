@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import ssl
 import time
 from base64 import b64decode
@@ -12,7 +13,7 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from tools import KUBECTL, SCRATCH, Json, run, until
+from tools import KUBECTL, SCRATCH, SHELL_PRELUDE, Json, run, until
 
 VOLUMES = Path("/var/lib/volumes")
 
@@ -44,10 +45,8 @@ class Pod:
         return "".join(file.read_text() for file in files)
 
     def exec(self, *command: str) -> str:
-        # On a busy machine, hashing the password takes longer than the default of 2 s.
-        is_client = "etcdctl" in command or "status" in command
-        timeouts = ["--dial-timeout=60s", "--command-timeout=60s"] if is_client else []
-        return run(KUBECTL, "exec", self.name, "--", *command, *timeouts)
+        line = shlex.join([KUBECTL, "exec", self.name, "--", *command])
+        return run("bash", "-c", SHELL_PRELUDE + line)
 
     def pid(self) -> int:
         """The server's process, in the node's PID namespace."""

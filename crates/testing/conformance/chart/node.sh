@@ -254,6 +254,9 @@ fi
 export CONTAINERD_NAMESPACE=k8s.io
 isolate_files
 create_network
+# As under systemd. Otherwise each thread of these programs would compete with all pods together.
+mkdir /sys/fs/cgroup/cpu/system
+echo $$ >/sys/fs/cgroup/cpu/system/cgroup.procs
 KUBECONFIG=/etc/kubernetes/super-admin.conf start_cluster &>/var/log/node.log &
 "${@:4}" &
 wait $!

@@ -38,7 +38,7 @@ class Scenario(unittest.TestCase):
 
     def apply(self, values: Json) -> None:
         """Installs the release, or adds to its values. Many releases must fit on the node."""
-        values = {"resources": {"requests": {"cpu": "10m", "memory": "32Mi"}}} | values
+        values = {"resources": {"requests": {"cpu": "50m", "memory": "32Mi"}}} | values
         values["config"] = {"bcrypt-cost": 4} | values.get("config", {})
         run(HELM, "upgrade", "-i", "db", CHART, "--reuse-values", "-f-", stdin=json.dumps(values))
 
@@ -59,7 +59,7 @@ class Scenario(unittest.TestCase):
     def status(self, ordinal: int) -> str:
         """The output of `quorate status` on one line, whatever the health."""
         try:
-            output = run(KUBECTL, "exec", self.pod(ordinal).name, "--", "quorate", "status")
+            output = self.pod(ordinal).exec("quorate", "status", "--command-timeout=30s")
         except CommandFailed as failure:
             output = str(failure)
         return " ".join(output.split())

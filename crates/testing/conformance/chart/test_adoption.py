@@ -20,7 +20,7 @@ class Adoption(Scenario):
         file = new_directory() / "values.yaml"
         file.write_text(json.dumps(values))
         follow("Adopt a Bitnami release", REPOSITORY="quorate", VALUES=file)
-        self.assertIn("db-etcd-0", self.pod(0).exec("quorate", "etcdctl", "member", "list"))
+        self.assertIn("db-etcd-0", self.status(0))
 
     def roll_back(self) -> None:
         follow("Roll back to Bitnami", ETCD_IMAGE="localhost/etcd:3.5.1", ETCD_RELEASE="3.5")

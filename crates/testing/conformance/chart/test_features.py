@@ -93,7 +93,7 @@ class Features(Scenario):
         self.start_writer(tls=tls)
         self.settle()
         pod = self.pod(0)
-        self.assertIn("db-quorate-2", pod.exec("quorate", "status"))
+        until("a healthy status", lambda: "is healthy. 3 of 3" in self.status(0))
 
         def connect(port: int, files: Path | None) -> str:
             flags = ["--cert", f"{files}/tls.crt", "--key", f"{files}/tls.key"] if files else []

@@ -32,7 +32,8 @@ class Pods(Scenario):
                 f"--initial-cluster={members}",
             ],
             "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
-            "readinessProbe": {"httpGet": {"path": "/health", "port": 2379}, "periodSeconds": 2},
+            "readinessProbe": {"httpGet": {"path": "/health", "port": 2379}, "timeoutSeconds": 5},
+            "resources": {"requests": {"cpu": "50m"}},
             "volumeMounts": [{"name": "data", "mountPath": mount}],
         }
         labels, metadata = {"app": "etcd"}, {"name": "etcd"}

@@ -21,6 +21,14 @@ HELM, KUBECTL = "helm", "kubectl"
 IMAGE = "quorate:" + re.findall(r'\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())[0]
 TIMEOUT_SECONDS = int(os.getenv("QUORATE_TIMEOUT_SECONDS", "400"))
 
+# On a busy machine, hashing the password takes longer than etcdctl's default of 2 s.
+SHELL_PRELUDE = """set -euo pipefail
+kubectl() {
+    [[ $* != *'-- etcdctl '* ]] || set -- "$@" --dial-timeout=60s --command-timeout=60s
+    command kubectl "$@"
+}
+"""
+
 
 class CommandFailed(Exception):
     """A program exited with an error. The message has its output."""
@@ -55,7 +63,7 @@ def follow(
 ) -> str:
     """Runs a command block of the manual in a shell, and returns its output."""
     env = os.environ | {name: str(value) for name, value in variables.items()}
-    return run("bash", "-euo", "pipefail", "-c", blocks(heading, page)[block], stdin=stdin, env=env)
+    return run("bash", "-c", SHELL_PRELUDE + blocks(heading, page)[block], stdin=stdin, env=env)
 
 
 def until(what: str, condition: Callable[[], T | None]) -> T:

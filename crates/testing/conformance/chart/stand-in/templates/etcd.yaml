@@ -42,7 +42,7 @@ spec:
           image: localhost/etcd:3.5.1
           command: [etcd]
           {{- if not .Values.customized }}
-          resources: {limits: {memory: 384Mi}}
+          resources: {limits: {memory: 384Mi}, requests: {cpu: 100m, memory: 256Mi}}
           {{- else }}
           envFrom: [{configMapRef: {name: options}}]
           {{- end }}
