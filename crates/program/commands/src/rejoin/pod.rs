@@ -1,7 +1,6 @@
 //! `quorate rejoin` in a StatefulSet. It only sets the data aside, because an empty pod joins by itself.
 
 use cli::say;
-use cluster::Voters;
 use config::Config;
 use lifecycle::data_dir::{self, Found};
 use lifecycle::pod::Hold;
@@ -38,14 +37,10 @@ pub(super) fn rejoin(arguments: &Arguments, config: &Config) -> Result<(), Strin
 fn check_others(arguments: &Arguments, config: &Config, found: &Found) -> Result<(), String> {
     let surroundings = Surroundings::survey(config, found, &Peers::new(config)?)?;
     let own_urls = texts(&config.urls.advertise_peer);
-    let target = surroundings.targets(&own_urls).into_iter().find(|cluster| {
-        let voters = Voters::of(&cluster.members, |member| {
-            let urls = member.peer_urls();
-            !urls.iter().any(|url| own_urls.contains(url))
-                && surroundings.survey.responds(cluster.id, urls)
-        });
-        voters.has_quorum()
-    });
+    let target = surroundings
+        .targets(&own_urls)
+        .into_iter()
+        .find(|cluster| surroundings.works_without(cluster, &own_urls));
     let target = target.ok_or(
         "the other pods have no quorum, so nothing was changed. Wait until they run; if their data \
          is lost, run `quorate recover` in a pod that has data",

@@ -2,7 +2,7 @@
 
 use cli::say;
 use cluster::identity::{Process, Relation, relate};
-use cluster::{RemoteCluster, Survey};
+use cluster::{RemoteCluster, Survey, Voters};
 use config::Config;
 use lifecycle::data_dir::{self, Found};
 use lifecycle::registration::Registration;
@@ -73,6 +73,17 @@ impl Surroundings {
                 .all(|other| relate(&cluster.process(), other) != Relation::Successor)
         });
         targets
+    }
+
+    /// Whether `target` commits entries without the member at `own_urls`.
+    pub(crate) fn works_without(&self, target: &RemoteCluster, own_urls: &[String]) -> bool {
+        let voters = Voters::of(&target.members, |voter| {
+            !voter.peer_urls().iter().any(|url| own_urls.contains(url))
+                && self.survey.can_acknowledge(target.id, voter)
+        });
+        voters
+            .with_witness(target.log.and_then(|log| log.witness))
+            .has_quorum()
     }
 
     /// Says what joining `target` loses, and refuses to undo a recovery unless `discards_recovery`.

@@ -7,7 +7,6 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use cli::flags::Given as _;
 use cli::say;
-use cluster::Voters;
 use config::{Config, Env};
 use lifecycle::data_dir;
 use lifecycle::registration::Registration;
@@ -55,15 +54,7 @@ pub(crate) fn set_aside(
     let surroundings = installation.as_user(|| survey(config))?;
     let own_urls = texts(&config.urls.advertise_peer);
     let mut targets = surroundings.targets(&own_urls);
-    targets.retain(|target| {
-        let survey = &surroundings.survey;
-        let voters = Voters::of(&target.members, |voter| {
-            voter.peer_urls() != own_urls && survey.can_acknowledge(target.id, voter)
-        });
-        voters
-            .with_witness(target.log.and_then(|log| log.witness))
-            .has_quorum()
-    });
+    targets.retain(|target| surroundings.works_without(target, &own_urls));
     let flag = installation.flag();
     if targets.windows(2).any(|pair| pair[0].id != pair[1].id) {
         return Err("nothing was changed, because two clusters respond. Stop the members of the one that you give up, and run this again".into());
