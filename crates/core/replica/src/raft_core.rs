@@ -216,6 +216,7 @@ impl RaftCore {
     pub fn tick(&mut self) {
         self.propose_all();
         self.tick_held_change();
+        self.tick_known_leader();
         self.tick_witness();
         if self.may_stand() {
             self.node.tick();

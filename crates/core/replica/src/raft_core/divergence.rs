@@ -25,6 +25,9 @@ pub(super) struct Divergence {
     followers: BTreeMap<u64, (u64, u64)>,
     /// A follower that the last message has added to `followers`.
     unreported: Option<u64>,
+    /// Term and ID of the last known leader, and the ticks for which it still excludes a rival.
+    leader: (u64, u64),
+    leader_ticks: usize,
 }
 
 impl RaftCore {
@@ -33,12 +36,28 @@ impl RaftCore {
     pub fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
         use raftpb::MessageType as T;
         let raft = &self.node.raft;
+        let (term, leader) = match self.has_leader() || self.divergence.leader_ticks == 0 {
+            true => (raft.term, raft.leader_id),
+            false => self.divergence.leader,
+        };
         matches!(
             message.r#type(),
             T::MsgApp | T::MsgHeartbeat | T::MsgSnap | T::MsgTimeoutNow
         ) && message.term() == raft.term
-            && self.has_leader()
-            && message.from() != raft.leader_id
+            && term == raft.term
+            && ![raft::INVALID_ID, message.from()].contains(&leader)
+    }
+
+    /// Remembers a lost leader until a rival without a majority must have stepped down. Otherwise
+    /// one needless pre-vote would let that rival stop this member.
+    pub(super) fn tick_known_leader(&mut self) {
+        let raft = &self.node.raft;
+        if raft.state == StateRole::Follower && self.has_leader() {
+            self.divergence.leader = (raft.term, raft.leader_id);
+            self.divergence.leader_ticks = 2 * self.election_ticks;
+        } else {
+            self.divergence.leader_ticks = self.divergence.leader_ticks.saturating_sub(1);
+        }
     }
 
     /// The index of an entry of this member that the sender, a current leader, provably lacks.
@@ -230,6 +249,24 @@ mod tests {
         ] {
             assert_eq!(follower().conflict_with(&message), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_rival_is_ignored_for_two_election_timeouts_after_the_leader_is_lost() {
+        let mut core = follower();
+        let own = message(T::MsgHeartbeat, 3, 0);
+        let rival = raftpb::Message {
+            from: Some(3),
+            ..own.clone()
+        };
+        while core.has_leader() {
+            core.tick();
+        }
+        for _ in 0..2 * core.election_ticks {
+            assert!(core.is_from_rival_leader(&rival) && !core.is_from_rival_leader(&own));
+            core.tick();
+        }
+        assert!(!core.is_from_rival_leader(&rival));
     }
 
     #[test]

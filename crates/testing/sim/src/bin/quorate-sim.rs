@@ -60,7 +60,7 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 29] = [
+const REGRESSIONS: [(Theme, u64); 30] = [
     (Theme::Any, 4),
     (Theme::Any, 17_975_283_960_034),
     (Theme::Any, 2_521),
@@ -90,6 +90,7 @@ const REGRESSIONS: [(Theme, u64); 29] = [
     (Theme::Witness, 17_985_188_508_824),
     (Theme::Witness, 17_985_213_214_176),
     (Theme::Rollback, 17_986_370_000_053),
+    (Theme::Rollback, 17_986_370_000_231),
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
