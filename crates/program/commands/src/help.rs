@@ -59,7 +59,6 @@ pub(crate) fn overview() -> String {
             let title = if index == 0 { *title } else { "" };
             text += &format!("{title:9}{:14}{}\n", row.name, row.summary);
         }
-        text.push('\n');
     }
     let others: Vec<_> = OTHERS.iter().map(|row| row.name).collect();
     text += &format!("{:9}{}\n", "Other", others.join(", "));

@@ -64,7 +64,7 @@ a quorum is alive. If the command is interrupted, run it again.
 
 With `--at`, `--revision` or `--index` it returns to that point in the backups. On a member's own
 host this also replaces a cluster that has a quorum, whose other members then stop by themselves.
-`--snapshot` does the same with a snapshot file.
+`--snapshot-file` does the same with a snapshot file.
 
 It reads the member's options as `quorate rejoin` does. It stops and starts `etcd.service` if
 that runs the member, or the member in its own StatefulSet pod; otherwise stop the member first.",
@@ -105,7 +105,7 @@ fn flags() -> Vec<Arg> {
         switch("yes", "do not ask for confirmation"),
         text("if-state", "do nothing unless the member is in this state, from a dry run in a pod")
             .value_name("STATE"),
-        text("snapshot", "return to this snapshot file; - reads standard input").value_name("FILE"),
+        text("snapshot-file", "return to this snapshot file; - reads standard input").value_name("FILE"),
         switch("from-backup", "ignore this member's data, for example if it is corrupt"),
         switch("skip-backups", "do not read the backup repository"),
         switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
@@ -129,14 +129,14 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let point = crate::backup::check_repeated_flags(call.line)
         .and_then(|()| source::restore_target(call.given));
     let point = point.map_err(|why| why.with_code(ROW.usage_status))?;
-    let has_snapshot = is_given(call.given, "snapshot");
+    let has_snapshot = is_given(call.given, "snapshot-file");
     if has_snapshot && point.target != TargetPoint::Newest {
-        let why = "--snapshot conflicts with --at, --revision and --index".to_owned();
+        let why = "--snapshot-file conflicts with --at, --revision and --index".to_owned();
         return Err(CommandError::from(why).with_code(ROW.usage_status));
     }
     // Before the working directory changes.
     let snapshot = has_snapshot
-        .then(|| snapshot::open(call.given.text("snapshot")))
+        .then(|| snapshot::open(call.given.text("snapshot-file")))
         .transpose()?;
     let local_member = LocalMember::of(call)?;
     let config = &local_member.config;

@@ -38,7 +38,7 @@ class Repairs(Scenario):
             self.settle()
             self.assertEqual(state(), f"wanted {block}")
         with self.assertRaisesRegex(CommandFailed, "add -i"):
-            self.pod(0).exec("quorate", "recover", "--yes", "--snapshot=-")
+            self.pod(0).exec("quorate", "recover", "--yes", "--snapshot-file=-")
 
         self.assertIn("exec db-quorate-0 -- quorate clean", self.status(0))
         follow("Delete old data", POD="db-quorate-0")

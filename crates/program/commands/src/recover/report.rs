@@ -268,7 +268,7 @@ pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) 
         ),
         Refusal::NoData => format!(
             "found no data to recover from. Check --data-dir ({dir}) and --backup-url, run this on \
-             a member that has its data, or add --snapshot"
+             a member that has its data, or add --snapshot-file"
         ),
     }
 }

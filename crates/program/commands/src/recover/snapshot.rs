@@ -1,4 +1,4 @@
-//! The snapshot file of `quorate recover --snapshot`.
+//! The snapshot file of `quorate recover --snapshot-file`.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _};

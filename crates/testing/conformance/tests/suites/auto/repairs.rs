@@ -36,7 +36,7 @@ fn a_snapshot_replaces_a_running_cluster_and_the_fenced_pods_rejoin() {
         .expect("it runs")
         .stdout;
     let file = pods.cluster.files.text("snapshot");
-    let recover = format!("recover --yes --snapshot={file}");
+    let recover = format!("recover --yes --snapshot-file={file}");
     std::fs::write(&file, &snapshot[512..]).expect("a file");
     exec(&pods, 0, &recover, 1, "cannot use the snapshot");
     std::fs::write(&file, snapshot).expect("a file");
