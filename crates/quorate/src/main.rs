@@ -29,5 +29,7 @@ fn main() -> ExitCode {
         use_small_pages: allocator::use_small_pages,
         return_memory_at_rest: allocator::return_memory_at_rest,
     };
-    commands::run(&program, &args.collect::<Vec<_>>(), allocator)
+    let status = commands::run(&program, &args.collect::<Vec<_>>(), allocator);
+    logging::flush();
+    status
 }

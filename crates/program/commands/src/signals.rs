@@ -95,10 +95,10 @@ impl Signals {
         }
     }
 
-    /// Writes no log line: another thread may hold the log while its reader hangs.
+    /// Does not wait for the log, whose reader may hang.
     fn end_now(&self, signal: i32) -> ! {
         self.control.remove_socket_files();
-        let _ = die_by(signal);
+        raise(signal);
         std::process::exit(128 + signal)
     }
 }
@@ -106,11 +106,16 @@ impl Signals {
 /// Ends the process by `signal`, so that the parent process sees the reason. The first process of a
 /// container can't end this way.
 pub(crate) fn die_by(signal: i32) -> ExitCode {
+    logging::flush();
+    raise(signal);
+    ExitCode::SUCCESS
+}
+
+fn raise(signal: i32) {
     if std::process::id() != 1 {
         // Returns only if the operating system refused. Then a plain exit is all that is left.
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }
-    ExitCode::SUCCESS
 }
 
 /// The name that Go prints.

@@ -3,8 +3,8 @@
 //!
 //! Code logs with `tracing`'s macros (`info!(revision, "compacted")`). [`Logger`] receives the
 //! events and writes the lines. No field may contain values of keys, passwords or tokens: log
-//! [`NOT_SHOWN`] instead. The thread that logs also writes the line, whole and at once, so no queue
-//! can overflow.
+//! [`NOT_SHOWN`] instead. Each output has a thread and a bounded queue, so logging never waits for
+//! a disk or a reader. Call [`flush`] before the process ends.
 //!
 //! ```text
 //! {"level":"info","ts":"2026-11-23T08:45:01.123456Z","caller":"server/serve.rs:42","msg":"ready"}
@@ -17,6 +17,7 @@
 //! of the two formats: upstream `client/pkg/logutil/zap.go`.
 
 mod output;
+mod queue;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -24,20 +25,24 @@ mod tests;
 use go::json::Encoder;
 use go::rfc3339;
 use output::Sink;
+use queue::Queue;
 use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::{self, Write as _};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber, span};
 
 /// Replaces secret values in the log.
 pub const NOT_SHOWN: &str = "(not shown)";
+
+/// Time for which a blocked output can delay the end of the process.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,6 +174,10 @@ impl LogRecord {
         self
     }
 
+    fn is_shown(&self, shape: &Shape) -> bool {
+        !self.is_routine || !matches!(shape, Shape::Terminal(_))
+    }
+
     /// The fields as the content of a JSON object.
     fn fields_text(&self) -> String {
         let mut fields = String::new();
@@ -237,9 +246,7 @@ pub struct Logger {
 struct Shared {
     /// The number of a [`Level`].
     level: AtomicU8,
-    /// Locked while a line is written, so that lines do not mix. The thread that holds it takes no
-    /// other lock.
-    sinks: Mutex<Vec<(Sink, Shape)>>,
+    outputs: Vec<(Queue, Shape)>,
 }
 
 /// Format of the lines of one output.
@@ -269,18 +276,22 @@ impl Logger {
     pub fn open(config: &LogConfig) -> io::Result<Logger> {
         let mut outputs = config.outputs.clone();
         outputs.dedup();
-        let sinks = outputs
+        let outputs = outputs
             .into_iter()
             .map(|output| {
-                let sink = Sink::open(output, config.rotation.as_ref())?;
+                let mut sink = Sink::open(output, config.rotation.as_ref())?;
                 let shape = Shape::new(config.format, &sink);
-                Ok((sink, shape))
+                let write = move |line: &str| sink.write(line.as_bytes(), SystemTime::now());
+                Ok((
+                    Queue::start(write, move |count| gap_line(shape, count))?,
+                    shape,
+                ))
             })
             .collect::<io::Result<_>>()?;
         Ok(Logger {
             shared: Arc::new(Shared {
                 level: AtomicU8::new(config.level as u8),
-                sinks: Mutex::new(sinks),
+                outputs,
             }),
         })
     }
@@ -317,7 +328,7 @@ impl Logger {
             return;
         }
         let fields = note.fields_text();
-        let is_shown = |shape: &Shape| !note.is_routine || !matches!(shape, Shape::Terminal(_));
+        let is_shown = |shape: &Shape| note.is_shown(shape);
         self.write(note.level, caller, &note.message, &fields, is_shown);
     }
 
@@ -330,17 +341,22 @@ impl Logger {
         is_shown: impl Fn(&Shape) -> bool,
     ) {
         let now = SystemTime::now();
-        let mut sinks = self.sinks();
-        for (sink, shape) in sinks.iter_mut().filter(|(_, shape)| is_shown(shape)) {
-            let line = line(*shape, level, now, caller, message, fields);
-            sink.write(line.as_bytes(), now);
+        for (queue, shape) in self
+            .shared
+            .outputs
+            .iter()
+            .filter(|(_, shape)| is_shown(shape))
+        {
+            queue.push(line(*shape, level, now, caller, message, fields));
         }
     }
 
-    fn sinks(&self) -> MutexGuard<'_, Vec<(Sink, Shape)>> {
-        // Ignore the poison: a thread that panicked while writing left at worst an incomplete line.
-        let sinks = self.shared.sinks.lock();
-        sinks.unwrap_or_else(PoisonError::into_inner)
+    /// Waits until the lines so far are written, unless an output is blocked.
+    pub fn flush(&self) {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        for (queue, _) in &self.shared.outputs {
+            queue.flush(deadline);
+        }
     }
 }
 
@@ -361,6 +377,34 @@ pub fn note(note: &LogRecord) {
     }
 }
 
+/// [`Logger::flush`] for the log of the process.
+pub fn flush() {
+    if let Some(logger) = INSTALLED.get() {
+        logger.flush();
+    }
+}
+
+/// Lines that the log of the process has dropped because an output was blocked.
+pub fn dropped_lines() -> u64 {
+    let outputs = INSTALLED
+        .get()
+        .into_iter()
+        .flat_map(|logger| &logger.shared.outputs);
+    outputs.map(|(queue, _)| queue.dropped()).sum()
+}
+
+fn gap_line(shape: Shape, count: u64) -> String {
+    let message = "dropped log lines because this output was blocked";
+    line(
+        shape,
+        Level::Warn,
+        SystemTime::now(),
+        &caller(file!(), line!()),
+        message,
+        &format!("\"lines\":{count}"),
+    )
+}
+
 /// Lowest level in the log of the process. [`Level::Info`] if there is none yet.
 pub fn level() -> Level {
     INSTALLED.get().map_or(Level::Info, Logger::level)
@@ -378,10 +422,9 @@ pub fn greet(title: &str, rows: &[(&str, String)]) {
     let Some(logger) = INSTALLED.get() else {
         return;
     };
-    for (sink, shape) in logger.sinks().iter_mut() {
+    for (queue, shape) in &logger.shared.outputs {
         if let Shape::Terminal(style) = shape {
-            let text = terminal::block(*style, title, rows);
-            sink.write(text.as_bytes(), SystemTime::now());
+            queue.push(terminal::block(*style, title, rows));
         }
     }
 }
@@ -390,10 +433,24 @@ pub fn greet(title: &str, rows: &[(&str, String)]) {
 /// open.
 #[track_caller]
 pub fn print_notes(notes: &[LogRecord]) {
-    let logger = Logger::open(&LogConfig::default()).expect("standard error needs no opening");
-    // Use a loop and not a closure, so that `caller` shows our caller.
-    for note in notes {
-        logger.note(note);
+    let (place, now) = (std::panic::Location::caller(), SystemTime::now());
+    let (shape, caller) = (
+        Shape::new(Format::Auto, &Sink::Stderr),
+        caller(place.file(), place.line()),
+    );
+    for note in notes
+        .iter()
+        .filter(|note| note.level >= Level::Info && note.is_shown(&shape))
+    {
+        let line = line(
+            shape,
+            note.level,
+            now,
+            &caller,
+            &note.message,
+            &note.fields_text(),
+        );
+        Sink::Stderr.write(line.as_bytes(), now);
     }
 }
 

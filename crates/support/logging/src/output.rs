@@ -112,8 +112,8 @@ impl LogFile {
                 let _ = tidy(&path, &rotation, now);
                 return Ok(());
             }
-            // Compress in another thread: this takes seconds, and threads that log wait for this
-            // file.
+            // Compress in another thread: this takes seconds, and the queue of this file would
+            // overflow.
             let tidying = self.tidying.clone();
             std::thread::Builder::new()
                 .name("log-compress".into())

@@ -101,6 +101,7 @@ fn events_become_lines_from_the_level_on() {
         tracing::error!(error = &error as &dyn std::error::Error, "failed");
         logger.note(&LogRecord::new(Level::Fatal, "over"));
     });
+    logger.flush();
     let text = fs::read_to_string(path).expect("the log");
     let lines: Vec<Value> = text
         .lines()
@@ -157,6 +158,7 @@ fn the_level_changes_while_the_program_runs() {
             tracing::info!(number, "info");
         }
     });
+    logger.flush();
     let text = fs::read_to_string(path).expect("the log");
     let lines: Vec<Value> = text
         .lines()
