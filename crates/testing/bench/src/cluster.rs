@@ -37,13 +37,18 @@ impl Cluster {
         Cluster::when_ready(spec, servers, Vec::new())
     }
 
-    /// Like [`Cluster::start`], with links that can be cut.
-    pub fn start_relayed(spec: &Spec, parent: &Path, size: usize) -> Result<Cluster> {
+    /// Like [`Cluster::start`], with links that can be cut or delayed.
+    pub fn start_relayed(
+        spec: &Spec,
+        parent: &Path,
+        size: usize,
+        round_trip: Duration,
+    ) -> Result<Cluster> {
         let (mut servers, mut relays) = (Vec::new(), Vec::new());
         for place in MemberConfig::founders(size)? {
             let hidden = format!("127.0.0.1:{}", free_ports(1)?[0].0);
             let spec = spec.with(&format!("--listen-peer-urls=http://{hidden}"));
-            relays.push(Relay::start(place.peer, hidden, Duration::ZERO)?);
+            relays.push(Relay::start(place.peer, hidden, round_trip / 2)?);
             servers.push(Server::launch(&spec, parent, place)?);
         }
         Cluster::when_ready(spec, servers, relays)

@@ -83,6 +83,8 @@ pub struct Plan<C = Conn> {
     pub rate: Option<f64>,
     /// The open loop sends at most once in this interval. The delay counts as latency.
     pub send_interval: Duration,
+    /// Whether the requests of the open loop arrive at random times instead of evenly.
+    pub has_random_arrivals: bool,
     /// Generator threads.
     pub threads: usize,
     /// Condition for the end of the run.
@@ -227,6 +229,7 @@ fn start_threads<C: Protocol + 'static>(
         let until_done = plan.until == Until::Done;
         let (rate, drain) = (plan.rate, nanos(plan.drain));
         let send_interval = nanos(plan.send_interval).max(1);
+        let arrival_seed = plan.has_random_arrivals.then_some(plan.seed);
         let work = move || -> Result<Outcomes> {
             let mut worker = match Worker::prepare(&target, share, &open, shared) {
                 Ok(worker) => worker,
@@ -242,8 +245,9 @@ fn start_threads<C: Protocol + 'static>(
                 end: Nanos::MAX,
             });
             worker.send_interval = send_interval;
-            worker.schedule =
-                rate.map(|rate| Schedule::new(start, rate, number as u64, count as u64));
+            worker.schedule = rate.map(|rate| {
+                Schedule::new(start, rate, number as u64, count as u64).randomized(arrival_seed)
+            });
             worker.run(start, &end, until_done, drain)
         };
         let handle = std::thread::Builder::new()

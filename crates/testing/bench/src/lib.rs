@@ -22,6 +22,7 @@ mod report;
 mod results;
 mod row;
 mod servers;
+mod slow_syncs;
 pub mod stats;
 mod suite;
 pub mod transport;

@@ -2,15 +2,19 @@
 //! privileges.
 
 use anyhow::Result;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
+};
 use std::future::pending;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::unix::pipe::Receiver;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// Closes its port and all connections when dropped.
 pub struct Relay {
@@ -82,13 +86,31 @@ async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Duration) ->
         Ok(())
     };
     let write = async {
+        let mut timer = Receiver::from_owned_fd_unchecked(timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
+        )?)?;
         while let Some((due, bytes)) = chunks.recv().await {
-            sleep_until(due).await;
+            sleep_until(&mut timer, due).await?;
             to.write_all(&bytes).await?;
         }
         to.shutdown().await
     };
     tokio::try_join!(read, write).map(drop)
+}
+
+/// Tokio's own timers round up to whole milliseconds.
+async fn sleep_until(timer: &mut Receiver, due: Instant) -> io::Result<()> {
+    let left = due.saturating_duration_since(Instant::now());
+    if !left.is_zero() {
+        let once = Itimerspec {
+            it_interval: Default::default(),
+            it_value: left.try_into().map_err(io::Error::other)?,
+        };
+        timerfd_settime(&*timer, TimerfdTimerFlags::empty(), &once)?;
+        timer.read_u64().await?;
+    }
+    Ok(())
 }
 
 /// Whether a process has the connection between these local and remote ports.

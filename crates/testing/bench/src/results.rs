@@ -1,6 +1,6 @@
 //! The saved results of the suite, with the machine and the binaries that produced them.
 
-use crate::row::{self, QUORATE, Row};
+use crate::row::{QUORATE, Row};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -68,8 +68,8 @@ impl Setup {
 }
 
 impl Measured {
-    pub fn table(&self) -> String {
-        let table = row::table(&self.rows);
+    pub fn table(&self, format: fn(&[Row]) -> String) -> String {
+        let table = format(&self.rows);
         match (&self.error, &self.other_build) {
             (Some(_), _) => "The measurement failed.\n".into(),
             (None, Some(id)) => {
@@ -192,6 +192,10 @@ mod tests {
             other_build: Some("new".into()),
             ..Measured::default()
         };
-        assert!(measured.table().contains("another build of Quorate: `new`"));
+        assert!(
+            measured
+                .table(crate::row::table)
+                .contains("another build of Quorate: `new`")
+        );
     }
 }

@@ -131,9 +131,8 @@ impl Row {
 
 /// Formats rows as a Markdown table.
 pub fn table(rows: &[Row]) -> String {
-    let mut out =
-        String::from("| Workload | Measurement | Baseline | Quorate | Ratio | Target |\n");
-    out += "|---|---|--:|--:|--:|---|\n";
+    let mut out = String::from("| Workload | Measurement | Baseline | Quorate | Ratio |\n");
+    out += "|---|---|--:|--:|--:|\n";
     let mut previous = "";
     for row in rows {
         let is_new = std::mem::replace(&mut previous, &row.workload) != row.workload;
@@ -144,9 +143,52 @@ pub fn table(rows: &[Row]) -> String {
                 .map(|(name, spread)| format!("{name}: {}", spread.text())),
             row.spread(QUORATE).map(Spread::text),
             row.ratio().map(Spread::text),
-            Some(row.verdict()),
         ];
         out += &format!("| {} |\n", cells.map(Option::unwrap_or_default).join(" | "));
+    }
+    out
+}
+
+pub fn table_with_targets(rows: &[Row]) -> String {
+    let cells = ["Target", "---"]
+        .map(String::from)
+        .into_iter()
+        .chain(rows.iter().map(Row::verdict));
+    table(rows)
+        .lines()
+        .zip(cells)
+        .map(|(line, cell)| format!("{line} {cell} |\n"))
+        .collect()
+}
+
+/// One line for each workload, with Quorate's medians and their ratios to the baseline.
+pub fn compact_table(rows: &[Row]) -> String {
+    let lines: Vec<_> = rows.chunk_by(|a, b| a.workload == b.workload).collect();
+    let metrics: Vec<_> = lines
+        .iter()
+        .take(1)
+        .copied()
+        .flatten()
+        .map(|row| row.metric.as_str())
+        .collect();
+    let mut out = format!(
+        "| Load | {} |\n|---|{}\n",
+        metrics.join(" | "),
+        "--:|".repeat(metrics.len())
+    );
+    for line in lines {
+        let cell = |metric: &str| {
+            let row = line.iter().find(|row| row.metric == metric)?;
+            let ratio = row
+                .ratio()
+                .map(|ratio| format!(" ({}x)", number(ratio.median)));
+            Some(number(row.spread(QUORATE)?.median) + &ratio.unwrap_or_default())
+        };
+        let cells: Vec<_> = metrics
+            .iter()
+            .map(|metric| cell(metric).unwrap_or_default())
+            .collect();
+        out += &format!("| {} | {} |\n", line[0].workload, cells.join(" | "));
     }
     out
 }
@@ -164,7 +206,7 @@ mod tests {
         }
         assert!(row.is_met());
         let cells = "| low: 200 (100–300) | 50 (40–180) | 0.50 (0.20–0.60) | ≤ 0.50x |";
-        assert!(table(&[row.clone()]).contains(cells));
+        assert!(table_with_targets(&[row.clone()]).contains(cells));
         assert!(!row.clone().target(Goal::Value(49.0)).is_met());
         assert_eq!(row.maximize().baseline().unwrap().0, "high");
         assert_eq!(row.verdict(), "≥ 0.50x, **missed**");

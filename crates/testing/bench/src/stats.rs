@@ -211,6 +211,8 @@ pub struct Schedule {
     offset: u64,
     of: u64,
     next: u64,
+    /// For random arrivals: the seed, and the next due time in mean gaps.
+    random: Option<(u64, f64)>,
 }
 
 impl Schedule {
@@ -223,18 +225,35 @@ impl Schedule {
             offset,
             of,
             next: 0,
+            random: None,
+        }
+    }
+
+    /// With a seed, the gaps are exponentially distributed, as between independent clients.
+    pub fn randomized(self, seed: Option<u64>) -> Schedule {
+        Schedule {
+            random: seed.map(|seed| (seed + self.offset, 0.0)),
+            ..self
         }
     }
 
     /// Time at which the next request is due.
     pub fn due(&self) -> Nanos {
         let number = self.next * self.of + self.offset;
-        self.start + (number as f64 * 1e9 / self.rate) as u64
+        let number = self
+            .random
+            .map_or(number as f64, |(_, gaps)| gaps * self.of as f64);
+        self.start + (number * 1e9 / self.rate) as u64
     }
 
     /// Goes on to the next request.
     pub fn advance(&mut self) {
         self.next += 1;
+        if let Some((seed, gaps)) = &mut self.random {
+            const STEPS: u64 = 1 << 30;
+            let draw = crate::load::keys::Random::new((*seed << 32) + self.next).below(STEPS) + 1;
+            *gaps -= (draw as f64 / STEPS as f64).ln();
+        }
     }
 }
 
@@ -243,6 +262,20 @@ mod tests {
     use super::*;
 
     const MS: u64 = 1_000_000;
+
+    #[test]
+    fn random_arrivals_keep_the_rate_and_have_exponential_gaps() {
+        let mut schedule = Schedule::new(0, 1000.0, 0, 1).randomized(Some(1));
+        let long_gaps = (0..10_000)
+            .filter(|_| {
+                let before = schedule.due();
+                schedule.advance();
+                schedule.due() - before > MS
+            })
+            .count();
+        assert!((3500..3860).contains(&long_gaps), "{long_gaps}");
+        assert!((9600..10_400).contains(&(schedule.due() / MS)));
+    }
 
     #[test]
     fn a_stall_in_an_open_loop_is_charged_to_every_request_due_meanwhile() {

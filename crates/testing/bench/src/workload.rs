@@ -243,6 +243,7 @@ impl Options {
             open: Vec::new(),
             rate: None,
             send_interval: Duration::ZERO,
+            has_random_arrivals: false,
             threads: self.threads,
             until: Until::Elapsed {
                 warmup: self.warmup,

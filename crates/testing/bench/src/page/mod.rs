@@ -3,9 +3,9 @@
 mod plot;
 
 use crate::report::number;
-use crate::results::{Measured, Results};
-use crate::row::QUORATE;
-use crate::suite::trial::Metric::{Cpu, Memory, P99, Throughput};
+use crate::results::Results;
+use crate::row::{self, QUORATE};
+use crate::suite::trial::Metric::{Cpu, Memory, P50, P99, Throughput};
 use crate::suite::{self, nodes, rates, recovery};
 use anyhow::{Context, Result};
 use std::path::Path;
@@ -19,33 +19,26 @@ const MISSING: [&str; 2] = ["Not measured yet.\n", "尚未测量。\n"];
 const HEADINGS: [&str; 2] = ["Three members, unless noted", "三个成员（另有说明除外）"];
 
 /// The rows of the READMEs: the arguments of [`Results::row`], and the labels.
-const HEADLINES: [([&str; 3], [&str; 2]); 11] = [
+const HEADLINES: [([&str; 3], [&str; 2]); 10] = [
     (
-        ["rates", "200 puts/s", Cpu.label()],
+        ["sweep", "3 members, 1,000 ", P50.label()],
         [
-            "200 puts/s: CPU per put, µs",
-            "每秒 200 次写入：每次的 CPU 时间（µs）",
+            "1,000 puts/s: median latency, ms",
+            "每秒 1,000 次写入：延迟中位数（ms）",
         ],
     ),
     (
-        ["rates", "2,000 puts/s", Cpu.label()],
+        ["sweep", "3 members, 1,000 ", P99.label()],
         [
-            "2,000 puts/s: CPU per put, µs",
-            "每秒 2,000 次写入：每次的 CPU 时间（µs）",
+            "1,000 puts/s: p99 latency, ms",
+            "每秒 1,000 次写入：p99 延迟（ms）",
         ],
     ),
     (
-        ["rates", "2,000 puts/s", P99.label()],
+        ["sweep", "3 members, 1,000 ", Cpu.label()],
         [
-            "2,000 puts/s: p99 latency, ms",
-            "每秒 2,000 次写入：p99 延迟（ms）",
-        ],
-    ),
-    (
-        ["rates", "2,000 puts/s", "sent to disk, KB/op"],
-        [
-            "2,000 puts/s: disk writes per put, KB",
-            "每秒 2,000 次写入：每次的磁盘写入量（KB）",
+            "1,000 puts/s: CPU per put, µs",
+            "每秒 1,000 次写入：每次的 CPU 时间（µs）",
         ],
     ),
     (
@@ -95,13 +88,18 @@ pub fn write(results: &Results, root: &Path) -> Result<()> {
     let page = root.join("docs/performance.md");
     replace(&page, "setup", &setup(results))?;
     for name in suite::published() {
+        let format = if name.starts_with("sweep") {
+            row::compact_table
+        } else {
+            row::table
+        };
         replace(
             &page,
             name,
             &results
                 .sections
                 .get(name)
-                .map_or(MISSING[0].into(), Measured::table),
+                .map_or(MISSING[0].into(), |measured| measured.table(format)),
         )?;
     }
     let mut image = String::new();
@@ -172,7 +170,7 @@ fn replace(path: &Path, name: &str, content: &str) -> Result<()> {
 mod tests {
     use super::*;
     use crate::row::Row;
-    use crate::suite::trial::Metric::P50;
+    use crate::suite::sweep;
 
     #[test]
     fn the_real_pages_take_results_and_keep_no_stale_figures() {
@@ -194,27 +192,25 @@ mod tests {
         };
         let mut results = Results::default();
         let empty = pages(&results);
-        for (rate, _) in rates::RATES {
+        for &rate in sweep::default_rates(3) {
             for metric in [Cpu, P50, P99] {
                 let mut row = Row {
-                    workload: rates::title(rate),
+                    workload: sweep::title(3, rate),
                     metric: metric.label().into(),
                     ..Row::default()
                 };
                 row.add("etcd", 4321.0).add(QUORATE, 1234.0);
                 results
                     .sections
-                    .entry("rates".into())
+                    .entry("sweep".into())
                     .or_default()
                     .rows
                     .push(row);
             }
         }
-        assert!(
-            pages(&results)
-                .iter()
-                .all(|page| page.contains("4,321 | 1,234"))
-        );
+        let [english, chinese, page] = pages(&results);
+        assert!(english.contains("4,321 | 1,234") && chinese.contains("4,321 | 1,234"));
+        assert!(page.contains("1,234 (0.29x)"));
         let svg = crate::read(&root.join("docs").join(PLOT)).unwrap();
         assert_eq!(
             (svg.matches("<polyline").count(), svg.contains("NaN")),

@@ -3,7 +3,7 @@
 use crate::report::number;
 use crate::results::Results;
 use crate::row::Row;
-use crate::suite::rates::{self, RATES};
+use crate::suite::sweep;
 use crate::suite::trial::Metric::{Cpu, P50, P99};
 
 /// The Okabe-Ito palette, which suits color-blind readers.
@@ -14,7 +14,7 @@ const RIGHT: f64 = 296.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 250.0;
 
-/// Returns `None` if the section `rates` has no results.
+/// Returns `None` if the section `sweep` has no results.
 pub fn svg(results: &Results) -> Option<String> {
     let mut out = String::from(r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 960 330" "#);
     out += r#"font-family="sans-serif" font-size="11">"#;
@@ -25,17 +25,17 @@ pub fn svg(results: &Results) -> Option<String> {
         (Cpu, "CPU of three members per put, µs"),
     ];
     for (at, (metric, title)) in panels.into_iter().enumerate() {
-        let rows = RATES.map(|(rate, _)| {
+        let rows = sweep::default_rates(3).iter().map(|&rate| {
             Some((
                 rate,
-                results.row("rates", &rates::title(rate), metric.label())?,
+                results.row("sweep", &sweep::title(3, rate), metric.label())?,
             ))
         });
-        let rows: Vec<_> = rows.into_iter().collect::<Option<_>>()?;
+        let rows: Vec<_> = rows.collect::<Option<_>>()?;
         let (x, panel) = (at as f64 * PANEL, panel(title, &rows)?);
         out += &format!(r#"<g transform="translate({x})">{panel}</g>"#);
     }
-    let names = results.row("rates", "", Cpu.label())?.samples.keys();
+    let names = results.row("sweep", "", Cpu.label())?.samples.keys();
     for (at, (name, color)) in names.zip(COLORS.iter().cycle()).enumerate() {
         let x = LEFT + at as f64 * 120.0;
         out += &format!(r#"<circle cx="{x}" cy="311" r="5" fill="{color}"/>"#);
@@ -66,7 +66,7 @@ fn panel(title: &str, rows: &[(f64, &Row)]) -> Option<String> {
         r#"<g font-size="14">{}</g>"#,
         text(center, 22.0, "middle", title)
     );
-    out += &text(center, BOTTOM + 36.0, "middle", "1 KiB puts per second");
+    out += &text(center, BOTTOM + 36.0, "middle", "700 B puts per second");
     for tick in ticks.filter(|tick| (low..=high).contains(tick)) {
         out += &format!(
             r#"<path d="M{LEFT} {}H{RIGHT}" stroke="gainsboro"/>"#,

@@ -13,7 +13,7 @@ const LINK_LIMIT_S: f64 = 20.0;
 const WAIT_LIMIT_MS: f64 = 5_000.0;
 
 pub fn run(trial: &mut Trial) -> Result<()> {
-    let start = |_| Cluster::start_relayed(trial.spec, trial.dir, 3);
+    let start = |_| Cluster::start_relayed(trial.spec, trial.dir, 3, Duration::ZERO);
     let clusters: Result<Vec<_>> = (0..trial.settings.pairs).map(start).collect();
     trial.sleep(2.0);
     let metric = format!("until all take writes, s (capped at {LINK_LIMIT_S})");

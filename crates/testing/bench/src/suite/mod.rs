@@ -15,11 +15,12 @@ pub mod rates;
 pub mod recovery;
 mod services;
 mod store;
+pub mod sweep;
 pub mod trial;
 mod witness;
 
 use crate::results::{Measured, Results, Setup, TOOL, digest};
-use crate::row::{QUORATE, Row};
+use crate::row::{self, QUORATE, Row};
 use crate::servers::{self, Spec};
 use crate::{args, page, procfs};
 use Servers::{All, AllOnce, Alone, Fastest, Once};
@@ -48,7 +49,10 @@ enum Servers {
 type Section = (&'static str, Servers, fn(&mut Trial) -> Result<()>);
 
 /// The sections in order of importance. The first [`PUBLISHED`] run by default.
-const SECTIONS: [Section; 25] = [
+const SECTIONS: [Section; 28] = [
+    ("sweep", All, sweep::local),
+    ("sweep-cloud", All, sweep::cloud),
+    ("slow-disks", All, sweep::slow_disks),
     ("rates", All, rates::rates),
     ("txn-put", All, rates::txn_put),
     ("largest", Once, nodes::largest),
@@ -75,7 +79,7 @@ const SECTIONS: [Section; 25] = [
     ("console", Alone, console::run),
     ("services", Alone, services::run),
 ];
-const PUBLISHED: usize = 8;
+const PUBLISHED: usize = 11;
 
 /// The names of the sections of `docs/performance.md`.
 pub fn published() -> impl Iterator<Item = &'static str> {
@@ -116,6 +120,9 @@ pub struct Settings {
     /// Smoke test: divide sizes by 100 and times by 10
     #[arg(long)]
     quick: bool,
+    /// Comma-separated puts per second of the sweeps [default: from 100 to 12000]
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    rates: Vec<u32>,
     /// Keys of the large stores
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
@@ -223,7 +230,11 @@ fn run(settings: &Settings) -> Result<ExitCode> {
         has_failed |= measured.error.is_some();
         has_missed |= !measured.rows.iter().all(Row::is_met);
         if !settings.json {
-            println!("## {name} ({} s)\n\n{}", measured.seconds, measured.table());
+            println!(
+                "## {name} ({} s)\n\n{}",
+                measured.seconds,
+                measured.table(row::table_with_targets)
+            );
         }
     }
     if settings.json {

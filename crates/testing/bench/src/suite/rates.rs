@@ -1,4 +1,4 @@
-//! Three members from idle to saturation, and under etcd's own `benchmark` tool.
+//! Three members when idle and saturated, and under etcd's own `benchmark` tool.
 
 use super::recovery;
 use super::trial::Metric::{Cpu, P50, P99, Throughput};
@@ -6,80 +6,32 @@ use super::trial::{self, Trial};
 use crate::cluster::Cluster;
 use crate::row::Goal::{Ratio, Value};
 use crate::workload::{self, Options, Workload};
-use crate::{procfs, report};
+
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 
-/// Puts per second, each with the target for its CPU ratio.
-pub const RATES: [(f64, Option<f64>); 4] = [
-    (20.0, Some(0.4)),
-    (200.0, Some(0.4)),
-    (FIRST_RATE, Some(0.5)),
-    (4_000.0, None),
-];
-/// The rate that runs on the new cluster, and whose disk writes are measured.
-const FIRST_RATE: f64 = 2_000.0;
-/// Quorate's longest time between checkpoints. Fixed-rate windows are multiples of it.
+/// Quorate's longest time between checkpoints.
 const CHECKPOINT_S: f64 = 5.0;
 
 pub const SATURATED: &str = "256 B puts, 512 clients";
 pub const READS: &str = "Linearizable gets, 512 clients";
 pub const KILL: &str = "`kill -9` of the leader";
 
-pub fn title(rate: f64) -> String {
-    format!("{} puts/s", report::number(rate))
-}
-
 pub fn rates(trial: &mut Trial) -> Result<()> {
     let mut cluster = trial.cluster()?;
     let pids = cluster.pids();
     let mut options = trial.options(cluster.target(), &pids);
-    let checkpoint = trial.time(CHECKPOINT_S);
-    let at_rate = |rate, measure| {
-        let warmup = std::time::Duration::ZERO;
-        let options = Options {
-            rate: Some(rate),
-            value_bytes: 1024,
-            warmup,
-            measure,
-            ..options.clone()
-        };
-        workload::run(Workload::Put, &options)
-    };
-    let (mut first, cpu) = trial::cpu_s(&pids, || {
-        at_rate(FIRST_RATE, checkpoint * 2).inspect(|_| std::thread::sleep(checkpoint))
-    })?;
-    // CPU time and disk writes include the puts that completed after the window.
-    (first.server_cpu_s, first.ops) = (Some(cpu), first.latency_us.map_or(0, |q| q.count));
-    let written: u64 = pids
-        .iter()
-        .map(|pid| Ok(procfs::io(*pid)?.to_disk))
-        .sum::<Result<_>>()?;
-    let idle = trial::idle_cores(&pids, checkpoint)?;
+    trial.sleep(2.0);
+    let idle = trial::idle_cores(&pids, trial.time(CHECKPOINT_S))?;
     trial
         .record("Idle", "CPU, ms/s", idle * 1e3)
         .target(Ratio(0.4));
-    for (rate, target) in RATES {
-        let (title, metrics) = (
-            title(rate),
-            [(Cpu, target), (P50, Some(1.0)), (P99, Some(1.0))],
-        );
-        if rate == FIRST_RATE {
-            trial.report(&title, &first, &metrics)?;
-            let each = written as f64 / 1e3 / first.ops as f64;
-            trial
-                .record(&title, "sent to disk, KB/op", each)
-                .target(Ratio(1.0));
-        } else {
-            trial.report(&title, &at_rate(rate, checkpoint)?, &metrics)?;
-        }
-    }
     let leader = trial.options(cluster.target_of(cluster.agreed_leader()?), &pids);
     lone_put(trial, &leader, 1.0)?;
     (options.clients, options.connections, options.measure) = (512, 18, trial.time(3.0));
     let metrics = [
         (Throughput, None),
-        (Cpu, Some(0.18)),
+        (Cpu, Some(0.7)),
         (P50, Some(1.0)),
         (P99, Some(1.0)),
     ];

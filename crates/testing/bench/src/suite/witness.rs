@@ -36,7 +36,10 @@ pub fn run(trial: &mut Trial) -> Result<()> {
 
 fn failover(trial: &mut Trial, store: &Server, is_leader: bool, is_cut: bool) -> Result<()> {
     let (mut cluster, fault) = match is_cut {
-        true => (Cluster::start_relayed(trial.spec, trial.dir, 2)?, "cut off"),
+        true => (
+            Cluster::start_relayed(trial.spec, trial.dir, 2, Duration::ZERO)?,
+            "cut off",
+        ),
         false => (pair(trial)?, "killed"),
     };
     let route = add(trial, &cluster, store)?;

@@ -135,6 +135,7 @@ impl Body for Endless {
 
 fn plan(address: &str, loads: Vec<Box<dyn Load>>, value_bytes: usize) -> Plan {
     Plan {
+        has_random_arrivals: false,
         target: Target {
             endpoints: vec![address.to_owned()],
             token: None,
