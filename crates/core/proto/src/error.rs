@@ -261,6 +261,14 @@ table! {
     HEALTH_UNKNOWN_SERVICE = NotFound "unknown service";
 }
 
+/// Sends a client to another member. etcd's clients retry even a write after this text, so it is
+/// only for calls that have proposed nothing. etcd's servers never send it, so it is not in [`ALL`].
+/// Source: upstream `client/v3/retry.go`, `isSafeRetryMutableRPC`.
+pub const OUT_OF_SERVICE: RpcError = RpcError {
+    code: Code::Unavailable,
+    text: "there is no connection available",
+};
+
 /// Cancel reason of a watcher whose key is not before its range end.
 pub const WATCH_REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 

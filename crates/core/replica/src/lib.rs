@@ -15,9 +15,9 @@
 pub mod boot;
 pub mod corruption;
 pub mod digests;
+mod disk_health;
 pub mod duties;
 mod fast_path;
-mod group_commit;
 pub mod housekeeping;
 pub mod ids;
 pub mod lost_log;
@@ -36,6 +36,7 @@ pub mod watch;
 pub mod witness;
 pub mod workers;
 
+pub use disk_health::DiskHealth;
 pub use ports::{Effect, Input, MemberId, Now, Reply, Request, Ticket};
 pub use raft_core::LogLimits;
 pub use step::{Config, Replica, Status};

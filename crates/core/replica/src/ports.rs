@@ -150,7 +150,7 @@ pub enum Effect {
     /// The members or their addresses have changed. The published view has the new list. Connect to
     /// new members, and disconnect removed ones.
     MembersChanged,
-    /// This leader's disk completes no writes while the other members commit. So it transfers the
+    /// This leader's disk is slow or stalled while the other members commit. So it transfers the
     /// leadership to this member. This is for the server's log; nothing needs to be done.
     HandsOver(MemberId),
     /// This many forwarded proposals found no room since the last tick. Only for the server's log.

@@ -413,7 +413,7 @@ impl RaftCore {
 
     /// Returns the next bundle of work, if there is any.
     pub fn ready(&mut self) -> Option<Ready> {
-        if !self.are_proposals_deferred || self.deferrable_proposals() == 0 {
+        if !self.holds_proposals() {
             self.propose_all();
         }
         self.ask_early_reads();

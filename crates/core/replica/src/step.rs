@@ -12,8 +12,8 @@ use proto::raftpb;
 use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
+use crate::disk_health::{DiskHealth, DiskMonitor};
 use crate::duties::{self, Duties};
-use crate::group_commit::GroupCommit;
 use crate::ids::RequestIds;
 use crate::lost_log::{self, PriorMembership, WITHOUT_QUORUM};
 use crate::pending::Pending;
@@ -28,7 +28,6 @@ use lost_log_check::Suspect;
 use orphans::Orphans;
 use proposals::{Proposal, Stalled};
 use renewals::Renewals;
-use transfer::DiskLag;
 
 mod applying;
 mod backlog;
@@ -55,9 +54,6 @@ pub struct Config {
     pub read_replica: bool,
     /// Longest time that a call may wait. etcd: 5 s plus two election timeouts.
     pub request_timeout_us: u64,
-    /// Longest time for which a busy leader gathers proposals into one round of replication.
-    /// Congestion doubles it.
-    pub group_commit_us: u64,
     /// Log entries kept behind a checkpoint for followers that lag.
     pub log_keep_entries: u64,
     /// The same in bytes. If the two conflict, these limits win.
@@ -88,7 +84,6 @@ impl Config {
             pre_vote: true,
             read_replica: false,
             request_timeout_us: 7_000_000,
-            group_commit_us: 4_000,
             log_keep_entries: 5_000,
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
@@ -129,6 +124,8 @@ pub struct Status {
     pub reads_are_local: bool,
     /// This member must not serve clients, because its data differs from that of a majority.
     pub is_quarantined: bool,
+    /// A leader is at worst slow: it serves clients until another member has taken over.
+    pub disk: DiskHealth,
     /// `None` without a witness, and on a learner.
     pub witness: Option<witness::Status>,
 }
@@ -146,7 +143,6 @@ pub struct Replica {
     /// The pending conditional changes: for each request ID, the index of its check.
     conditions: BTreeMap<u64, u64>,
     orphans: Orphans,
-    group_commit: GroupCommit,
     reads: Reads,
     renewals: Renewals,
     duties: Duties,
@@ -163,7 +159,11 @@ pub struct Replica {
     forwarded_dropped: usize,
     /// The transfer that a caller waits for: its ticket, the target, and the deadline.
     transfer: Option<(Ticket, MemberId, u64)>,
-    disk_lag: DiskLag,
+    disk: DiskMonitor,
+    /// Ticks until a leader with a bad disk tries another transfer.
+    transfer_backoff: u64,
+    /// The commit index in the last append of the current leader. It can exceed this log.
+    leader_commit: u64,
     followers: Tracker,
     apply_backlog: VecDeque<raftpb::Entry>,
     apply_jobs: usize,
@@ -208,13 +208,13 @@ impl Replica {
         Replica {
             suspect: is_suspect.then(Suspect::default),
             backlog_limit: config.backlog_bytes_max,
+            disk: DiskMonitor::new(config.tick_us, config.election_ticks),
             config,
             core,
             ids,
             pending: Pending::default(),
             conditions: BTreeMap::new(),
             orphans: Orphans::default(),
-            group_commit: GroupCommit::default(),
             reads: Reads::default(),
             renewals: Renewals::default(),
             duties,
@@ -224,7 +224,8 @@ impl Replica {
             forwarded_bytes: 0,
             forwarded_dropped: 0,
             transfer: None,
-            disk_lag: DiskLag::default(),
+            transfer_backoff: 0,
+            leader_commit: 0,
             followers: Tracker::default(),
             apply_backlog: VecDeque::new(),
             unapplied_bytes: 0,
@@ -289,11 +290,7 @@ impl Replica {
     /// than the next tick.
     pub fn wakes_at_us(&self) -> Option<u64> {
         if self.raft_state.is_leader {
-            let times = [
-                self.duties.next_expiry_us(),
-                self.group_commit.deadline_us(),
-            ];
-            times.into_iter().flatten().min()
+            self.duties.next_expiry_us()
         } else {
             None
         }
@@ -310,6 +307,9 @@ impl Replica {
     }
 
     fn take(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        if let Input::Peer(message) = &input {
+            self.note_leader_commit(message);
+        }
         match input {
             Input::Tick => self.tick(now, effects),
             Input::Client(ticket, request) => self.client(now, ticket, request, effects),
@@ -397,7 +397,8 @@ impl Replica {
         }
         self.core.tick();
         self.follow_leadership(now, effects);
-        self.watch_disk(effects);
+        self.observe_disk(now);
+        self.leave_if_disk_lags(effects);
         self.watch_followers(effects);
         self.leave_if_quarantined();
         self.expire(now, effects);
@@ -470,7 +471,7 @@ impl Replica {
     }
 
     fn persisted(&mut self, number: u64) {
-        self.disk_lag = DiskLag::default();
+        self.disk.written();
         while self.persist_jobs.front().is_some_and(|n| *n <= number) {
             self.persist_jobs.pop_front();
         }
@@ -480,7 +481,8 @@ impl Replica {
 
     fn expire(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let end_of_time = Now::at(u64::MAX);
-        let (until, why) = if self.is_disk_hanging() {
+        // These proposals may still commit, so their error must not cause a retry.
+        let (until, why) = if self.is_withdrawn() {
             (end_of_time, &error::TIMEOUT_WAIT_APPLIED_INDEX)
         } else {
             (now, self.timeout_error())
@@ -513,6 +515,7 @@ impl Replica {
     /// Runs raft until it has no more work, and emits everything that has become possible.
     fn drive(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.installing.is_some() {
+            self.observe_disk(now);
             return self.report_status(effects);
         }
         self.offer_snapshot(effects);
@@ -523,9 +526,10 @@ impl Replica {
             let context = self.reads.start_round(now, self.ids.next());
             self.core.read_index(context);
         }
-        self.gather_proposals(now);
+        self.gather_proposals();
         self.run_raft(effects);
         self.follow_leadership(now, effects);
+        self.observe_disk(now);
         self.send_apply_jobs(effects);
         self.fail_overtaken(effects);
         self.answer_reads(now, effects);
@@ -613,6 +617,7 @@ impl Replica {
         let after = self.raft_state;
         if (before.leader, before.term) != (after.leader, after.term) && before.leader != 0 {
             self.collect_orphans();
+            self.leader_commit = 0;
             // The next leader may run a program that ignores them.
             self.conditions.clear();
             for ticket in self.reads.leader_changed() {
@@ -668,6 +673,10 @@ impl Replica {
                 && raft_state.is_alone
                 && self.applied >= self.lead_from,
             is_quarantined: self.duties.is_quarantined(),
+            disk: match self.disk.health() {
+                DiskHealth::Stalled if raft_state.is_leader => DiskHealth::Slow,
+                health => health,
+            },
             witness: self.core.witness_status(),
         };
         assert!(status.applied <= status.committed, "{status:?}");

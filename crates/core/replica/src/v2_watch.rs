@@ -146,6 +146,12 @@ impl<O: Outlet> Hub<O> {
         }
     }
 
+    /// Drops the outlets of all watchers.
+    pub fn stop_all(&mut self) {
+        self.watchers.clear();
+        self.count = 0;
+    }
+
     /// Passes on the changes that led to `view`. Without changes, although its index is higher, a
     /// snapshot has replaced the state: watchers then get the events from its history. Those that
     /// have missed some are removed. So are all if the indexes that they know have lost their meaning.

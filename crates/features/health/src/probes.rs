@@ -75,7 +75,7 @@ impl Failure {
 pub enum Read {
     Served,
     Failed,
-    Quarantined,
+    OutOfService,
 }
 
 /// The output of `quorate status`.
@@ -221,7 +221,16 @@ impl Probe {
         if self.metrics.member() == self.member() {
             self.metrics.complete(&mut report);
         }
-        report.is_quarantined = self.read == Some(Read::Quarantined);
+        if self.read == Some(Read::OutOfService) {
+            let alarm = format!("memberID:{} alarm:CORRUPT", self.member()?.0);
+            report.is_quarantined = self
+                .status
+                .as_ref()?
+                .errors
+                .iter()
+                .any(|error| error.starts_with(&alarm));
+            report.is_disk_stalled |= !report.is_quarantined;
+        }
         report.certificate_expiry = self.certificate_end;
         Some(report)
     }
@@ -365,7 +374,7 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
         ),
         None => probe.failure.text().to_owned(),
     });
-    let read = direct.and_then(|probe| probe.read.filter(|read| *read != Read::Quarantined));
+    let read = direct.and_then(|probe| probe.read.filter(|read| *read != Read::OutOfService));
     let at_address = || probes.iter().filter(|probe| probe.is_at(listed));
     let waiting = at_address()
         .find_map(|probe| probe.waiting.clone())

@@ -338,7 +338,11 @@ fn probes_are_combined_by_member_id() {
         ("Healthy 1", |probes| probes[1].metrics = metrics(QUOTA)),
         ("Degraded 0 Quarantined", |probes| {
             probes[0].status.as_mut().unwrap().errors = vec!["memberID:3 alarm:CORRUPT ".into()];
-            probes[2].read = Some(Read::Quarantined);
+            probes[2].status.as_mut().unwrap().errors = vec!["memberID:3 alarm:CORRUPT ".into()];
+            probes[2].read = Some(Read::OutOfService);
+        }),
+        ("Degraded 0 DiskStalled", |probes| {
+            probes[2].read = Some(Read::OutOfService)
         }),
         ("Unknown - MembersUnknown", |probes| {
             probes.truncate(1);

@@ -25,7 +25,7 @@ pub struct Host {
     pub limits: Limits,
     /// Contains the panics of DNS and the catalog.
     pub boundary: Boundary,
-    /// Whether the source's data is known to be wrong, so that nothing may be served. It must not block.
+    /// Whether the source's data is wrong or outdated, so that nothing may be served. It must not block.
     pub is_wrong: Box<dyn Fn() -> bool + Send>,
 }
 

@@ -419,7 +419,8 @@ impl Channel {
             match answer {
                 Err(why) if why.is_unavailable() || needs_voter => {
                     self.leave().await;
-                    if !(may_repeat(method) || needs_voter) || repeats == REPEATS_MAX {
+                    let was_refused = needs_voter || why.is(&error::OUT_OF_SERVICE);
+                    if !(may_repeat(method) || was_refused) || repeats == REPEATS_MAX {
                         return Err(why);
                     }
                     repeats += 1;

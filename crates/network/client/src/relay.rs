@@ -154,8 +154,11 @@ impl Relay {
     ) -> Result<Bytes, Status> {
         let framed = self.framed(request)?;
         let is_harmless = may_repeat(method) || method == Method::LeaseKeepAlive;
-        let goes_on =
-            |why: &Status| why.code == Code::Unavailable && is_harmless || is_of_learner(why);
+        let goes_on = |why: &Status| {
+            why.code == Code::Unavailable
+                && (is_harmless || why.message == proto::error::OUT_OF_SERVICE.text)
+                || is_of_learner(why)
+        };
         let mut repeats = lock(&self.endpoints).len();
         loop {
             let link = self.link().await?;

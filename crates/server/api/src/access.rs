@@ -12,24 +12,28 @@
 use member::Error;
 use member::Member;
 use member::cluster::administrator::Administrator;
-use proto::error::{self, Code};
+use proto::error;
 use proto::methods::{Access, Learner, Method};
 use state::auth::Store;
 
 use crate::call::Call;
 
-/// Refusal of a member that is out of service. Clients of etcd repeat a call with another member,
-/// even a write, only after this text. Source: upstream `client/v3/retry.go`,
-/// `isSafeRetryMutableRPC`.
-pub(crate) const OUT_OF_SERVICE: &str = "there is no connection available";
-
-/// Rejects a call if this member must not serve clients, because its data differs from that of a
-/// majority.
+/// Rejects a call if this member is quarantined or its disk is stalled. Clients retry after this
+/// error, so the call must not have proposed anything.
 pub(crate) fn need_service(member: &Member) -> Result<(), Error> {
-    if member.raft.is_quarantined() {
-        return Err(Error::new(Code::Unavailable, OUT_OF_SERVICE));
+    if member.raft.is_out_of_service() {
+        return Err(Error::from(&error::OUT_OF_SERVICE));
     }
     Ok(())
+}
+
+/// Whether a method for operators needs this member's log.
+fn changes_members(method: Method) -> bool {
+    use Method::*;
+    matches!(
+        method,
+        MemberAdd | MemberRemove | MemberUpdate | MemberPromote
+    )
 }
 
 /// Whether a member out of service still answers a method: operators must be able to look at it and
@@ -43,7 +47,8 @@ fn is_for_operators(method: Method) -> bool {
 /// Rejects a call that this member does not answer now.
 pub(crate) fn check(call: &Call) -> Result<(), Error> {
     let (member, method) = (call.member(), call.method.info());
-    if !is_for_operators(call.method) {
+    if !is_for_operators(call.method) || changes_members(call.method) && member.raft.is_withdrawn()
+    {
         need_service(member)?;
     }
     // A learner answers serializable reads. `range::range` rejects the others.
@@ -217,7 +222,7 @@ pub(crate) mod tests {
                 ..raft.get()
             });
             let refusal = check(&call).err().map(|status| status.code());
-            let expected = (!is_served).then_some(Code::Unavailable);
+            let expected = (!is_served).then_some(error::Code::Unavailable);
             assert_eq!(refusal, expected, "{method:?}");
         }
     }

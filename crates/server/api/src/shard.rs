@@ -101,10 +101,13 @@ impl Shard {
                 self.watches.wake_all();
             }
         };
-        let quarantine = async {
-            let mut changes = self.member.raft.quarantine();
+        let service = async {
+            let mut changes = self.member.raft.service_changes();
             while changes.changed().await.is_ok() {
                 self.watches.wake_all();
+                if self.number == 0 && self.member.raft.is_out_of_service() {
+                    self.member.v2_watchers().stop_all();
+                }
             }
         };
         let closing = async {
@@ -124,7 +127,7 @@ impl Shard {
             }
         };
         tokio::join!(
-            deliver, credit, leadership, review, quarantine, closing, budgets, users, audit
+            deliver, credit, leadership, review, service, closing, budgets, users, audit
         );
     }
 

@@ -16,8 +16,6 @@ use transport::grpc::refusals::{is_grpc, refuse};
 use transport::grpc::status::Status;
 use transport::{Caller, Protocols};
 
-use crate::access::OUT_OF_SERVICE;
-
 const POLL: Duration = Duration::from_millis(20);
 
 /// While closed, TCP clients get only `/metrics`, `/livez` and the overview. Open by default.
@@ -78,7 +76,10 @@ impl StartupGate {
             }
             if let Some(why) = witness_outage(member) {
                 return Some(match is_grpc(head) {
-                    true => refuse(Status::new(Code::Unavailable, OUT_OF_SERVICE)),
+                    true => refuse(Status::new(
+                        Code::Unavailable,
+                        proto::error::OUT_OF_SERVICE.text,
+                    )),
                     false => crate::http::error(StatusCode::SERVICE_UNAVAILABLE, &why),
                 });
             }

@@ -79,7 +79,10 @@ impl ServiceDiscovery {
             credentials,
         )?;
         let weak = Arc::downgrade(member);
-        let is_wrong = move || weak.upgrade().is_none_or(|m| m.verdict().is_suspect());
+        let is_wrong = move || {
+            weak.upgrade()
+                .is_none_or(|m| m.verdict().is_suspect() || m.raft.is_withdrawn())
+        };
         let host = Host {
             limits: Limits::within(member.settings().memory.limit()),
             boundary: member.metrics.services.clone(),

@@ -11,6 +11,7 @@ use logging::{Level, LogRecord};
 use prost::Message;
 use proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use proto::raftpb::Entry;
+use replica::DiskHealth;
 use replica::{Status, Ticket};
 use state::membership::id_to_hex;
 use state::version::Version;
@@ -18,6 +19,7 @@ use state::{Fact, ReadView};
 
 use crate::Member;
 use crate::metrics::Metrics;
+use crate::notices::Topic;
 
 /// Logs changes of this member's role in raft, and of the leader. Call it before `now` is stored in
 /// [`Member::raft`].
@@ -222,6 +224,23 @@ pub(crate) fn log_expiring(member: &Member, entries: &[(Entry, Option<Ticket>)])
 
 fn release_line(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
+}
+
+/// Reports a change of the disk's health. Call it before the status is published.
+pub(crate) fn log_disk_change(member: &Member, health: DiskHealth) {
+    let before = member.raft.disk();
+    if health == before {
+        return;
+    }
+    member.notices().clear(Topic::SLOW_DISK);
+    if before == DiskHealth::Stalled {
+        tracing::info!("the disk has caught up: serving clients again");
+    }
+    match health {
+DiskHealth::Healthy => {}
+DiskHealth::Slow => member.notices().report(Topic::SLOW_DISK, "the disk is much slower than those of the other members, which delays this member's clients. Check its load, or replace it", ""),
+DiskHealth::Stalled => tracing::warn!("the disk completes no writes while other members commit: sending clients to them until it has caught up. Check the disk"),
+}
 }
 
 #[cfg(test)]

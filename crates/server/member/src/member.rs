@@ -16,7 +16,7 @@ use proto::etcdserverpb::{
     InternalRaftRequest, Request as V2Request, RequestHeader, ResponseHeader, V2RenumberRequest,
 };
 use replica::ids::RequestIds;
-use replica::{Input, Request, Status, v2_watch};
+use replica::{DiskHealth, Input, Request, Status, v2_watch};
 use state::auth::Caller;
 use state::version::Version;
 use state::{ReadView, v2};
@@ -364,8 +364,15 @@ impl Member {
         self.metrics.is_disk_full.get() > 0 || self.is_disk_stalled()
     }
 
+    /// The age of the unfinished WAL write, or zero.
+    pub fn wal_pending_for(&self) -> Duration {
+        self.wal_activity.pending_for()
+    }
+
+    /// Also true if the other disks are no better, in which case this member stays in service.
     pub fn is_disk_stalled(&self) -> bool {
-        self.wal_activity.pending_for() > STALL_TIMEOUTS * self.settings.election_timeout
+        self.raft.is_withdrawn()
+            || self.wal_activity.pending_for() > STALL_TIMEOUTS * self.settings.election_timeout
     }
 
     pub fn notices(&self) -> &Notices {
@@ -399,9 +406,7 @@ impl Member {
     pub fn end_watches(&self) {
         self.closing.send_replace(true);
         self.v2_watches_end.store(true, Ordering::Relaxed);
-        let view = self.view.load_full();
-        // Watchers end with their hub.
-        *self.v2_watchers() = v2_watch::Hub::new(view.v2().clone());
+        self.v2_watchers().stop_all();
     }
 
     /// Waits until the member stops.
@@ -416,7 +421,7 @@ impl Member {
 
     /// Whether a watch of v2 keys must end at once. Ask after it was started.
     pub fn v2_watches_end(&self) -> bool {
-        self.v2_watches_end.load(Ordering::Relaxed)
+        self.v2_watches_end.load(Ordering::Relaxed) || self.raft.is_out_of_service()
     }
 
     /// Ids of the other members. One may connect before this member has applied its addition, and the link
@@ -706,8 +711,10 @@ pub struct RaftStatus {
     leases_expired: AtomicU64,
     reads_are_local: AtomicBool,
     is_quarantined: AtomicBool,
-    /// The same, for tasks that wait for a change.
-    quarantine: watch::Sender<bool>,
+    is_disk_slow: AtomicBool,
+    is_withdrawn: AtomicBool,
+    /// [`RaftStatus::is_out_of_service`], for tasks that wait for a change.
+    out_of_service: watch::Sender<bool>,
     witness: ArcSwapOption<replica::witness::Status>,
     leaders_seen: Counter,
     /// Time at which this member last became leader. Locked only to read or write it.
@@ -759,10 +766,14 @@ impl RaftStatus {
             .store(status.leases_expired, Ordering::Release);
         self.reads_are_local
             .store(status.reads_are_local, Ordering::Release);
-        if status.is_quarantined != self.is_quarantined() {
-            let now = status.is_quarantined;
-            self.is_quarantined.store(now, Ordering::Release);
-            self.quarantine.send_replace(now);
+        if (status.is_quarantined, status.disk) != (self.is_quarantined(), self.disk()) {
+            self.is_quarantined
+                .store(status.is_quarantined, Ordering::Release);
+            self.is_disk_slow
+                .store(status.disk == DiskHealth::Slow, Ordering::Release);
+            self.is_withdrawn
+                .store(status.disk == DiskHealth::Stalled, Ordering::Release);
+            self.out_of_service.send_replace(self.is_out_of_service());
         }
         if self.witness.load().as_deref() != status.witness.as_ref() {
             self.witness.store(status.witness.map(Arc::new));
@@ -792,6 +803,7 @@ impl RaftStatus {
             leases_expired: self.leases_expired.load(Ordering::Acquire),
             reads_are_local: self.reads_are_local.load(Ordering::Acquire),
             is_quarantined: self.is_quarantined(),
+            disk: self.disk(),
             witness: self.witness.load().as_deref().copied(),
         }
     }
@@ -801,9 +813,28 @@ impl RaftStatus {
         self.is_quarantined.load(Ordering::Acquire)
     }
 
+    /// Whether this member sends its clients to the others, because only its disk is stalled.
+    pub fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Ordering::Acquire)
+    }
+
+    pub fn is_out_of_service(&self) -> bool {
+        self.is_quarantined() || self.is_withdrawn()
+    }
+
+    pub fn disk(&self) -> DiskHealth {
+        if self.is_withdrawn() {
+            DiskHealth::Stalled
+        } else if self.is_disk_slow.load(Ordering::Acquire) {
+            DiskHealth::Slow
+        } else {
+            DiskHealth::Healthy
+        }
+    }
+
     /// Notifies the receiver when this member goes out of service or comes back.
-    pub fn quarantine(&self) -> watch::Receiver<bool> {
-        self.quarantine.subscribe()
+    pub fn service_changes(&self) -> watch::Receiver<bool> {
+        self.out_of_service.subscribe()
     }
 
     /// Notifies the receiver of each change of term or leader.

@@ -44,6 +44,7 @@ impl Topic {
     pub const OLD_DATA: Topic = Topic::lasting("old-data").advice();
     pub const CLOCK: Topic = Topic::recurring("clock-drift").advice();
     pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
+    pub const SLOW_DISK: Topic = Topic::lasting("slow-disk").advice();
     pub const DNS: Topic = Topic::lasting("dns");
     pub const V2_EXPIRY: Topic = Topic::lasting("v2-expiry");
     pub const WITNESS_NOTE: Topic = Topic::lasting("witness-note").advice();

@@ -563,6 +563,12 @@ impl Cluster {
         disk.ok_or("it has no disk of its own")?.fill()
     }
 
+    /// Stalls its ext4 disk.
+    pub fn freeze_disk(&self, member: usize) -> Result<disk::Frozen, String> {
+        let disk = self.members[member].disk.as_ref();
+        disk.ok_or("it has no disk of its own")?.freeze()
+    }
+
     /// Removes the filling again.
     pub fn free_disk(&self, member: usize) -> Result<(), String> {
         let disk = self.members[member].disk.as_ref();

@@ -26,6 +26,23 @@ impl RaftCore {
         self.unwritten_bytes > 0
     }
 
+    pub fn durable_index(&self) -> u64 {
+        self.node.raft.raft_log.persisted
+    }
+
+    /// The last index that the other members no longer need this disk for.
+    pub fn replicated(&self) -> u64 {
+        let raft = &self.node.raft;
+        // This leader was elected without us, and sends no commit index until we store its term.
+        if raft.state == StateRole::Follower && self.has_leader() && self.term_from.1 > self.written
+        {
+            return u64::MAX;
+        }
+        raft.raft_log
+            .committed
+            .max(self.partner_index().unwrap_or(0))
+    }
+
     /// Whether entries are committed that this member's disk does not have. A quorum works without
     /// it then.
     pub fn is_disk_behind_commits(&self) -> bool {

@@ -29,13 +29,12 @@ impl RaftCore {
         self.add_proposal(entry);
     }
 
-    /// The number of gathered proposals if they may wait for a later step, else 0. Only those of a
-    /// leader may, so that no proposal waits twice.
-    pub fn deferrable_proposals(&self) -> u64 {
-        match self.node.raft.state == StateRole::Leader && !self.are_proposals_urgent {
-            true => self.proposed.len() as u64,
-            false => 0,
-        }
+    /// Whether the gathered proposals wait for a later step. Only those of a leader may, so that no
+    /// proposal waits twice.
+    pub(super) fn holds_proposals(&self) -> bool {
+        self.are_proposals_deferred
+            && !self.are_proposals_urgent
+            && self.node.raft.state == StateRole::Leader
     }
 
     /// Sets whether [`RaftCore::ready`] leaves out the deferrable proposals.

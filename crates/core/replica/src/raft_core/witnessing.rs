@@ -152,13 +152,16 @@ impl RaftCore {
         });
     }
 
-    /// Whether the partner has entries that this leader's disk lacks, and could take over.
-    pub fn is_disk_behind_partner(&self) -> bool {
-        self.witnessing.as_ref().is_some_and(|state| {
-            let context = self.witness_context(state);
-            let is_ahead = |partner: Partner| partner.matched > context.durable.0;
-            state.protocol.status(&context).is_ready && context.partner.is_some_and(is_ahead)
-        })
+    /// The match index of this leader's partner, if that could take over.
+    pub(super) fn partner_index(&self) -> Option<u64> {
+        let state = self.witnessing.as_ref()?;
+        let context = self.witness_context(state);
+        let partner = context.partner.filter(|_| context.role == Role::Leader)?;
+        state
+            .protocol
+            .status(&context)
+            .is_ready
+            .then_some(partner.matched)
     }
 
     /// Notes a sign of life from the partner.

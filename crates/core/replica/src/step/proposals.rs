@@ -69,11 +69,13 @@ impl Replica {
             effects.push(Effect::Reply(ticket, Err(&error::TOO_MANY_REQUESTS)));
             return;
         }
-        if self.is_disk_hanging() {
-            effects.push(Effect::Reply(
-                ticket,
-                Err(&error::TIMEOUT_WAIT_APPLIED_INDEX),
-            ));
+        if self.is_withdrawn() {
+            // A membership change can be the second proposal of its call.
+            let why = match kind {
+                Proposal::Normal => &error::OUT_OF_SERVICE,
+                Proposal::Change { .. } => &error::TIMEOUT_WAIT_APPLIED_INDEX,
+            };
+            effects.push(Effect::Reply(ticket, Err(why)));
             return;
         }
         self.pending.insert(id, ticket, deadline_us);
@@ -179,15 +181,11 @@ impl Replica {
         self.core.expedite_proposals();
     }
 
-    /// Decides whether the proposals so far are replicated in this step, or wait for more.
-    pub(super) fn gather_proposals(&mut self, now: Now) {
-        let should_wait = self.group_commit.should_wait(
-            now.monotonic_us,
-            self.config.group_commit_us,
-            self.core.deferrable_proposals(),
-            self.raft_state.last - self.raft_state.committed,
-        );
-        self.core.defer_proposals(should_wait);
+    /// Gathers proposals while a round is in progress. Its end is an input, so no timer is needed.
+    pub(super) fn gather_proposals(&mut self) {
+        let is_replicating = self.raft_state.last > self.raft_state.committed;
+        let is_writing = !self.persist_jobs.is_empty();
+        self.core.defer_proposals(is_replicating && is_writing);
     }
 
     /// Whether this is a forwarded proposal that raft would drop, because this member has no leader

@@ -56,7 +56,7 @@ impl Replica {
             self.answer_read(now, ticket, wanted, effects);
         }
         self.answer_early(now, effects);
-        if self.is_disk_hanging() {
+        if self.is_withdrawn() {
             for (ticket, _) in self.reads.take_ready(u64::MAX) {
                 let why = &error::TIMEOUT_WAIT_APPLIED_INDEX;
                 effects.push(Effect::Reply(ticket, Err(why)));

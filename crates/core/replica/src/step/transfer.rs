@@ -1,4 +1,4 @@
-//! Hands the leadership to another member: on request, because this member's disk is full or hangs,
+//! Hands the leadership to another member: on request, because this member's disk lags,
 //! or because its data differs from that of a majority.
 //!
 //! A leader replicates while its own disk writes, so the others can commit without it. But it
@@ -14,18 +14,11 @@
 //! member only after all earlier writes to its disk ([`LogJob::messages`](crate::workers::LogJob)).
 
 use proto::error;
+use proto::raftpb::{Message, MessageType};
 
 use super::Replica;
-use crate::{Effect, MemberId, Reply, Ticket};
-
-/// Time during which the others committed entries that this disk lacks, while this disk completed
-/// no write at all.
-#[derive(Debug, Default)]
-pub(super) struct DiskLag {
-    ticks: u64,
-    /// Value of `ticks` at which raft gives up the last attempt.
-    gives_up_at: u64,
-}
+use crate::disk_health::{DiskHealth, Progress};
+use crate::{Effect, MemberId, Now, Reply, Ticket};
 
 impl Replica {
     /// Begins a requested transfer of the leadership. The server has checked that the target is a
@@ -57,10 +50,32 @@ impl Replica {
         effects.extend(changed.map(Effect::Followers));
     }
 
-    /// Whether this follower's disk hangs while the others commit. Its clients should use another
-    /// member; for reads, etcd's clients do so by themselves after `Unavailable`.
-    pub(super) fn is_disk_hanging(&self) -> bool {
-        !self.raft_state.is_leader && self.disk_lag.ticks > self.config.election_ticks
+    /// Whether this member sends its clients to the others, because its disk is stalled.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        !self.raft_state.is_leader && self.disk.health() == DiskHealth::Stalled
+    }
+
+    pub(super) fn note_leader_commit(&mut self, message: &Message) {
+        if message.r#type() == MessageType::MsgApp
+            && (message.from(), message.term()) == (self.raft_state.leader, self.raft_state.term)
+        {
+            self.leader_commit = message.commit();
+        }
+    }
+
+    pub(super) fn observe_disk(&mut self, now: Now) {
+        let last = self.raft_state.last;
+        let replicated = self.core.replicated().max(self.leader_commit);
+        let is_catching_up = self.leader_commit > last;
+        let progress = Progress {
+            last,
+            replicated,
+            is_behind: replicated > self.core.durable_index() || self.installing.is_some(),
+            // If checkpoints stall, the full backlog keeps entries from reaching the WAL.
+            is_writing: !self.persist_jobs.is_empty() || is_catching_up && self.is_backlog_full(),
+            is_catching_up,
+        };
+        self.disk.observe(now.monotonic_us, progress);
     }
 
     /// A quarantined leader would answer from wrong data, and reject its clients. Its log is that of
@@ -75,25 +90,22 @@ impl Replica {
         }
     }
 
-    /// Counts the ticks during which the disk holds up this member. After an election timeout a
-    /// leader hands over.
+    /// Hands over if this leader's disk is slow or stalled.
     ///
     /// During the transfer no member accepts writes. If the other member doesn't take over within
     /// an election timeout, raft gives up, and this member leads on. It tries again after another
     /// election timeout.
-    pub(super) fn watch_disk(&mut self, effects: &mut Vec<Effect>) {
-        if !self.core.is_disk_behind_commits() && !self.core.is_disk_behind_partner() {
-            self.disk_lag = DiskLag::default();
-            return;
-        }
-        self.disk_lag.ticks += 1;
-        let timeout = self.config.election_ticks;
+    pub(super) fn leave_if_disk_lags(&mut self, effects: &mut Vec<Effect>) {
+        self.transfer_backoff = self.transfer_backoff.saturating_sub(1);
+        // An idle disk proves nothing, and the successor's may have failed since.
         if self.raft_state.is_leader
-            && self.disk_lag.ticks > self.disk_lag.gives_up_at + timeout
+            && self.disk.health() != DiskHealth::Healthy
+            && self.core.replicated() > self.core.durable_index()
+            && self.transfer_backoff == 0
             && !self.core.is_transferring()
             && let Some(successor) = self.core.successor()
         {
-            self.disk_lag.gives_up_at = self.disk_lag.ticks + timeout;
+            self.transfer_backoff = 2 * self.config.election_ticks;
             self.core.transfer_leader(successor);
             effects.push(Effect::HandsOver(MemberId(successor)));
         }

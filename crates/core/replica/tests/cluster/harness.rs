@@ -106,7 +106,6 @@ pub fn params(me: u64, size: u64, life: u64) -> Params {
             },
             seed: me,
             // Time advances only by ticks here.
-            group_commit_us: 0,
             ..Config::new(MemberId(me))
         },
         wal: wal::Options::with_segment_bytes(64 << 10, 4 << 10),

@@ -669,7 +669,10 @@ fn a_leader_whose_disk_hangs_makes_way_within_an_election_timeout_and_comes_back
     let put = cluster.begin_put(stuck, "b", "never");
     cluster.settle();
     let answers = &mut cluster.nodes.get_mut(&stuck).expect("a member").answers;
-    assert!(matches!(answers.remove(&put), Some(Err(_))));
+    assert!(matches!(
+        answers.remove(&put),
+        Some(Err(&error::OUT_OF_SERVICE))
+    ));
 
     // Its disk could not store a vote, so it neither leads nor votes. It does both once the disk
     // has room.
@@ -679,7 +682,10 @@ fn a_leader_whose_disk_hangs_makes_way_within_an_election_timeout_and_comes_back
     cluster.wake();
     let answers = &mut cluster.nodes.get_mut(&stuck).expect("a member").answers;
     let told = answers.remove(&first);
-    assert!(matches!(told, Some(Err(_))), "it has timed out: {told:?}");
+    assert!(
+        matches!(told, Some(Err(&error::TIMEOUT_WAIT_APPLIED_INDEX))),
+        "it has timed out: {told:?}"
+    );
     let leader = cluster.elect();
     cluster.put(leader, "d", "4", 0);
     cluster.tick(2);
@@ -689,7 +695,59 @@ fn a_leader_whose_disk_hangs_makes_way_within_an_election_timeout_and_comes_back
 }
 
 #[test]
-fn a_leader_whose_disk_is_only_slow_keeps_the_lead() {
+fn a_leader_whose_disk_stays_slow_hands_over_and_keeps_serving() {
+    let (mut cluster, slow) = three_with_a_write();
+    for _ in 0..12 {
+        cluster.hang(&[slow]);
+        let put = cluster.begin_put(slow, "a", "2");
+        cluster.settle();
+        cluster.tick(2);
+        cluster.wake();
+        let answers = &mut cluster.nodes.get_mut(&slow).expect("a member").answers;
+        assert!(matches!(answers.remove(&put), Some(Ok(Reply::Applied(_)))));
+    }
+    assert!(cluster.leader().is_some_and(|leader| leader != slow));
+    assert_eq!(
+        cluster.nodes[&slow].replica.status().disk,
+        replica::DiskHealth::Slow
+    );
+}
+
+#[test]
+fn a_stall_that_begins_with_a_change_of_leader_is_detected() {
+    let (mut cluster, leader) = three_with_a_write();
+    let (next, stalled) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.hang(&[stalled]);
+    cluster.hand_in(
+        leader,
+        Request::MoveLeader {
+            target: MemberId(next),
+        },
+    );
+    cluster.tick(2 * ELECTION_TICKS);
+    assert_eq!(
+        cluster.nodes[&stalled].replica.status().disk,
+        replica::DiskHealth::Stalled
+    );
+}
+
+#[test]
+fn writes_that_arrive_during_a_round_share_the_next_one_without_a_timer() {
+    let (mut cluster, leader) = three_with_a_write();
+    cluster.hang(&[1, 2, 3]);
+    for key in ["b", "c", "d"] {
+        cluster.begin_put(leader, key, "1");
+        cluster.settle();
+        assert_eq!(cluster.waiting.len(), 3, "one job for each member");
+    }
+    cluster.cost.syncs = 0;
+    cluster.wake();
+    assert_eq!(cluster.get(leader, "d").as_deref(), Some("1"));
+    assert_eq!(cluster.cost.syncs, 6);
+}
+
+#[test]
+fn a_leader_whose_disk_is_briefly_slow_keeps_the_lead() {
     let (mut cluster, leader) = three_with_a_write();
     for _ in 0..5 {
         cluster.hang(&[leader]);

@@ -190,6 +190,9 @@ impl Forwarder {
                 () = has_left(client) => return Err(Ended),
             };
             match answer {
+                Ok(answer) if answer.is_out_of_service() && tried < endpoints.len() => {
+                    self.endpoints.failed(url, Instant::now())
+                }
                 Ok(answer) => {
                     self.metrics
                         .handled(method, answer.head.status, begun.elapsed());

@@ -50,6 +50,15 @@ pub struct UpstreamResponse {
     pub connection: Connection,
 }
 
+impl UpstreamResponse {
+    /// Whether the member has refused the request without carrying it out.
+    pub fn is_out_of_service(&self) -> bool {
+        self.head.status == 503
+            && String::from_utf8_lossy(self.connection.data())
+                .contains(proto::error::OUT_OF_SERVICE.text)
+    }
+}
+
 impl Upstream {
     pub fn new(dialer: Dialer, timing: Timing) -> Self {
         Upstream {

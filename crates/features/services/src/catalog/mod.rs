@@ -167,7 +167,7 @@ impl Catalog {
 
     fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
         self.mirror.served().ok_or_else(|| match (self.mirror.host.is_wrong)() {
-            true => unavailable("this member's data may be corrupt; ask another member, and see `etcdctl alarm list`"),
+            true => unavailable("this member's data may be corrupt or outdated; ask another member, and see `quorate status`"),
             false => unavailable("the services are not loaded yet"),
         })
     }

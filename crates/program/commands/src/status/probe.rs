@@ -24,8 +24,6 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 const READ_TIME_MIN: Duration = Duration::from_secs(1);
 /// A member that has not answered gRPC by then may be starting, and is asked over HTTP.
 const STARTING_AFTER: Duration = Duration::from_millis(200);
-/// The error with which a quarantined member rejects a read.
-const QUARANTINED: &str = "there is no connection available";
 
 pub(super) struct Prober {
     options: Options,
@@ -250,7 +248,9 @@ impl<'a> Target<'a> {
             Ok(_) => Some(Read::Served),
             // Permissions on keys are checked after the quorum has confirmed the read.
             Err(why) if is_denial(&why) => Some(Read::Served),
-            Err(why) if why.message == QUARANTINED => Some(Read::Quarantined),
+            Err(why) if why.message == proto::error::OUT_OF_SERVICE.text => {
+                Some(Read::OutOfService)
+            }
             // The CORRUPT alarm has its own finding.
             Err(why) if why.code == Code::DataLoss => None,
             Err(_) => Some(Read::Failed),

@@ -171,6 +171,10 @@ async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
 
 /// Does the cheapest possible read.
 async fn read(client: &Anonymous, serializable: bool, timeout: Duration) -> Result<(), String> {
+    // Readiness fails, but not liveness: a restart would hang on the same disk.
+    if !serializable && client.shard.member.raft.is_withdrawn() {
+        return Err("the disk is stalled or full".to_owned());
+    }
     let outcome = tokio::time::timeout(timeout, async {
         let mut counted = client.shard.count_range();
         let view = client.shard.view(client, serializable).await?;

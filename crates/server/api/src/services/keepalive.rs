@@ -154,7 +154,10 @@ impl KeepAlives {
             };
             self.call.received(&message);
             let pb::LeaseKeepAliveRequest { id } = message::decode(message)?;
-            access::need_service(self.member())?;
+            // Renewals need no disk, and a reconnection could outlast a short lease.
+            if self.member().raft.is_quarantined() {
+                access::need_service(self.member())?;
+            }
             let view = self.member().view.load();
             // Authentication may be newer than the stream.
             self.call.need_user(&view)?;

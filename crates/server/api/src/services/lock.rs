@@ -210,6 +210,10 @@ pub(crate) fn refused(method: Method, refusal: Error) -> Error {
 fn unknown(why: client::Error) -> Error {
     match (error::ALL.iter().find(|listed| why.is(listed)), why) {
         (Some(listed), _) => unlisted(listed.text),
+        // An earlier inner call may have written, so the client must not retry blindly.
+        (None, why) if why.is(&error::OUT_OF_SERVICE) => {
+            Error::from(&error::TIMEOUT_WAIT_APPLIED_INDEX)
+        }
         (None, client::Error::Status(status)) => Error::new(status.code, status.message),
         (None, client::Error::DeadlineExceeded { .. }) => {
             Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)

@@ -230,6 +230,7 @@ pub(crate) async fn candidacy(member: &Member, caller: u64, query: Query) -> Can
             && !status.is_learner
             && !member.verdict().is_suspect()
             && !settings.memory.is_short()
+            && status.disk == replica::DiskHealth::Healthy
             && !member.is_log_blocked(),
         applied: status.applied,
         pins_leader: facts.manual_transfer.is_some_and(|(result, time)| {

@@ -399,7 +399,7 @@ impl ReplicaDriver {
                     answers.add(ticket, answer);
                 }
                 Effect::Status(status) => {
-                    events::log_role_change(&self.member, &status);
+                    events::log_role_change(&self.member, &status);events::log_disk_change(&self.member, status.disk);
                     self.witness.observe(&self.member, &status);
                     self.member.raft.set(status);
                 }
@@ -417,7 +417,7 @@ impl ReplicaDriver {
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),
-                    "the disk is stalled while other members are committing: transferring leadership"
+                    "the disk is slow or stalled while other members are committing: transferring leadership"
                 ),
                 Effect::Send(_, message) => {
                     if message.r#type() == MessageType::MsgHeartbeat {

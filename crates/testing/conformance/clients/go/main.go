@@ -1,7 +1,7 @@
 // A program on etcd's Go client of version 3.5.0, which names the server "#initially=[http://…]" in each call.
 // etcd-3.5.mod and etcd-3.6.mod build it with later clients.
 //
-// Usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
+// Usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup|steady ENDPOINT [COUNT]. Prints each step; ends with 1 at the first wrong answer.
 package main
 
 import (
@@ -20,7 +20,7 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail("usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup ENDPOINT [COUNT]")
+		fail("usage: client calls|keepalives|keepalives-ahead|watches|resolve|balance|lookup|steady ENDPOINT [COUNT]")
 	}
 	endpoint, count := os.Args[2], 0
 	if len(os.Args) > 3 {
@@ -30,6 +30,10 @@ func main() {
 	}
 	if os.Args[1] == "lookup" {
 		lookup(endpoint)
+		return
+	}
+	if os.Args[1] == "steady" {
+		steady(strings.Split(endpoint, ","))
 		return
 	}
 	config := clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 10 * time.Second}

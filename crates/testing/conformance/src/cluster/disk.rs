@@ -106,6 +106,13 @@ impl Mounted {
         Ok(())
     }
 
+    /// Blocks all writes to an ext4 disk until the result is dropped.
+    pub fn freeze(&self) -> Result<Frozen, String> {
+        assert!(self.is_mounted, "this would freeze the host's file system");
+        tool("fsfreeze", &["--freeze", as_text(&self.folder)])?;
+        Ok(Frozen(self.folder.clone()))
+    }
+
     /// Fills all free space.
     pub fn fill(&self) -> Result<(), String> {
         let mut ballast = File::create(self.ballast()).map_err(|e| e.to_string())?;
@@ -157,4 +164,13 @@ pub(super) fn cut_power(disks: &[&Mounted]) -> Result<(), String> {
     let folders = disks.iter().map(|disk| as_text(&disk.folder));
     let arguments: Vec<&str> = ["-c", SHUTDOWN].into_iter().chain(folders).collect();
     tool("python3", &arguments).map(drop)
+}
+
+/// A stalled disk. A process that waits for it cannot be killed, so drop this first.
+pub struct Frozen(PathBuf);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = tool("fsfreeze", &["--unfreeze", as_text(&self.0)]);
+    }
 }

@@ -17,6 +17,7 @@ mod overload;
 mod packet_faults;
 mod shutdown;
 mod soak;
+mod stalled_disk;
 mod tls_lifecycle;
 mod traces;
 mod transport;

@@ -142,7 +142,8 @@ impl World {
         if is_lease && why.text == error::NOT_LEADER.text {
             return self.pass_on(member, op);
         }
-        let is_never_proposed = why.text == error::TOO_MANY_REQUESTS.text;
+        let is_never_proposed =
+            why.text == error::TOO_MANY_REQUESTS.text || *why == error::OUT_OF_SERVICE;
         let outcome = if is_proposal && !is_never_proposed {
             Outcome::Unknown
         } else {

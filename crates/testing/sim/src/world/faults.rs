@@ -134,6 +134,11 @@ impl World {
             Fault::Pause => self.pause(member),
             Fault::FailedSync => self.fail_sync(member),
             Fault::FullDisk => self.fill_disk(member),
+            Fault::SlowDisk if self.rng.faults.chance(400) => {
+                self.links.count("stalled disk");
+                self.machines[member].stalled_until_us =
+                    self.now_us + self.rng.faults.between(500_000, 6_000_000);
+            }
             Fault::SlowDisk => {
                 self.links.count("slow disk");
                 self.machines[member].slow_until_us =
@@ -149,7 +154,7 @@ impl World {
     }
 
     /// Any member, the leader more often than the others.
-    fn choose_member(&mut self) -> usize {
+    pub(super) fn choose_member(&mut self) -> usize {
         let leader = self
             .machines
             .iter()
@@ -492,6 +497,7 @@ impl World {
             self.make_room(member);
             let machine = &mut self.machines[member];
             machine.slow_until_us = 0;
+            machine.stalled_until_us = 0;
             machine.ends_at_work = None;
             machine.disk.faults(|faults| faults.failing_syncs = 0);
             // A paused process goes on by itself, within seconds.

@@ -58,6 +58,8 @@ impl World {
             return self.fail(format!("a defragmentation of member {member} does not end"));
         }
         if self.plan.leader_stays_full {
+            let member = self.choose_member();
+            self.check_stall(member);
             self.work_while_leader_is_full();
         }
         if self.failure.is_some() || self.is_over {
@@ -176,6 +178,7 @@ impl World {
                     let has_short_lease =
                         life.view.leases().all().any(|(_, lease)| lease.ttl_s < 30);
                     status.leader != 0
+                        && status.disk != replica::DiskHealth::Stalled
                         && (status.applied, status.committed) == (last, last)
                         && life.view.applied().0 == last
                         && !life.scheduler.is_sweeping()

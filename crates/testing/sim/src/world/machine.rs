@@ -42,6 +42,8 @@ pub(super) struct Machine {
     pub paused_until_us: u64,
     /// Syncs are slow until this time.
     pub slow_until_us: u64,
+    /// No write of the log that begins before this time ends before it.
+    pub stalled_until_us: u64,
     /// A fault was injected that explains the end of the current life.
     pub expects_end: bool,
     pub is_full: bool,
@@ -155,6 +157,7 @@ impl Machine {
             },
             paused_until_us: 0,
             slow_until_us: 0,
+            stalled_until_us: 0,
             expects_end: false,
             is_full: false,
             rotten: BTreeSet::new(),
@@ -352,7 +355,6 @@ impl World {
                 checkpoint_every_us: plan.checkpoint_every_us,
                 checkpoint_bytes: 1 << 20,
                 // Fixed, so that recorded seeds survive a tuning of the default.
-                group_commit_us: 3_000,
                 duties: duties::Config {
                     name: format!("m{id}"),
                     client_urls: vec![format!("http://10.0.0.{id}:2379")],
@@ -621,6 +623,9 @@ impl World {
                 delay += self.rng.disk.between(10_000, 3_000_000);
             }
         }
+        delay += self.machines[member]
+            .stalled_until_us
+            .saturating_sub(self.now_us);
         self.end_at_work(member, Work::Log, delay);
         self.after(member, delay, Moment::Logged);
     }

@@ -41,6 +41,7 @@ mod repair;
 mod reports;
 mod rollback;
 mod snapshots;
+mod stall;
 mod v2;
 mod watchers;
 mod witness;

@@ -2,38 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 
 use conformance::cluster::disk::Disk;
-use conformance::process::ok;
 use conformance::server::http_with;
 
 use super::*;
-
-/// Blocks all writes to a member's own file system until it is dropped.
-struct Frozen(PathBuf);
-
-impl Frozen {
-    fn new(cluster: &Cluster, member: usize) -> Frozen {
-        let [disk, outside] = ["disk", ""].map(|name| cluster.members[member].path(name));
-        assert_ne!(
-            disk.metadata().unwrap().dev(),
-            outside.metadata().unwrap().dev()
-        );
-        ok(Command::new("fsfreeze").arg("--freeze").arg(&disk));
-        Frozen(disk)
-    }
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        let _ = Command::new("fsfreeze")
-            .arg("--unfreeze")
-            .arg(&self.0)
-            .status();
-    }
-}
 
 #[test]
 fn a_stalled_disk_tolerates_no_failure() {
@@ -45,7 +18,7 @@ fn a_stalled_disk_tolerates_no_failure() {
             .start()
             .unwrap();
         cluster.lead(0).unwrap();
-        let frozen = Frozen::new(&cluster, 2);
+        let frozen = cluster.freeze_disk(2).unwrap();
         cluster.put(0, "pending");
         let text = cluster.wait_status(0, "is stalled");
         assert!(

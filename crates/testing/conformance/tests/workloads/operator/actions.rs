@@ -520,4 +520,20 @@ pub const ACTIONS: &[Action] = &[
         applies: |model| model.has_witness && model.is_healthy(),
         plan: witness::read_only_store,
     },
+    Action {
+        name: "stalled disk",
+        weight: 3,
+        under_load: true,
+        not_with: &[Basic],
+        applies: |model| is_intact(model) && model.members.len() == 3,
+        plan: full_disk::stall,
+    },
+    Action {
+        name: "stalled disk with a witness",
+        weight: 3,
+        under_load: true,
+        not_with: &[],
+        applies: |model| model.has_witness && model.is_healthy(),
+        plan: full_disk::stall,
+    },
 ];

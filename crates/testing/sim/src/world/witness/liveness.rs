@@ -31,6 +31,10 @@ impl World {
             self.check_read_only_store(pair)?;
         }
         let first = self.rng.witness.below(2) as usize;
+        if self.rng.witness.chance(300) {
+            self.check_stall(pair[first]);
+            self.wait_until_ready()?;
+        }
         let limit_us = FAILOVER_US + FAILOVER_REQUESTS * plan.round_trip_us;
         self.check_failover(pair[first], pair[1 - first], limit_us)?;
         self.wait_until_ready().map(drop)

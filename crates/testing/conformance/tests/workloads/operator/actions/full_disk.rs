@@ -1,4 +1,4 @@
-//! A disk that another program fills, and that stays full while the operator works.
+//! A disk that another program fills, or that stalls, while the operator works.
 
 use conformance::cluster::disk::{Disk, Mounted};
 use conformance::suite::Rng;
@@ -7,7 +7,7 @@ use super::{Planned, disk, membership, step};
 use crate::operator::plan::{Model, pick};
 use crate::operator::rules::Rule;
 use crate::operator::world::{Outcome, World, require, retry};
-use crate::operator::{advice, status};
+use crate::operator::{advice, checks, status};
 
 const DISK: Disk = Disk::Memory(128);
 const PADDING_BYTES: usize = 256 << 10;
@@ -19,7 +19,7 @@ pub fn leave(model: &mut Model, rng: &mut Rng) -> Planned {
     step(
         format!("fill the disk of m{full}, and run `leave` on m{leaver}"),
         move |world| {
-            on_small_disk(world, full, |world, disk| {
+            on_own_disk(world, full, DISK, |world, disk| {
                 disk.fill()?;
                 exhaust_log(world, full, leaver)?;
                 let left = advice::insist(world, &membership::leave_line(world, leaver));
@@ -44,7 +44,7 @@ pub fn while_alone(model: &mut Model, rng: &mut Rng) -> Planned {
     step(
         format!("fill the disk of the lone m{full} while m{partner} reboots"),
         move |world| {
-            on_small_disk(world, full, |world, disk| {
+            on_own_disk(world, full, DISK, |world, disk| {
                 world.take_down(partner)?;
                 disk.fill()?;
                 Rule::KeepsWorking.check(world.bring_up(&[partner]))?;
@@ -52,6 +52,36 @@ pub fn while_alone(model: &mut Model, rng: &mut Rng) -> Planned {
                 Rule::KeepsWorking
                     .check(world.write_round_through(&[partner]))
                     .map(drop)
+            })
+        },
+    )
+}
+
+/// The others must continue, and the member must send its clients to them.
+pub fn stall(model: &mut Model, rng: &mut Rng) -> Planned {
+    let (stalled, leads) = (model.victim(rng), rng.below(2) == 0);
+    let other = pick(rng, &model.others(stalled));
+    step(
+        format!(
+            "stall the disk of the {} m{stalled}",
+            if leads { "leader" } else { "follower" }
+        ),
+        move |world| {
+            on_own_disk(world, stalled, Disk::Ext4(256), |world, disk| {
+                world.try_to_lead(if leads { stalled } else { other })?;
+                status::matches_the_processes(world)?;
+                let _frozen = disk.freeze()?;
+                Rule::KeepsWorking.check(world.write_round_through(&[other]))?;
+                retry(&format!("m{stalled} leaves client service"), || {
+                    require(
+                        checks::is_quarantined(&world.keys(stalled, true)),
+                        "it serves",
+                    )
+                })?;
+                let is_true = |report: &status::Report| {
+                    report.has("disk-stalled") && report.tolerated() == Some(0)
+                };
+                status::until(world, other, "a disk is stalled", is_true).map(drop)
             })
         },
     )
@@ -73,15 +103,16 @@ fn exhaust_log(world: &World, full: usize, through: usize) -> Outcome {
     status::until(world, through, "a disk is full", is_true).map(drop)
 }
 
-/// Moves a member's data to a file system of its own, which `event` fills. The member must resume
-/// when there is space again.
-fn on_small_disk(
+/// Moves a member's data to a file system of its own, which `event` impairs. The member must resume
+/// afterwards.
+fn on_own_disk(
     world: &mut World,
     member: usize,
+    kind: Disk,
     event: impl FnOnce(&mut World, &Mounted) -> Outcome,
 ) -> Outcome {
     let parent = tempfile::tempdir().map_err(|why| why.to_string())?;
-    let mounted = DISK.mount(parent.path())?.expect("a file system");
+    let mounted = kind.mount(parent.path())?.expect("a file system");
     let (data, moved) = (
         world.cluster.data_dir(member),
         mounted.folder().join("data"),
@@ -95,7 +126,9 @@ fn on_small_disk(
 
     event(world, &mounted)?;
 
-    mounted.free()?;
+    if kind == DISK {
+        mounted.free()?;
+    }
     Rule::AdviceWorks.check(world.await_keys(member))?;
     status::matches_the_processes(world)?;
     world.take_down(member)?;

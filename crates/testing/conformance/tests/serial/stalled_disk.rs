@@ -1,0 +1,198 @@
+//! What each kind of client sees while one member's disk is stalled.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use conformance::cluster::disk::Disk;
+use conformance::cluster::{Cluster, Parameters, Plan, admin};
+use conformance::dns::{Resolved, resolve};
+use conformance::process::Process;
+use conformance::server::{free_ports, http, http_get, metric_as};
+use conformance::{need, programs, proxies, wait};
+use proto::error::OUT_OF_SERVICE;
+
+const SUITE: &str = "stalled disks";
+const LIMIT: Duration = Duration::from_secs(20);
+const PUT: &str = r#"{"key":"YQ=="}"#;
+
+fn start(plan: Plan) -> Cluster {
+    plan.disk(Disk::Ext4(256)).start().unwrap()
+}
+
+fn endpoints(cluster: &Cluster) -> String {
+    Vec::from_iter(cluster.addresses().iter().map(SocketAddr::to_string)).join(",")
+}
+
+/// Stalls the data and the log file of member 0.
+fn the_go_client_is_unharmed(parameters: Parameters, leader: usize) {
+    let program = need!(SUITE, programs::peer("go-client", "client"));
+    let mut cluster = Plan::with(parameters)
+        .disk(Disk::Ext4(256))
+        .prepare()
+        .unwrap();
+    let outputs = format!(
+        "--log-outputs={},stderr",
+        cluster[0].path("disk/log").display()
+    );
+    cluster.members[0]
+        .flags
+        .extend([outputs, "--log-level=debug".into()]);
+    cluster.form().unwrap();
+    cluster.lead(leader).unwrap();
+    cluster.wait_status(1, "Tolerates 1");
+    let mut client = Command::new(program.path)
+        .args(["steady", &endpoints(&cluster)])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(client.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    assert!(lines.any(|line| line == "ready"));
+
+    let frozen = cluster.freeze_disk(0).unwrap();
+    for _ in 0..2 {
+        sleep(Duration::from_secs(3));
+        // After a failure the client has exited, and its output names the cause.
+        let _ = writeln!(client.stdin.as_ref().unwrap());
+    }
+    let output = Vec::from_iter(lines);
+    assert!(client.wait().unwrap().success(), "{output:?}");
+    cluster.wait_log(0, "sending clients to them");
+    drop(frozen);
+}
+
+#[test]
+fn a_stalled_leader_fails_no_request_watch_or_lease() {
+    the_go_client_is_unharmed(Parameters::plain(3), 0);
+}
+
+#[test]
+fn a_stalled_follower_fails_no_request_watch_or_lease() {
+    the_go_client_is_unharmed(Parameters::plain(3), 1);
+}
+
+#[test]
+#[ignore = "witness: two more stalls under load"]
+fn a_stall_in_a_pair_with_a_witness_fails_no_request_watch_or_lease() {
+    for leader in [0, 1] {
+        the_go_client_is_unharmed(
+            Parameters {
+                witness: true,
+                ..Parameters::plain(2)
+            },
+            leader,
+        );
+    }
+}
+
+/// Returns the connection once the response has begun.
+fn open_watch(server: SocketAddr, request: &str, body: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(server).unwrap();
+    socket.set_read_timeout(Some(LIMIT)).unwrap();
+    let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close");
+    write!(
+        socket,
+        "{head}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
+    socket.read_exact(&mut [0; 12]).unwrap();
+    socket
+}
+
+#[test]
+fn json_v2_and_dns_clients_get_errors_until_the_disk_has_recovered() {
+    let cluster = start(
+        Plan::with(Parameters::plain(3))
+            .dns()
+            .flags(["--enable-v2"]),
+    );
+    cluster.lead(1).unwrap();
+    let (stalled, dns) = (cluster.address(0), cluster[0].dns_socket());
+    let resolves = || resolve(dns, "web") == Ok(Resolved::Addresses(Vec::new()));
+    wait::until(LIMIT, "DNS", resolves);
+    let json = open_watch(
+        stalled,
+        "POST /v3/watch",
+        &format!(r#"{{"create_request":{PUT}}}"#),
+    );
+    let v2 = open_watch(stalled, "GET /v2/keys/a?wait=true", "");
+
+    let frozen = cluster.freeze_disk(0).unwrap();
+    let proposed = http(stalled, "POST", "/v3/kv/put", PUT).unwrap().body;
+    assert!(proposed.contains("request timed out"), "{proposed}");
+    assert!(
+        std::io::read_to_string(json)
+            .unwrap()
+            .contains(OUT_OF_SERVICE.text)
+    );
+    assert!(std::io::read_to_string(v2).unwrap().ends_with("0\r\n\r\n"));
+    for (method, path) in [
+        ("POST", "/v3/kv/put"),
+        ("POST", "/v3/kv/range"),
+        ("PUT", "/v2/keys/a"),
+    ] {
+        let reply = http(stalled, method, path, PUT).unwrap();
+        assert!(
+            reply.status == 503 && reply.body.contains(OUT_OF_SERVICE.text),
+            "{path}: {}",
+            reply.body
+        );
+    }
+    for (path, status) in [("/health", 503), ("/readyz", 503), ("/livez", 200)] {
+        assert_eq!(http_get(stalled, path).unwrap().status, status, "{path}");
+    }
+    assert_eq!(resolve(dns, "web"), Ok(Resolved::ServFail));
+    assert!(metric_as::<f64>(stalled, "quorate_wal_pending_seconds") > 0.5);
+    assert!(!cluster.wait_status(0, "is stalled").contains("quarantined"));
+
+    drop(frozen);
+    wait::until(LIMIT, "DNS after the stall", resolves);
+    let stored = http(stalled, "POST", "/v3/kv/range", PUT).unwrap().body;
+    assert!(stored.contains(r#""version":"1""#), "{stored}");
+}
+
+#[test]
+fn etcdctl_and_the_proxies_move_to_another_member() {
+    let ours = need!(SUITE, programs::quorate());
+    let cluster = start(Plan::with(Parameters::plain(3)).flags(["--enable-v2"]));
+    let (all, [port]) = (endpoints(&cluster), free_ports());
+    let grpc = SocketAddr::from(([127, 0, 0, 1], port));
+    let _proxy = Process::spawn(&mut cluster[0].quorate(&format!(
+        "grpc-proxy start --endpoints {all} --listen-addr {grpc}"
+    )));
+    let upstream =
+        wait::for_answer(LIMIT, "the proxy", || admin::status(grpc).ok()?.header).member_id;
+    let stalled = (0..3)
+        .find(|member| cluster.id(*member) == Ok(upstream))
+        .unwrap();
+    let other = (stalled + 1) % 3;
+    // Each v2 proxy prefers a random member.
+    let v2 = [(); 6].map(|()| proxies::proxy(&ours, &cluster.initial_cluster(), &[]));
+    v2.iter().for_each(proxies::wait_for_a_member);
+    let mut watch = Process::spawn(
+        &mut cluster[0].quorate(&format!("etcdctl watch a --rev 1 --endpoints {grpc}")),
+    );
+    admin::put(grpc, "a", "before".into()).unwrap();
+    watch.until("before").unwrap();
+
+    let _frozen = cluster.freeze_disk(stalled).unwrap();
+    cluster.put(other, "b");
+    cluster.wait_log(stalled, "sending clients to them");
+    admin::put(grpc, "a", "during".into()).unwrap();
+    watch.until("during").unwrap();
+    for proxy in &v2 {
+        let reply = http(proxy.socket(), "POST", "/v2/keys/queue", "").unwrap();
+        assert_eq!(reply.status, 201, "{}", reply.body);
+        cluster[0].ok(&format!(
+            "etcdctl put c d --endpoints {},{}",
+            cluster.address(stalled),
+            cluster.address(other)
+        ));
+    }
+}
