@@ -24,6 +24,7 @@ pub mod bootstrap;
 pub mod digest;
 mod events;
 mod footprint;
+mod key_sizes;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;
@@ -40,6 +41,7 @@ mod walk;
 
 pub use events::EventPage;
 pub use footprint::Footprint;
+pub use key_sizes::KeySize;
 pub use mvcc::compaction_hashes::{HashDone, HashJob};
 pub use mvcc::deferred::{Deferred, DeferredRange};
 pub use mvcc::hash::KvHash;

@@ -36,6 +36,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod token;
+mod top;
 mod unit;
 mod verify;
 mod version;

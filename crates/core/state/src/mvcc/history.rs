@@ -173,6 +173,11 @@ impl History {
             .filter(|stamp| !stamp.is_tombstone())
     }
 
+    /// All versions before the newest, newest first.
+    pub(crate) fn older(&self, old_versions: &Queue) -> impl Iterator<Item = Stamp> {
+        old_versions.chain(self.older.get())
+    }
+
     /// Adds a newer version.
     pub(crate) fn push(&mut self, old_versions: &mut Queue, stamp: Stamp) {
         let newest = self.newest();

@@ -214,6 +214,12 @@ impl Queue {
         Some(version.stamp)
     }
 
+    /// The version at `place` and all earlier ones of its key, newest first.
+    pub(crate) fn chain(&self, place: u64) -> impl Iterator<Item = Stamp> {
+        std::iter::successors(self.get(place), |version| self.get(version.older))
+            .map(|version| version.stamp)
+    }
+
     fn get(&self, place: u64) -> Option<OldVersion> {
         if place < self.first || place >= self.next {
             return None;

@@ -223,6 +223,18 @@ impl View {
             .scan(&path::clean(path), recursive, from, self.index)
     }
 
+    /// Visits the path of each node below `dir`, and the bytes that it adds to [`View::bytes`].
+    /// The paths in a directory are consecutive. A directory's own path has no final slash.
+    pub fn node_sizes(&self, dir: &[u8], mut visit: impl FnMut(&[u8], u64)) {
+        let start = [dir, b"/"].concat();
+        let mut cursor = self.nodes.range(&start, End::Unbounded);
+        while let Some((slot, node)) = cursor.next().filter(|(slot, _)| slot.starts_with(&start)) {
+            if let Some(path) = path::from_slot(slot) {
+                visit(&path[dir.len()..], node.bytes(slot));
+            }
+        }
+    }
+
     /// The last events, oldest first.
     #[must_use]
     pub fn events(&self) -> Vec<Arc<Event>> {

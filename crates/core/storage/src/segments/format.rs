@@ -14,7 +14,7 @@ use crate::planted;
 /// Bytes of the segment header.
 pub(super) const HEADER_BYTES: u64 = 32;
 /// Bytes of a record before its payload.
-pub(super) const RECORD_HEADER_BYTES: usize = 20;
+pub const RECORD_HEADER_BYTES: usize = 20;
 /// Bytes of the footer before its entries.
 pub(super) const FOOTER_HEADER_BYTES: usize = 24;
 /// The format version this program writes, and the newest it reads.

@@ -51,13 +51,14 @@ use crate::fault::{Fault, FaultKind};
 use block::BlockBuilder;
 use cache::Cache;
 use files::Files;
-use format::{HEADER_BYTES, Header, RECORD_HEADER_BYTES, SegmentId};
+use format::{HEADER_BYTES, Header, SegmentId};
 use frames::DecompressorPool;
 use ledger::Ledger;
 use segment::Segment;
 use view::OpenBlock;
 
 pub use flush::{FlushJob, Flushed};
+pub use format::RECORD_HEADER_BYTES;
 pub use rebuild_metadata::rebuild_metadata;
 pub use record_set::RecordSet;
 pub use repair::Donor;

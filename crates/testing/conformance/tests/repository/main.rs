@@ -23,6 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("pki", &["go"]),
     ("ca", &["pki"]),
     ("health", &["cluster", "proto"]),
+    ("top", &["state"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("cluster", &["state"]),
@@ -103,6 +104,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "top",
             "cluster",
             "witness",
             "ca",

@@ -1,0 +1,183 @@
+//! The prefixes under which a key is counted, and their names.
+
+use std::fmt::{self, Write as _};
+
+use serde::{Deserialize, Serialize};
+
+/// A longer key counts as a prefix of this length.
+pub(crate) const NAME_BYTES_MAX: usize = 160;
+/// Most prefixes of one key.
+const LEVELS_MAX: usize = 12;
+/// Most prefixes that end before the first slash.
+const STEMS_MAX: usize = 5;
+/// The folders in which Kubernetes and OpenShift keep their resources.
+const KUBERNETES_ROOTS: [&[u8]; 3] = [b"/registry/", b"/kubernetes.io/", b"/openshift.io/"];
+
+/// The two APIs have separate keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Api {
+    #[default]
+    V3,
+    V2,
+}
+
+/// A node of the tree of prefixes. The empty prefix is the root.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Node {
+    pub api: Api,
+    pub name: Vec<u8>,
+    pub is_key: bool,
+}
+
+/// The lengths of a key's prefixes, in ascending order.
+#[derive(Default)]
+pub(crate) struct Levels {
+    ends: [u8; LEVELS_MAX],
+    count: usize,
+}
+
+impl Levels {
+    /// The root, the stems of the first path segment, and each folder.
+    pub(crate) fn of(key: &[u8]) -> Levels {
+        let key = &key[..key.len().min(NAME_BYTES_MAX - 1)];
+        let mut levels = Levels::default();
+        levels.push(0);
+        let start = usize::from(key.starts_with(b"/"));
+        if !key.starts_with(KUBERNETES_ROOTS[0]) {
+            levels.push_stems(key, start);
+        }
+        for (at, byte) in key.iter().enumerate().skip(start) {
+            if *byte == b'/' {
+                levels.push(at + 1);
+            }
+        }
+        levels
+    }
+
+    /// Stems group keys that share no folder: `session:`, `user` in `user17`, or the first bytes.
+    fn push_stems(&mut self, key: &[u8], start: usize) {
+        let mut is_first_word = true;
+        for (at, byte) in key.iter().enumerate().skip(start) {
+            match byte {
+                _ if self.count > STEMS_MAX => return,
+                b'/' => return,
+                b':' | b'-' | b'_' | b'.' | b'|' | b'#' => {
+                    is_first_word = false;
+                    self.push(at + 1);
+                }
+                _ if !is_first_word => {}
+                b'0'..=b'9' => {
+                    is_first_word = false;
+                    self.push(at);
+                }
+                _ if at == start + 3 || at < start + 2 && !byte.is_ascii_graphic() => {
+                    self.push(at + 1);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn push(&mut self, end: usize) {
+        if self.count < LEVELS_MAX && self.ends().next_back() != Some(end) {
+            self.ends[self.count] = end as u8;
+            self.count += 1;
+        }
+    }
+
+    pub(crate) fn ends(&self) -> impl DoubleEndedIterator<Item = usize> {
+        self.ends[..self.count].iter().map(|end| usize::from(*end))
+    }
+}
+
+impl Node {
+    pub(crate) fn prefix(api: Api, name: &[u8]) -> Node {
+        Node {
+            api,
+            name: name.to_vec(),
+            is_key: false,
+        }
+    }
+
+    /// The nodes whose counts include this one's, nearest first.
+    pub(crate) fn ancestors(&self) -> Vec<Node> {
+        let levels = Levels::of(&self.name);
+        let ends = levels.ends().rev();
+        ends.filter(|end| self.is_key || *end < self.name.len())
+            .map(|end| Node::prefix(self.api, &self.name[..end]))
+            .collect()
+    }
+
+    pub(crate) fn is_folder(&self) -> bool {
+        !self.is_key && self.name.ends_with(b"/")
+    }
+
+    /// Whether the subfolders are Kubernetes resources. Custom resources are below their API
+    /// group, whose name has a dot.
+    pub(crate) fn holds_resources(&self) -> bool {
+        let mut roots = KUBERNETES_ROOTS.iter();
+        match roots.find_map(|root| self.name.strip_prefix(*root)) {
+            Some([]) => true,
+            Some([group @ .., b'/']) => group.contains(&b'.') && !group.contains(&b'/'),
+            _ => false,
+        }
+    }
+}
+
+/// The keys that a row covers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// One key.
+    Key,
+    /// All keys with the prefix.
+    #[default]
+    Prefix,
+    /// The keys with the prefix that no other row covers.
+    Rest,
+}
+
+/// The name of a row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Label {
+    /// Backslashes, control characters and invalid UTF-8 appear as `\xNN`.
+    pub prefix: String,
+    pub scope: Scope,
+    pub api: Api,
+}
+
+impl fmt::Display for Label {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scope = match self.scope {
+            Scope::Key => "",
+            Scope::Prefix => "*",
+            Scope::Rest => "* (other)",
+        };
+        let api = if self.api == Api::V2 { " (v2)" } else { "" };
+        write!(out, "{}{scope}{api}", self.prefix)
+    }
+}
+
+/// Converts a name to text that cannot control a terminal or reorder a line.
+pub(crate) fn escape(name: &[u8]) -> String {
+    fn push_hex(text: &mut String, bytes: &[u8]) {
+        for byte in bytes {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control()
+                || matches!(c, '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            {
+                push_hex(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes());
+            } else {
+                text.push(c);
+            }
+        }
+        push_hex(&mut text, chunk.invalid());
+    }
+    text
+}
