@@ -30,6 +30,85 @@ pub(crate) struct Node {
     pub is_key: bool,
 }
 
+/// The subject of an operation: one key, or the prefix that the keys of a range share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keys<'a> {
+    pub(crate) api: Api,
+    pub(crate) name: &'a [u8],
+    pub(crate) is_key: bool,
+}
+
+impl<'a> Keys<'a> {
+    #[must_use]
+    pub fn new(api: Api, name: &'a [u8], is_key: bool) -> Keys<'a> {
+        Keys {
+            api,
+            name: &name[..name.len().min(NAME_BYTES_MAX)],
+            is_key: is_key && name.len() <= NAME_BYTES_MAX,
+        }
+    }
+
+    /// A range of the v3 API. Every page of a list by prefix has that prefix.
+    #[must_use]
+    pub fn range(key: &'a [u8], end: &[u8]) -> Keys<'a> {
+        if end.is_empty() {
+            return Keys::new(Api::V3, key, true);
+        }
+        let pairs = key.iter().zip(end).take(NAME_BYTES_MAX);
+        let shared = pairs.take_while(|(a, b)| a == b).count();
+        let length = match (&key[shared..], &end[shared..]) {
+            _ if end == [0] => 0,
+            ([next, ..], [last]) if next.checked_add(1) == Some(*last) => shared + 1,
+            _ => shared,
+        };
+        Keys::new(Api::V3, &key[..length], false)
+    }
+
+    pub(crate) fn node(self) -> Node {
+        Node {
+            is_key: self.is_key,
+            ..Node::prefix(self.api, self.name)
+        }
+    }
+}
+
+/// A copy of [`Keys`] that needs no allocation.
+#[derive(Clone)]
+pub struct StoredKeys {
+    api: Api,
+    is_key: bool,
+    length: u8,
+    name: [u8; NAME_BYTES_MAX],
+}
+
+impl Default for StoredKeys {
+    fn default() -> StoredKeys {
+        StoredKeys {
+            api: Api::V3,
+            is_key: false,
+            length: 0,
+            name: [0; _],
+        }
+    }
+}
+
+impl StoredKeys {
+    pub fn set(&mut self, keys: Keys<'_>) {
+        (self.api, self.is_key) = (keys.api, keys.is_key);
+        self.length = keys.name.len() as u8;
+        self.name[..keys.name.len()].copy_from_slice(keys.name);
+    }
+
+    #[must_use]
+    pub fn get(&self) -> Keys<'_> {
+        Keys::new(
+            self.api,
+            &self.name[..usize::from(self.length)],
+            self.is_key,
+        )
+    }
+}
+
 /// The lengths of a key's prefixes, in ascending order.
 #[derive(Default)]
 pub(crate) struct Levels {
@@ -69,7 +148,9 @@ impl Levels {
                 _ if !is_first_word => {}
                 b'0'..=b'9' => {
                     is_first_word = false;
-                    self.push(at);
+                    if at > start {
+                        self.push(at);
+                    }
                 }
                 _ if at == start + 3 || at < start + 2 && !byte.is_ascii_graphic() => {
                     self.push(at + 1);
@@ -100,13 +181,13 @@ impl Node {
         }
     }
 
-    /// The nodes whose counts include this one's, nearest first.
-    pub(crate) fn ancestors(&self) -> Vec<Node> {
+    /// The nearest node whose counts include this one's.
+    pub(crate) fn parent(&self) -> Option<Node> {
         let levels = Levels::of(&self.name);
-        let ends = levels.ends().rev();
-        ends.filter(|end| self.is_key || *end < self.name.len())
-            .map(|end| Node::prefix(self.api, &self.name[..end]))
-            .collect()
+        let end = levels
+            .ends()
+            .rfind(|end| self.is_key || *end < self.name.len())?;
+        Some(Node::prefix(self.api, &self.name[..end]))
     }
 
     pub(crate) fn is_folder(&self) -> bool {

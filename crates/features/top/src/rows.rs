@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 
 use crate::prefix::{Label, Node, Scope, escape};
 
-/// A child with this percentage of its folder splits the folder...
+/// A child with this percentage of its folder stands out, and splits the folder.
 const SPLIT_PERCENT: f64 = 30.0;
-/// ...if it also has this percentage of the total.
+/// So do this many children if they exceed all others by this factor.
+const OUTLIERS_MAX: usize = 3;
+const OUTLIER_FACTOR: f64 = 4.0;
+/// No child stands out below this percentage of the total.
 const NOTABLE_PERCENT: f64 = 5.0;
-/// After a split, each child with this percentage of the remainder gets a row.
+/// After a split, each subfolder above this percentage of the remainder gets a row.
 const ROW_PERCENT: f64 = 10.0;
 
 pub(crate) fn add<const N: usize>(sum: &mut [u64; N], counts: &[u64; N]) {
@@ -21,7 +24,7 @@ pub(crate) fn add<const N: usize>(sum: &mut [u64; N], counts: &[u64; N]) {
 }
 
 /// The largest percentage that `part` has of `whole` in any column.
-pub(crate) fn percent(part: &[u64], whole: &[u64]) -> f64 {
+fn percent(part: &[u64], whole: &[u64]) -> f64 {
     let shares = part.iter().zip(whole);
     shares
         .map(|(part, whole)| 100.0 * *part as f64 / (*whole).max(1) as f64)
@@ -44,11 +47,7 @@ pub(crate) fn select<const N: usize>(
     let (mut roots, mut total) = (Vec::new(), [0; N]);
     // Ancestors sort before their descendants.
     while let Some((node, counts)) = nodes.pop_last() {
-        match node
-            .ancestors()
-            .into_iter()
-            .find(|it| nodes.contains_key(it))
-        {
+        match std::iter::successors(node.parent(), Node::parent).find(|it| nodes.contains_key(it)) {
             Some(parent) => children.entry(parent).or_default().push((node, counts)),
             None => {
                 add(&mut total, &counts);
@@ -75,11 +74,16 @@ impl<const N: usize> Tree<N> {
         let ranked = self.total.len();
         // These say nothing about the application that owns a key.
         let is_container = node.name.is_empty() || node.holds_resources();
-        let is_split = is_container || !node.is_folder();
-        let is_split = is_split
-            || children
+        let thresholds = self.thresholds(&counts, &children);
+        let stands_out = |child: &[u64; N]| {
+            child
                 .iter()
-                .any(|(_, child)| self.stands_out(child, &counts));
+                .zip(&thresholds)
+                .any(|(count, least)| *count as f64 >= *least)
+        };
+        let is_split = is_container
+            || !node.is_folder()
+            || children.iter().any(|(_, child)| stands_out(child));
         let mut scope = if node.is_key {
             Scope::Key
         } else {
@@ -88,11 +92,11 @@ impl<const N: usize> Tree<N> {
         let mut rest = counts;
         for (child, of_child) in children.iter().filter(|_| is_split) {
             let has_row = if child.is_key {
-                *of_child == counts || self.stands_out(of_child, &rest)
+                *of_child == counts
             } else {
                 is_container || percent(of_child, &rest[..ranked]) > ROW_PERCENT
             };
-            if has_row {
+            if has_row || stands_out(of_child) {
                 for (rest, count) in rest.iter_mut().zip(of_child) {
                     *rest = rest.saturating_sub(*count);
                 }
@@ -106,11 +110,19 @@ impl<const N: usize> Tree<N> {
         }
     }
 
-    fn stands_out(&self, child: &[u64; N], parent: &[u64; N]) -> bool {
-        self.total.iter().enumerate().any(|(column, total)| {
-            let count = [child[column]];
-            percent(&count, &[parent[column]]) >= SPLIT_PERCENT
-                && percent(&count, &[*total]) >= NOTABLE_PERCENT
-        })
+    /// For each column, the count from which a child stands out.
+    fn thresholds(&self, parent: &[u64; N], children: &[(Node, [u64; N])]) -> Vec<f64> {
+        let threshold = |(column, total): (usize, &u64)| {
+            let mut counts: Vec<_> = children.iter().map(|(_, child)| child[column]).collect();
+            counts.sort_unstable();
+            let ordinary = counts.into_iter().nth_back(OUTLIERS_MAX).unwrap_or(0);
+            let dominant = parent[column] as f64 * SPLIT_PERCENT / 100.0;
+            let notable = *total as f64 * NOTABLE_PERCENT / 100.0;
+            dominant
+                .min(ordinary as f64 * OUTLIER_FACTOR)
+                .max(notable)
+                .max(1.0)
+        };
+        self.total.iter().enumerate().map(threshold).collect()
     }
 }

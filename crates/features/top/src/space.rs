@@ -40,6 +40,14 @@ pub struct SpaceRow {
     pub versions: u64,
 }
 
+impl Space {
+    /// A row's share of the size.
+    #[must_use]
+    pub fn percent(&self, row: &SpaceRow) -> f64 {
+        100.0 * row.bytes as f64 / self.size_bytes.max(1) as f64
+    }
+}
+
 /// Measures a view. Reads no file, but visits every version: do not call it on a request thread.
 #[must_use]
 pub fn space(view: &ReadView) -> Space {
