@@ -94,6 +94,8 @@ table! {
     // Its records have a fixed limit, `ca::registry::RECORDS_MAX`.
     Pki             Exact("/quorate/pki")          []                                 [] RoleGrantPermission,
     Witness         Exact("/quorate/witness")      []                                 [] MemberAdd,
+    // Its tables have a fixed number of rows.
+    Top             Exact("/quorate/top")          []                                 [] Snapshot,
     Metrics         Exact("/metrics")              []                                 [Members],
     Health          Exact("/health")               []                                 [],
     Livez           Below("/livez")                []                                 [],
@@ -107,6 +109,7 @@ table! {
     ConsoleSearch   Exact("/console/api/search")   []                                 [Keys],
     ConsoleUsage    Exact("/console/api/usage")    []                                 [Keys],
     ConsoleServices Exact("/console/api/services") []                                 [Keys V2],
+    ConsoleTop      Exact("/console/api/top")      []                                 [],
     // Its files, and the session.
     Console         Below("/console")              []                                 [],
     Root            Exact("/")                     []                                 [],

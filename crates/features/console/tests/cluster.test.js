@@ -35,6 +35,23 @@ test('it shows a cluster that is healthy, with graphs and the largest folders', 
   await review('usage');
 });
 
+test('the history of a deleted key is the largest folder, and the Top page names the key', async (t) => {
+  const key = '/jobs/<b>state';
+  for (let round = 0; round < 20; round++) await members[1].put(key, 'x'.repeat(500_000));
+  await members[0].call('kv/deleterange', { key: btoa(key) });
+  const { page, press, go, review } = await open(t, `${members[0].url}/console/`);
+  const first = (name, hasText) => page.getByRole('group', { name }).locator('tbody tr').first().filter({ hasText }).waitFor();
+  await press('Measure');
+  await first('Largest folders', '/jobs/');
+  await go('top');
+  await first('Busiest clients', '127.0.0.1');
+  await first('Busiest prefixes', key);
+  await first('Space by prefix', key);
+  await review('top');
+  await press('Keys');
+  await first('Space by prefix', '/sessions/');
+});
+
 test('it renders the sample overview of the crate health, in both languages', async (t) => {
   const body = readFileSync(new URL('../../health/testdata/overview.json', import.meta.url));
   for (const [locale, texts] of Object.entries({

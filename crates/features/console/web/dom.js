@@ -25,6 +25,18 @@ export function fill(element, ...children) {
   element.replaceChildren(...children.flat().flatMap((child) => (child ? [child] : [])));
 }
 
+/** Replaces the content, and keeps the focus and the scrolling. @param {HTMLElement} element @param {Child[]} content */
+export function update(element, content) {
+  const stops = () => [...element.querySelectorAll('a, button, .scroll')];
+  const before = stops().map((stop) => ({ hasFocus: stop === document.activeElement, left: stop.scrollLeft, label: stop.ariaLabel ?? stop.textContent }));
+  fill(element, content);
+  stops().forEach((stop, at) => {
+    if (before[at]?.label !== (stop.ariaLabel ?? stop.textContent)) return;
+    stop.scrollLeft = before[at].left;
+    if (before[at].hasFocus) /** @type {HTMLElement} */ (stop).focus({ preventScroll: true });
+  });
+}
+
 /** The name of a key, cut if it is very long. @param {string} bytes */
 export function name(bytes) {
   if (!bytes) return h('i', {}, t('(no name)'));

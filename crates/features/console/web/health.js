@@ -15,7 +15,8 @@
  * @typedef {{ time: number, reads: number, writes: number, syncs: number[], roundTrips: number[],
  *   size: number, memory: number }} Sample
  * @typedef {{ severity: 'critical' | 'warning' | 'advice', kind: string, message: string,
- *   remedy: string, advice: string, commands: string[], values: string[] }} Finding
+ *   remedy: string, advice: string, commands: string[], values: string[],
+ *   largestPrefixes?: string[] }} Finding
  * @typedef {{ health: 'healthy' | 'degraded' | 'unavailable', leader: string | null,
  *   failuresTolerated: number | null, failuresToleratedWithout?: Record<string, number>,
  *   findings: Finding[], self?: string, members: Member[],

@@ -17,9 +17,10 @@ export function t(text, ...values) {
 }
 
 /** A finding's message and advice. @param {import('./health.js').Finding} finding */
-export function findingTexts({ kind, message, remedy, advice, values }) {
-  return [[kind, message], [remedy, advice]].map(([name, english]) =>
-    (findings[name] ? t(findings[name], ...values) : english));
+export function findingTexts({ kind, message, remedy, advice, values, largestPrefixes }) {
+  const largest = largestPrefixes ? t('Largest prefixes, including history: {0}.', largestPrefixes.join(', ')) : '';
+  return [[kind, message, largest], [remedy, advice, '']].map(([name, english, suffix]) =>
+    (findings[name] ? t(findings[name], ...values) + suffix : english));
 }
 
 /** @param {number} value */

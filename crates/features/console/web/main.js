@@ -16,6 +16,7 @@ import { begin, session, signOut } from './session.js';
 /** @type {Record<string, [string, () => Promise<View>]>} */
 const VIEWS = {
   cluster: [t('Cluster'), () => import('./views/cluster.js')],
+  top: [t('Top'), () => import('./views/top.js')],
   keys: [t('Keys'), () => import('./views/keys.js')],
   live: [t('Live'), () => import('./views/live.js')],
   services: [t('Services'), () => import('./views/services.js')],

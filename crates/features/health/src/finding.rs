@@ -219,7 +219,7 @@ templates! {
     ReplaceAndDisarm => "Compare the hashes and replace the member that differs \
         (docs/corruption.md). Only then disarm the alarm.",
     ReclaimSpace => "Raise --quota-backend-bytes, or delete unused keys and reclaim the space. \
-        Compaction discards the key history.",
+        Compaction discards the key history, so first find the cause with \"quorate top\".",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
         the key history.",
     FreeDisk => "Free space on its data volume. The member resumes automatically.",
@@ -262,9 +262,28 @@ pub struct Finding {
     pub commands: Vec<String>,
     /// The values in `message` and `advice`, for translations.
     pub values: Vec<String>,
+    /// The prefixes at the end of a quota finding's message.
+    #[serde(rename = "largestPrefixes", skip_serializing_if = "Vec::is_empty")]
+    pub largest_prefixes: Vec<String>,
+}
+
+impl Kind {
+    pub fn is_about_quota(self) -> bool {
+        matches!(self, Kind::NospaceAlarm | Kind::QuotaNearlyFull)
+    }
 }
 
 impl Finding {
+    /// Adds the largest prefixes to a quota finding.
+    pub(crate) fn naming(mut self, largest: &[String]) -> Finding {
+        if self.kind.is_about_quota() && !largest.is_empty() {
+            let list = largest.join(", ");
+            self.message += &format!(" Largest prefixes, including history: {list}.");
+            self.largest_prefixes = largest.to_vec();
+        }
+        self
+    }
+
     /// Whether two related clusters may both acknowledge writes.
     pub fn is_split_brain(&self) -> bool {
         self.severity == Severity::Critical
@@ -294,6 +313,7 @@ impl Finding {
             advice: expand(Remedy::TEMPLATES[remedy as usize].1, &values),
             commands: Vec::new(),
             values,
+            largest_prefixes: Vec::new(),
         }
     }
 }

@@ -57,6 +57,13 @@ pub struct Overview {
     pub hour: Option<Vec<Sample>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow: Option<Vec<SlowRequest>>,
+    /// Each with its share of the size. Only for root, and only with a quota finding.
+    #[serde(
+        default,
+        rename = "largestPrefixes",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub largest_prefixes: Vec<String>,
 }
 
 /// An entry of the member list, with the member's state.

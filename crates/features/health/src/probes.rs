@@ -270,6 +270,10 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
             (None, Some(overview)) => overview.alarms.clone(),
             (status, _) => status.iter().flat_map(Alarm::in_status).collect(),
         },
+        largest_prefixes: overviews()
+            .map(|overview| overview.largest_prefixes.clone())
+            .find(|largest| !largest.is_empty())
+            .unwrap_or_default(),
         ..Overview::default()
     };
     for alarm in overview

@@ -207,6 +207,7 @@ impl<'a> Rules<'a> {
         self.result.add(Finding {
             commands,
             ..Finding::new((severity, kind, remedy), member, values)
+                .naming(&self.overview.largest_prefixes)
         });
     }
 

@@ -140,7 +140,7 @@ pub(crate) async fn post<T: DeserializeOwned>(
     Err(last.into())
 }
 
-async fn auth_token(session: &Session) -> Result<Option<String>, CommandError> {
+pub(crate) async fn auth_token(session: &Session) -> Result<Option<String>, CommandError> {
     Ok(match session.options.credentials.clone() {
         Credentials::None => None,
         Credentials::Token(token) => Some(token),

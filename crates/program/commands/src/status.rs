@@ -19,7 +19,7 @@ use probe::Prober;
 /// For all requests of one report together. It leaves time to start and exit within 3 seconds.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+pub(crate) const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 const EXIT_DEGRADED: u8 = 1;
 const EXIT_UNAVAILABLE: u8 = 2;
 

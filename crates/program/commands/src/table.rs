@@ -21,6 +21,7 @@ pub(crate) const GROUPS: &[(&str, &[Row])] = &[
         crate::server::ROW,
         crate::check_config::ROW,
         crate::status::ROW,
+        crate::top::ROW,
         crate::console::ROW,
         crate::witness::ROW,
         crate::leave::ROW,

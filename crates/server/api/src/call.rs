@@ -29,6 +29,7 @@ use crate::admission::{Client, Cost, Permit, admit, admit_now};
 use crate::message::{self, Requests};
 use crate::observe::audit;
 use crate::observe::spans::Trace;
+use crate::observe::traffic::{self, Subject};
 use crate::shard::Shard;
 
 /// Context of a call. Handlers get it together with the decoded request.
@@ -55,6 +56,7 @@ pub(crate) struct Call {
     pub request_bytes: Cell<u32>,
     /// Whether it has waited for the memory of its response. For the log.
     pub has_waited: Cell<bool>,
+    pub subject: Subject,
 }
 
 /// The work of a call, as far as it explains its duration.
@@ -95,6 +97,7 @@ impl Call {
             trace: None,
             request_bytes: Cell::new(0),
             has_waited: Cell::new(false),
+            subject: Subject::default(),
         }
     }
 
@@ -118,6 +121,7 @@ impl Call {
         self.metrics().received.inc();
         let received_bytes = &self.shard.metrics.received_bytes;
         received_bytes.add(message.len() as u64);
+        traffic::received(self, message);
     }
 
     /// Whether the client's deadline has passed.
@@ -185,6 +189,14 @@ impl Call {
         if !view.auth().is_enabled() {
             return Ok(None);
         }
+        let user = self.find_user(view)?;
+        if let Some(user) = &user {
+            self.subject.user.get_or_init(|| user.clone());
+        }
+        Ok(user)
+    }
+
+    fn find_user(&self, view: &ReadView) -> Result<Option<auth::User>, &'static RpcError> {
         if self.user.is_some() {
             return Ok(self.user.clone());
         }

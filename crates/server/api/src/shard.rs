@@ -33,6 +33,7 @@ pub(crate) struct Shard {
     pub users: Users,
     /// Counters of the calls of this thread.
     pub metrics: Arc<CallMetrics>,
+    pub traffic: Arc<top::Recorder>,
     /// Lines for the audit log, if there is one.
     pub audit: Option<Rc<audit::Batch>>,
     /// Notified when requests wait for [`Member::flush`].
@@ -49,6 +50,7 @@ impl Shard {
     ) -> Rc<Self> {
         Rc::new(Shard {
             metrics: member.metrics.of_thread(),
+            traffic: member.metrics.attribution.recorder(),
             audit: member.audit.clone().map(audit::Batch::new),
             member,
             number,

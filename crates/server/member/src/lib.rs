@@ -36,6 +36,7 @@ pub mod stages;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod threads;
+pub mod top_report;
 pub mod traces;
 mod verdict;
 pub mod witness_state;

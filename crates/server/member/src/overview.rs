@@ -52,6 +52,7 @@ pub async fn record_samples(member: std::sync::Arc<Member>) {
             );
         }
         member.metrics.recent.add(sample(&member));
+        member.metrics.attribution.advance();
         member.witness.read_certificate().await;
         tokio::time::sleep(recent::SAMPLE_EVERY).await;
     }
@@ -176,6 +177,7 @@ pub async fn overview(member: &Member) -> Assessed {
         alarms: alarms.collect(),
         hour: Some(hour),
         slow: Some(member.metrics.recent.slow()),
+        largest_prefixes: Vec::new(),
     };
     health::assess(overview, recent::now() as i64)
 }

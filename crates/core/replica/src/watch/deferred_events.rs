@@ -79,6 +79,11 @@ impl DeferredEvents {
         self.rest.bytes
     }
 
+    /// The watcher's key and range end.
+    pub fn range(&self) -> (&[u8], &[u8]) {
+        self.interest.span.as_range()
+    }
+
     /// Whether all events have been read.
     pub fn is_empty(&self) -> bool {
         self.rest.count == 0

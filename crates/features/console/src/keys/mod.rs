@@ -19,14 +19,18 @@ use serde_json::json;
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
 
+pub use scan::Usage;
+
 /// Bytes of keys and values after which a [`Client`] may end a page.
 pub const PAGE_BYTES: usize = 256 << 10;
 
 /// Answers the call with this name below [`crate::API`], if it is one about keys.
+/// `with_history` adds the size of the history, which no range reveals.
 pub async fn answer(
     client: impl Client + 'static,
     name: &str,
     query: Option<&str>,
+    with_history: impl AsyncFnOnce(Usage) -> Result<Usage, Status> + 'static,
 ) -> Option<Response<Body>> {
     let answer = match (name, Query::parse(query.unwrap_or_default())) {
         ("level" | "search" | "usage", Err(why)) => Err(why),
@@ -34,7 +38,7 @@ pub async fn answer(
             .await
             .map(|level| crate::json(&level)),
         ("search", Ok(query)) => Ok(lines(scan::search(client, &query))),
-        ("usage", Ok(query)) => Ok(lines(scan::usage(client, &query))),
+        ("usage", Ok(query)) => Ok(lines(scan::usage(client, &query, with_history))),
         _ => return None,
     };
     Some(answer.unwrap_or_else(|why| transport::json::refuse(&why)))

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use client::Client;
 use client::pages::{PageSize, Pages};
-use futures_util::{Stream, stream};
+use futures_util::{Stream, TryStreamExt as _, stream};
 use memchr::memmem::Finder;
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
@@ -153,41 +154,95 @@ impl Collector for Search {
     }
 }
 
-struct Usage {
+/// The sizes of the folders below a prefix.
+pub struct Usage {
     query: Query,
-    /// Keys, bytes and versions. Keys outside of these folders count for the prefix.
-    folders: BTreeMap<Vec<u8>, [u64; 3]>,
+    /// Keys outside of these folders count for the prefix.
+    folders: BTreeMap<Vec<u8>, Folder>,
+    has_history: bool,
 }
 
-pub(super) fn usage(client: impl Client + 'static, query: &Query) -> Items {
+#[derive(Default)]
+struct Folder {
+    keys: u64,
+    bytes: u64,
+    writes: u64,
+    history_bytes: u64,
+}
+
+pub(super) fn usage(
+    client: impl Client + 'static,
+    query: &Query,
+    with_history: impl AsyncFnOnce(Usage) -> Result<Usage, Status> + 'static,
+) -> Items {
     let usage = Usage {
         query: query.clone(),
         folders: BTreeMap::new(),
+        has_history: false,
     };
-    Scan::items(client, usage, query.range())
+    let range = query.range();
+    let begin = async move {
+        // Checks the permission for the history, too.
+        let count = RangeRequest {
+            count_only: true,
+            ..range.clone()
+        };
+        client.call(&count).await?;
+        Ok::<_, Status>(Scan::items(client, with_history(usage).await?, range))
+    };
+    Box::pin(stream::once(begin).try_flatten())
+}
+
+impl Usage {
+    /// Returns the prefix of the keys for [`Usage::add_history`].
+    pub fn begin_history(&mut self) -> Bytes {
+        self.has_history = true;
+        self.query.prefix.clone()
+    }
+
+    pub fn add_history(&mut self, key: &[u8], bytes: u64) {
+        if bytes > 0 && *key >= self.query.from {
+            self.folder(key).history_bytes += bytes;
+        }
+    }
+
+    fn folder(&mut self, key: &[u8]) -> &mut Folder {
+        let Usage { query, folders, .. } = self;
+        // A name has at least one byte: most keys begin with the separator.
+        let folder = query.folder_of(key, query.prefix.len() + 1);
+        let has_room = |folder: &&[u8]| {
+            folders.len() < FOLDERS_MAX && folder.len() <= FOLDER_BYTES_MAX
+                || folders.contains_key(*folder)
+        };
+        let folder = folder.filter(has_room).unwrap_or(&query.prefix);
+        folders.entry(folder.to_vec()).or_default()
+    }
 }
 
 impl Collector for Usage {
     fn add(&mut self, pairs: &[KeyValue]) -> bool {
-        let Usage { query, folders } = self;
         for pair in pairs {
-            // A name has at least one byte: most keys begin with the separator.
-            let folder = query.folder_of(&pair.key, query.prefix.len() + 1);
-            let has_room = |folder: &&[u8]| {
-                folders.len() < FOLDERS_MAX && folder.len() <= FOLDER_BYTES_MAX
-                    || folders.contains_key(*folder)
-            };
-            let folder = folder.filter(has_room).unwrap_or(&query.prefix);
-            let [keys, bytes, writes] = folders.entry(folder.to_vec()).or_default();
-            *keys += 1;
-            *bytes += (pair.key.len() + pair.value.len()) as u64;
-            *writes += pair.version.cast_unsigned();
+            let folder = self.folder(&pair.key);
+            folder.keys += 1;
+            folder.bytes += (pair.key.len() + pair.value.len()) as u64;
+            folder.writes += pair.version.cast_unsigned();
         }
         true
     }
 
     fn report(&mut self, is_last: bool) -> Value {
-        let row = |(folder, [keys, bytes, writes]): (&Vec<u8>, &[u64; 3])| json!({ "folder": base64(folder), "keys": keys, "bytes": bytes, "writes": writes });
+        let row = |(name, folder): (&Vec<u8>, &Folder)| {
+            let mut row = json!({
+                "folder": base64(name),
+                "keys": folder.keys,
+                "bytes": folder.bytes,
+                "writes": folder.writes,
+            });
+            if self.has_history {
+                row["historyBytes"] = folder.history_bytes.into();
+            }
+            row
+        };
         let folders = self.folders.iter().filter(|_| is_last);
         json!({ "folders": folders.map(row).collect::<Vec<_>>() })
     }

@@ -170,7 +170,8 @@ fn a_search_ignores_case_and_goes_on_where_it_has_stopped() {
 #[test]
 fn folders_beyond_the_bound_count_for_their_parent() {
     let store = Store::of((0..1_500).map(|number| format!("/{number:04}/k").into()));
-    let lines: Vec<_> = run(scan::usage(store, &Query::parse("").unwrap()).try_collect());
+    let lines: Vec<_> =
+        run(scan::usage(store, &Query::parse("").unwrap(), async |usage| Ok(usage)).try_collect());
     let folders = lines.last().unwrap()["folders"].as_array().unwrap();
     assert_eq!(folders.len(), 1_001);
     assert_eq!(

@@ -13,6 +13,7 @@ use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
+use proto::routes::Route;
 use serde_json::{Value, json};
 use transport::grpc::frame;
 use transport::grpc::metadata::Metadata;
@@ -138,7 +139,7 @@ impl Visitor {
         if let Some(token) = self
             .metadata()
             .token
-            .filter(|_| target.starts_with(crate::API))
+            .filter(|_| target.starts_with(crate::API) || target == Route::Top.path().text())
         {
             request = request.header(header::AUTHORIZATION, token);
         }

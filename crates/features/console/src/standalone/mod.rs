@@ -7,6 +7,7 @@
 mod cluster;
 mod overview;
 mod services;
+mod top;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -159,12 +160,18 @@ impl Server {
             let request = protojson::read::message(body.trim_ascii(), schema::of(method).0);
             return gateway(&visitor, method, &request.map_err(invalid)?).await;
         }
+        if name == "usage"
+            && let Some(response) = top::usage(&visitor, head.uri.query()).await
+        {
+            return Ok(response);
+        }
         match name {
+            "top" => top::report(&visitor).await,
             "session" => Ok(crate::json(&visitor.session().await?)),
             "overview" => Ok(crate::json(&overview::overview(&visitor).await?)),
             "services" => services::list(&visitor, head.uri.query()).await,
             _ if name.starts_with("v2/keys/") => v2(&visitor, head, body).await,
-            _ => keys::answer(visitor, name, head.uri.query())
+            _ => keys::answer(visitor, name, head.uri.query(), async |usage| Ok(usage))
                 .await
                 .ok_or(Status::new(Code::NotFound, "Not Found")),
         }

@@ -2,7 +2,7 @@
 
 import { get } from '../api.js';
 import { copyable, etcdctl } from '../commands.js';
-import { badge, card, failure, fill, h, isAbort, note, row, sleep, table } from '../dom.js';
+import { badge, card, failure, fill, h, isAbort, note, row, sleep, table, update } from '../dom.js';
 import { graph } from '../graph.js';
 import { leaderOf, nameOf } from '../health.js';
 import { clock, duration, findingTexts, number, size, t } from '../i18n.js';
@@ -80,18 +80,6 @@ function backupsCard(leader) {
 function slowCard({ slow }) {
   const rows = slow?.map((call) => row(clock(call.time), call.method.split('/').pop(), duration(call.seconds), call.cause ?? '–'));
   return rows && card(t('Slow requests'), [], rows.length ? table(t('Slow requests'), [t('Time'), t('Method'), t('Duration'), t('Likely cause')], rows) : note(t('No slow requests since this member started.')));
-}
-
-/** Replaces the content, and keeps the focus and the scrolling. @param {HTMLElement} element @param {import('../dom.js').Child[]} content */
-function update(element, content) {
-  const stops = () => [...element.querySelectorAll('a, button, .scroll')];
-  const before = stops().map((stop) => ({ hasFocus: stop === document.activeElement, left: stop.scrollLeft, label: stop.ariaLabel ?? stop.textContent }));
-  fill(element, content);
-  stops().forEach((stop, at) => {
-    if (before[at]?.label !== (stop.ariaLabel ?? stop.textContent)) return;
-    stop.scrollLeft = before[at].left;
-    if (before[at].hasFocus) /** @type {HTMLElement} */ (stop).focus({ preventScroll: true });
-  });
 }
 
 /** @param {HTMLElement} element @param {unknown} _ @param {AbortSignal} signal */

@@ -2,7 +2,104 @@
 
 use cli::harmless;
 use storage::human::size;
-use top::Space;
+use top::{ClientName, Counts, Coverage, Report, Space};
+
+/// All three views, with at most `rows_max` rows each.
+pub(super) fn text(report: &Report, rows_max: usize) -> String {
+    let clients = report
+        .clients
+        .iter()
+        .map(|row| (client(&row.name), row.counts));
+    let prefixes = report
+        .prefixes
+        .iter()
+        .map(|row| (row.label.to_string(), row.counts));
+    let space = match &report.space {
+        Some(space) => space_headline(report, space) + &space_table(space, rows_max),
+        None => "Space: the measurement is still running.\n".to_owned(),
+    };
+    let sections = [
+        headline(report) + &traffic_table("CLIENT", clients.take(rows_max)),
+        traffic_table("PREFIX", prefixes.take(rows_max)),
+        space,
+    ];
+    sections.join("\n")
+}
+
+fn headline(report: &Report) -> String {
+    let members = report.members.iter();
+    let counted = members.filter(|it| it.state == Coverage::Counted).count();
+    let mut text = format!(
+        "Load: {} requests in the last {} s, on {counted} of {} members.\n",
+        report.total.requests,
+        report.seconds,
+        report.members.len()
+    );
+    for member in &report.members {
+        let cause = match member.state {
+            Coverage::Counted => continue,
+            Coverage::Unsupported => "runs etcd or an earlier Quorate.".to_owned(),
+            Coverage::Unreachable => format!(
+                "did not respond: {}",
+                member.error.as_deref().unwrap_or_default()
+            ),
+        };
+        let name = if member.name.is_empty() {
+            &member.id
+        } else {
+            &member.name
+        };
+        text += &harmless(&format!("Not counted: {name} {cause}"));
+        text.push('\n');
+    }
+    text
+}
+
+fn client(name: &ClientName) -> String {
+    let mut text = name.address.clone();
+    for (label, value) in [("user", &name.user), ("cert", &name.certificate)] {
+        if !value.is_empty() {
+            text += &format!(" {label}={value}");
+        }
+    }
+    text
+}
+
+fn traffic_table(subject: &str, rows: impl Iterator<Item = (String, Counts)>) -> String {
+    let header = [
+        "REQUESTS", "READS", "WRITES", "IN", "OUT", "REJECTED", "WATCHERS", "EVENTS", subject,
+    ];
+    let rows = rows.map(|(name, counts)| {
+        [
+            counts.requests.to_string(),
+            counts.reads.to_string(),
+            counts.writes.to_string(),
+            size(counts.bytes_in),
+            size(counts.bytes_out),
+            counts.rejections.to_string(),
+            counts.watchers.to_string(),
+            counts.events.to_string(),
+            harmless(&name),
+        ]
+    });
+    table(header, rows)
+}
+
+fn space_headline(report: &Report, space: &Space) -> String {
+    let attributed = space.live_bytes.saturating_add(space.history_bytes);
+    let age = match report.space_age_seconds {
+        ..5 => String::new(),
+        seconds => format!(" {seconds} s ago"),
+    };
+    format!(
+        "Space{age}: {} of {}; {} live, {} history, {} compacted or overhead.\n",
+        size(space.size_bytes),
+        size(report.quota_bytes),
+        size(space.live_bytes),
+        size(space.history_bytes),
+        size(space.size_bytes.saturating_sub(attributed)),
+    )
+}
 
 /// The largest prefixes, as a header and at most `rows_max` lines.
 pub(crate) fn space_table(space: &Space, rows_max: usize) -> String {
@@ -12,10 +109,7 @@ pub(crate) fn space_table(space: &Space, rows_max: usize) -> String {
     let rows = space.prefixes.iter().take(rows_max).map(|row| {
         [
             size(row.bytes),
-            format!(
-                "{:.0}%",
-                100.0 * row.bytes as f64 / space.size_bytes.max(1) as f64
-            ),
+            format!("{:.0}%", space.percent(row)),
             size(row.live_bytes),
             size(row.history_bytes),
             row.keys.to_string(),

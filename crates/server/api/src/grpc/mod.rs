@@ -20,6 +20,7 @@ use transport::{Caller, Incoming};
 
 use crate::call::Call;
 use crate::invoke;
+use crate::observe::traffic;
 use crate::shard::Shard;
 use messages::IncomingMessages;
 
@@ -42,7 +43,10 @@ pub(crate) async fn serve(
     let body = if call.method.info().kind == Kind::Unary {
         let response = match call.in_time(arriving.only(&call)).await {
             Ok(message) => invoke::unary(&call, message).await,
-            Err(why) => Err(why),
+            Err(why) => {
+                traffic::ended(&call, why.code());
+                Err(why)
+            }
         };
         response.map(|response| messages::unary(response, encoding))
     } else {

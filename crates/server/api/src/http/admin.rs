@@ -13,7 +13,7 @@ use proto::routes::{self, Route};
 use transport::grpc::body::Body;
 
 use super::routes::Exchange;
-use super::{error, not_found, pki, v3, witness, wrong_method};
+use super::{error, not_found, pki, top, v3, witness, wrong_method};
 use crate::access;
 use crate::admission::body_limit;
 use crate::call::Call;
@@ -28,17 +28,22 @@ pub(super) struct Authorized {
 
 /// Answers a route for which [`Route::administers`] names a method.
 pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
-    let mut fitting = routes::ALL
-        .iter()
-        .filter(|route| route.path().fits(exchange.path));
-    let Some((route, rules)) = fitting.find_map(|route| Some((*route, route.administers()?)))
-    else {
+    let mut all = routes::ALL.iter();
+    match all.find(|route| route.path().fits(exchange.path)) {
+        Some(route) => answer_as(*route, exchange).await,
+        None => not_found(),
+    }
+}
+
+/// The same for a path that mirrors `route`.
+pub(super) async fn answer_as(route: Route, exchange: Exchange<'_>) -> Response<Body> {
+    let Some(rules) = route.administers() else {
         return not_found();
     };
-    let api = if route == Route::Pki {
-        Api::Pki
-    } else {
-        Api::Witness
+    let api = match route {
+        Route::Pki => Api::Pki,
+        Route::Top => Api::Top,
+        _ => Api::Witness,
     };
     let (client, method) = (exchange.client, exchange.request.method());
     let mut line = audit::begin_http(&client.shard, &client.caller, api, method, exchange.path);
@@ -62,6 +67,23 @@ async fn respond(
         exchange.client.shard.member.settings().managed.clone(),
     ) {
         (Route::Pki, None) => Ok(not_found()),
+        (Route::Top, _)
+            if !matches!(
+                *exchange.request.method(),
+                http::Method::GET | http::Method::POST
+            ) =>
+        {
+            Ok(wrong_method("GET,POST"))
+        }
+        (Route::Top, managed) => {
+            top::check(&exchange)?;
+            let (call, body) = receive(exchange, rules, top::REQUEST_BYTES_MAX, line).await?;
+            // It changes nothing, so it needs a quorum only if access can be revoked.
+            if managed.is_some() || call.member().view.load().auth().is_enabled() {
+                confirm(&call).await?;
+            }
+            top::respond(&call, &body).await
+        }
         _ if exchange.request.method() != http::Method::POST => Ok(wrong_method("POST")),
         (Route::Pki, Some(managed)) => {
             pki::check(&exchange)?;
@@ -83,6 +105,18 @@ async fn authorize(
     bytes_max: usize,
     line: &mut Option<AuditEntry>,
 ) -> Result<Authorized, Error> {
+    let (call, body) = receive(exchange, rules, bytes_max, line).await?;
+    let by = confirm(&call).await?;
+    Ok(Authorized { call, by, body })
+}
+
+/// Reads the body, if the caller is an administrator as far as this member knows.
+async fn receive(
+    exchange: Exchange<'_>,
+    rules: Method,
+    bytes_max: usize,
+    line: &mut Option<AuditEntry>,
+) -> Result<(Call, Bytes), Error> {
     let (client, metadata) = (exchange.client, v3::metadata(exchange.request.headers())?);
     let call = Call::new(client.shard.clone(), client.caller.clone(), rules, metadata);
     line.iter_mut()
@@ -95,7 +129,12 @@ async fn authorize(
             .unwrap_or_default(),
         None => Default::default(),
     };
-    access::catch_up(&call).await.map_err(|why| {
+    Ok((call, body))
+}
+
+/// Checks the caller against everything that the cluster has committed.
+async fn confirm(call: &Call) -> Result<Administrator, Error> {
+    access::catch_up(call).await.map_err(|why| {
         if why.code() == Code::ResourceExhausted {
             return why;
         }
@@ -105,6 +144,5 @@ async fn authorize(
         );
         Error::new(Code::Unavailable, text)
     })?;
-    let by = access::administrator(&call)?;
-    Ok(Authorized { call, by, body })
+    access::administrator(call)
 }

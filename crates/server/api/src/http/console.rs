@@ -16,6 +16,7 @@ use prost::Message;
 use proto::error::Code;
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
+use proto::routes::Route;
 use serde_json::{Value, json};
 use services::{Limits, Listing, Prefixes};
 use transport::Caller;
@@ -25,7 +26,7 @@ use transport::grpc::status::Status;
 use transport::url::Url;
 
 use super::routes::Exchange;
-use super::{not_found, v2, v3};
+use super::{admin, not_found, top, v2, v3};
 use crate::admission::{Cost, admit};
 use crate::call::Call;
 use crate::shard::Shard;
@@ -105,6 +106,9 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
         let path = &exchange.path[API.len() - 1..];
         return core_async(v2::answer(Exchange { path, ..exchange })).await;
     }
+    if name == "top" {
+        return core_async(Box::pin(admin::answer_as(Route::Top, exchange))).await;
+    }
     let visitor = match v3::metadata(headers) {
         Ok(metadata) => Visitor {
             shard: client.shard.clone(),
@@ -122,7 +126,13 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
                 .unwrap_or_else(|why| transport::json::refuse(&why));
         }
         _ => {
-            let answer = console::keys::answer(visitor, name, request.uri().query());
+            let call = visitor.begin(Method::Range);
+            let history = async move |usage| {
+                core_async(top::with_history(&call, usage))
+                    .await
+                    .map_err(grpc::status)
+            };
+            let answer = console::keys::answer(visitor, name, request.uri().query(), history);
             return answer.await.unwrap_or_else(not_found);
         }
     };
@@ -197,8 +207,12 @@ impl Visitor {
 
     /// For those who may ask for a member's status.
     async fn overview(&self) -> Result<Value, Error> {
-        core_async(invoke::typed::<()>(&self.begin(Method::Status), &())).await?;
-        Ok(json!(member::overview::overview(&self.shard.member).await))
+        let call = self.begin(Method::Status);
+        core_async(invoke::typed::<()>(&call, &())).await?;
+        let assessed = member::overview::overview(&self.shard.member).await;
+        Ok(json!(
+            core_async(top::with_largest_prefixes(&call, assessed)).await
+        ))
     }
 
     async fn page(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {

@@ -13,6 +13,7 @@ mod metrics;
 mod pki;
 mod process;
 mod routes;
+mod top;
 mod v2;
 mod v3;
 mod witness;

@@ -39,14 +39,15 @@ fn served(route: Route) -> (Served, Handler) {
         GatewayRoot     => (Served::Gateway,   |x| Box::pin(async move { redirect(&x, b"/v3/") })),
         Gateway | GatewayBeta | GatewayAlpha
                         => (Served::Gateway,   |x| Box::pin(v3::answer(x))),
-        Pki | Witness   => (Served::ToClients, |x| Box::pin(admin::answer(x))),
+        Pki | Witness | Top
+                        => (Served::ToClients, |x| Box::pin(admin::answer(x))),
         // For any method, as in etcd.
         Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
         Health          => (Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
         Livez | Readyz  => (Served::Always,    |x| Box::pin(check(x))),
         Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
         Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
-        Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices
+        Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices | ConsoleTop
                         => (Served::ToClients, |x| Box::pin(console::answer(x))),
         Root            => (Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
         Profiles | LogLevel

@@ -17,6 +17,7 @@ use transport::Caller;
 
 use super::spans;
 use super::stats;
+use super::traffic;
 use crate::call::{Call, Work};
 use crate::message::ChunkStream;
 
@@ -74,6 +75,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
         }
         let sent = &self.call.shard.metrics.sent_bytes;
         sent.add(bytes as u64);
+        traffic::sent(&self.call, bytes);
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
     }
 
@@ -111,6 +113,7 @@ impl<C: Deref<Target = Call>> Drop for CallRecorder<C> {
     fn drop(&mut self) {
         let code = self.code.get();
         count_end(&self.call, code);
+        traffic::ended(&self.call, code);
         let Some(begun) = self.begun else {
             return;
         };

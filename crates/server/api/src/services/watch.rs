@@ -31,6 +31,7 @@ use crate::message::{self, Encoded, Encoder, MemoryGuard, Requests, Responses};
 use crate::observe::audit;
 use crate::observe::spans;
 use crate::observe::stats;
+use crate::observe::traffic;
 
 /// Requests read before responses are sent.
 const REQUESTS_AT_ONCE: usize = 64;
@@ -57,6 +58,7 @@ pub(crate) fn watch(call: Rc<Call>, requests: Requests) -> Responses {
         user: None,
         reviewed: None,
         permits: Vec::new(),
+        counted: traffic::Watchers::default(),
     })
 }
 
@@ -74,6 +76,7 @@ struct Watch {
     reviewed: Option<(bool, u64)>,
     /// For the watchers that were created since memory is short.
     permits: Vec<Permit>,
+    counted: traffic::Watchers,
 }
 
 /// Responses that were taken from the stream's queue.
@@ -182,6 +185,7 @@ impl Watch {
 
     /// Passes a request to the hub. Ignores a request of an unknown kind, as etcd does.
     fn send(&mut self, request: pb::WatchRequest) {
+        self.counted.received(&self.call, &request);
         let revision = self.call.member().view.load().revision();
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
@@ -210,6 +214,7 @@ impl Watch {
         let begun = Instant::now();
         self.encode(&taken, MemoryGuard::of(credit_guard));
         self.count(&taken, begun.elapsed());
+        self.counted.sent(&self.call, &taken);
         Poll::Ready(Ok(()))
     }
 
@@ -372,6 +377,7 @@ mod tests {
             user: None,
             reviewed: None,
             permits: Vec::new(),
+            counted: traffic::Watchers::default(),
         };
         let refusal = watch.refusal(&pb::WatchCreateRequest::default());
         assert_eq!(refusal, Some(error::USER_EMPTY.long_text()));

@@ -45,6 +45,7 @@ pub enum Api {
     Debug,
     Pki,
     Witness,
+    Top,
 }
 
 impl Api {
@@ -56,6 +57,7 @@ impl Api {
             Api::Debug => "debug",
             Api::Pki => "pki",
             Api::Witness => "witness",
+            Api::Top => "top",
         }
     }
 }

@@ -88,6 +88,10 @@ pub struct User {
 }
 
 impl User {
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The user as seen by the checks of permissions.
     pub fn at(&self, auth: &Store) -> Caller<'_> {
         Caller {

@@ -7,6 +7,7 @@
 //! Start with [`Metrics`]. Names and types are those of upstream's `/metrics`, even odd ones: some
 //! gauges are called `_total`.
 
+pub mod attribution;
 mod calls;
 mod heartbeats;
 pub mod recent;
@@ -115,6 +116,7 @@ pub struct Metrics {
 
     pub watch_sending: WatchSending,
     pub recent: recent::Recent,
+    pub attribution: Arc<attribution::Attribution>,
     /// Values of each hub.
     watch: Mutex<BTreeMap<usize, Stats>>,
 }
@@ -172,6 +174,7 @@ impl Default for Metrics {
                 per_event: milliseconds(),
             },
             recent: recent::Recent::default(),
+            attribution: Arc::default(),
             watch: Mutex::default(),
         }
     }

@@ -35,6 +35,8 @@ pub(crate) mod witness_check;
 const RECORDS_MAX: usize = (1 << 30) + (2 << 20);
 /// Largest answer with a few numbers or words, in bytes.
 const SMALL_MAX: usize = 64 << 10;
+/// Limit for a member's traffic: at most 768 names with their counts.
+const TRAFFIC_MAX: usize = 1 << 20;
 /// Largest list of members, in bytes.
 const MEMBERS_MAX: usize = 4 << 20;
 /// Largest answer about a lease with all its keys, in bytes. Source: upstream
@@ -206,6 +208,23 @@ impl PeerClient {
         let head = Request::get(format!("/members/report/{}", id_to_hex(id)));
         let (request, _proof) = self.as_member(me, head);
         read_json(&self.first(urls, request, timeout).await?)
+    }
+
+    /// `GET /members/traffic/<id>/<seconds>` of the member `id`: its busiest clients and prefixes.
+    pub(crate) async fn traffic(
+        &self,
+        (id, urls): (u64, &[String]),
+        me: Identity,
+        seconds: u64,
+        timeout: Duration,
+    ) -> Result<top::Traffic, RequestError> {
+        let head = Request::get(format!("/members/traffic/{}/{seconds}", id_to_hex(id)));
+        let (request, _proof) = self.as_member(me, head);
+        read_json(
+            &self
+                .first_up_to(urls, request, TRAFFIC_MAX, timeout)
+                .await?,
+        )
     }
 
     /// `GET /members/authority/<generation>/<fingerprint>` of a member: its CAs, if they are newer,

@@ -124,6 +124,7 @@ pub(super) async fn answer_member(
     allow(method, Method::GET)?;
     match route {
         Route::Report => report(member, rest),
+        Route::Traffic => traffic(member, rest).await,
         Route::Candidacy => candidacy(member, caller, rest, Query::Local).await,
         Route::Reach => candidacy(member, caller, rest, Query::WithReach).await,
         Route::Authority => authority(member, rest).ok_or_else(not_found),
@@ -160,6 +161,16 @@ fn report(member: &Member, id: &str) -> Outcome {
     check_receiver(member, id)?;
     let report = serde_json::json!(crate::overview::report(member));
     Ok(json(report.to_string()))
+}
+
+async fn traffic(member: &Member, rest: &str) -> Outcome {
+    let (id, seconds) = rest.split_once('/').ok_or_else(not_found)?;
+    check_receiver(member, id)?;
+    let seconds = seconds.parse().map_err(|_| not_found())?;
+    let traffic = member.metrics.attribution.traffic(seconds).await;
+    Ok(json(
+        serde_json::to_vec(&traffic).expect("texts and numbers"),
+    ))
 }
 
 /// Answers whether this member has reached the entry `<index>/<term>`.

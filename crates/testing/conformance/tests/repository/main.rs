@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("pki", &["go"]),
     ("ca", &["pki"]),
     ("health", &["cluster", "proto"]),
-    ("top", &["state"]),
+    ("top", &["proto", "state"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
     ("cluster", &["state"]),
@@ -148,6 +148,7 @@ const WITNESS: &[&str] = &[
     "archive", "client", "cluster", "contain", "proto", "replica",
 ];
 const MEMBER: &[&str] = &[
+    "top",
     "cluster",
     "witness",
     "ca",
@@ -168,6 +169,7 @@ const MEMBER: &[&str] = &[
     "transport",
 ];
 const API: &[&str] = &[
+    "top",
     "health",
     "witness",
     "machine",
@@ -232,7 +234,14 @@ const MEMBER_LAYERS: &[&[&str]] = &[
     &["peer::routes"],
     &["cluster"],
     &["threads"],
-    &["backend_file", "defragment", "events", "overview", "reads"],
+    &[
+        "backend_file",
+        "defragment",
+        "events",
+        "overview",
+        "reads",
+        "top_report",
+    ],
     &["verdict"],
     &["member"],
     &["backups", "witness_state"],

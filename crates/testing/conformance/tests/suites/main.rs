@@ -55,6 +55,7 @@ mod status;
 mod switch;
 mod tls;
 mod tls_peers;
+mod top;
 mod upgrade;
 mod v2;
 mod v2_programs;

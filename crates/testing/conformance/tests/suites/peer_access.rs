@@ -16,11 +16,12 @@ const SUITE: &str = "peer_access";
 const SHARED: &str = "the peer port accepts client certificates";
 
 /// The routes that only Quorate has. `SELF` is the id of the member that is asked.
-const OURS: [&str; 9] = [
+const OURS: [&str; 10] = [
     "POST /members/copy/1",
     "POST /members/copy/barrier",
     "POST /members/records/1.0/9.0",
     "GET /members/report/SELF",
+    "GET /members/traffic/SELF/300",
     "GET /members/candidacy/SELF",
     "GET /members/reach/SELF",
     "GET /members/digest/1",

@@ -34,7 +34,7 @@ fn shell(ours: &Program, line: &str) -> CommandOutput {
     CommandOutput::from(shell.output().unwrap())
 }
 
-fn at_terminal(ours: &Program, line: &str) -> String {
+pub(crate) fn at_terminal(ours: &Program, line: &str) -> String {
     shell(
         ours,
         &format!("script --quiet --command '{line}' /dev/null"),

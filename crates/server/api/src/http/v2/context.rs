@@ -19,6 +19,8 @@ pub(crate) struct RequestContext<'a> {
     pub caller: &'a Rc<Caller>,
     /// Whether a change of this request was applied.
     pub has_written: Cell<bool>,
+    /// Whether the response is a stream of events.
+    pub is_watch: Cell<bool>,
     pub method: &'a Method,
     pub version: Version,
     /// Decoded and clean.

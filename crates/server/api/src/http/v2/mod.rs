@@ -6,7 +6,7 @@
 
 mod access;
 mod accounts;
-mod auth;
+pub(super) mod auth;
 mod bodies;
 mod context;
 pub(super) mod discovery_token;
@@ -17,6 +17,7 @@ pub(super) mod path;
 mod responses;
 mod stats;
 mod store;
+mod traffic;
 mod watch;
 
 use std::cell::{Cell, OnceCell};
@@ -49,6 +50,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
         shard,
         caller,
         has_written: Cell::new(false),
+        is_watch: Cell::new(false),
         method: request.method(),
         version: request.version(),
         path,
@@ -73,7 +75,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
         }
         line.end(response.status().as_str(), Instant::now());
     }
-    response
+    traffic::answered(&context, response)
 }
 
 /// v2 knows nothing of the users of v3, so with them it would be a way around.

@@ -64,6 +64,7 @@ pub(crate) fn answer(
             Some((line, (client, events)))
         },
     );
+    context.is_watch.set(true);
     let mut response = responses::json("");
     streams::respond_with(&mut response, body, streams::json_filler(context.version));
     responses::add_indexes(&mut response, member, started.index);

@@ -32,6 +32,7 @@ use crate::call::Call;
 use crate::grpc::{error, status};
 use crate::invoke;
 use crate::message::{self, ChunkStream, Part};
+use crate::observe::traffic;
 use crate::shard::Shard;
 use body::{Source, Values};
 
@@ -168,7 +169,10 @@ async fn unary(call: &Call, mut values: Values, rest: &mut Option<Source>) -> Re
             }
             invoke::unary(call, message).await
         }
-        Err(status) => Err(status),
+        Err(status) => {
+            traffic::ended(call, status.code());
+            Err(status)
+        }
     };
     *rest = values.into_rest();
     let schema = schema::of(call.method).1;

@@ -16,6 +16,7 @@ fn requests(route: Route) -> &'static [&'static str] {
             r#"{"command":"rotate-ca"}"#,
         ],
         Route::Witness => &[r#"{"command":"remove"}"#],
+        Route::Top => &["{}"],
         other => panic!("add a request for {other:?}"),
     }
 }

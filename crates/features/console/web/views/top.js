@@ -1,0 +1,117 @@
+// The busiest clients and prefixes, and space by prefix: the report of `quorate top`.
+
+import { get } from '../api.js';
+import { badge, button, card, empty, failure, fill, h, isAbort, note, row, sleep, table, update } from '../dom.js';
+import { duration, number, size, t } from '../i18n.js';
+import { session } from '../session.js';
+
+/** @typedef {Record<string, any>} Fields */
+/** @typedef {[field: string, title: string, format: (value: number) => string]} Column */
+
+const EVERY_MS = 2000;
+const SHOWN = 10;
+
+/** @type {Column[]} */
+const TRAFFIC = [
+  ['requests', t('Requests'), number],
+  ['reads', t('Reads'), number],
+  ['writes', t('Writes'), number],
+  ['bytesIn', t('Received'), size],
+  ['bytesOut', t('Sent'), size],
+  ['rejections', t('Rejected'), number],
+  ['watchers', t('Watchers'), number],
+  ['events', t('Events'), number],
+];
+/** @type {Column[]} */
+const SPACE = [
+  ['bytes', t('Size'), size],
+  ['liveBytes', t('Live data'), size],
+  ['historyBytes', t('History'), size],
+  ['keys', t('Keys'), number],
+  ['deletedKeys', t('Deleted keys'), number],
+  ['versions', t('Versions'), number],
+];
+
+/** The server has escaped the control characters. @param {string} text */
+const name = (text) => h('bdi', { class: 'name' }, text);
+
+/** @param {Fields} _ */
+const prefixCell = ({ prefix, scope, api }) => [
+  name(scope === 'key' ? prefix : `${prefix}*`),
+  ' ',
+  scope === 'rest' && badge(t('all other keys')),
+  api === 'v2' && badge('v2'),
+];
+
+/** @param {Fields} _ */
+const clientCell = ({ address, user, certificate }) => [
+  name(address),
+  user && h('small', {}, t('User {0}', user)),
+  certificate && h('small', {}, t('Certificate {0}', certificate)),
+];
+
+/** @param {Fields} member */
+function gap({ id, name, state, error }) {
+  if (state === 'counted') return null;
+  const text = state === 'unsupported'
+    ? t('Requests to {0} are not counted: it runs etcd or an earlier Quorate.', name || id)
+    : t('Requests to {0} are not counted: {1}', name || id, error);
+  return h('div', { class: 'problem warn' }, text);
+}
+
+/** @param {HTMLElement} element @param {unknown} _ @param {AbortSignal} signal */
+export function show(element, _, signal) {
+  if (!session.isRoot) return fill(element, empty(t('This page requires the root role.')));
+  const [problem, state] = [h('div'), h('div', { class: 'page' })];
+  fill(element, problem, state);
+  /** The chosen column of each table. @type {Record<string, string>} */
+  const order = {};
+  /** @type {Fields} */
+  let report;
+
+  /** @param {string} title @param {string} subject @param {typeof prefixCell} cell @param {Column[]} columns @param {Fields[]} rows @param {string} text */
+  const ranking = (title, subject, cell, columns, rows, text) => {
+    const by = order[title];
+    const heads = columns.map(([field, label]) => {
+      const sort = button(label, () => {
+        order[title] = field === by ? '' : field;
+        draw();
+      }, 'quiet');
+      sort.ariaPressed = String(field === by);
+      return sort;
+    });
+    const shown = (by ? rows.toSorted((a, b) => b[by] - a[by]) : rows).slice(0, SHOWN);
+    const lines = shown.map((one) => row(cell(one), ...columns.map(([field, , format]) => format(one[field]))));
+    return card(title, [], lines.length > 0 && table(title, [subject, ...heads], lines), note(text));
+  };
+
+  const draw = () => {
+    const { members, clients, prefixes, space, total } = report;
+    const load = t('{0} requests in the last {1}. Watchers are those open now.', total.requests, duration(report.seconds));
+    const used = space
+      ? t('{0} of {1} used. History includes deleted keys, and lasts until a compaction.', size(space.sizeBytes), size(report.quotaBytes))
+      : t('The measurement is still running.');
+    update(state, [
+      ...members.map(gap),
+      ranking(t('Busiest clients'), t('Client'), clientCell, TRAFFIC, clients, load),
+      ranking(t('Busiest prefixes'), t('Prefix'), prefixCell, TRAFFIC, prefixes, t('A subfolder or key that stands out has its own row.')),
+      ranking(t('Space by prefix'), t('Prefix'), prefixCell, SPACE, space?.prefixes ?? [], used),
+    ]);
+  };
+
+  (async () => {
+    for (; !signal.aborted; await sleep(EVERY_MS, signal)) {
+      const isInUse = state.querySelector(':active') || getSelection()?.type === 'Range';
+      if (state.firstChild && (document.hidden || isInUse)) continue;
+      try {
+        report = await get('top', signal);
+        draw();
+        fill(problem);
+      } catch (error) {
+        if (isAbort(error)) return;
+        if (!problem.firstChild) fill(problem, failure(error));
+      }
+      state.classList.toggle('stale', !!problem.firstChild);
+    }
+  })();
+}
