@@ -14,6 +14,7 @@ mod directory;
 mod failure;
 mod keys;
 mod location;
+pub mod log_messages;
 mod page;
 mod pause;
 mod s3;

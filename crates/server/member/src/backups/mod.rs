@@ -1,6 +1,5 @@
 //! Shares the [`Uploader`] among the threads of a member. `threads::backups` runs its jobs.
 
-mod log_messages;
 mod timeline_file;
 mod wal;
 mod waypoint_file;
@@ -11,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use archive::{Archive, Location};
+use archive::{Archive, Location, log_messages};
 use backup::{Now, Options, Policy, Retention, Sizes, Uploader, UploaderEvent};
 use contain::Boundary;
 use proto::raftpb::Entry;

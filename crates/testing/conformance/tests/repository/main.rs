@@ -30,7 +30,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("replica", &["cluster", "proto", "storage", "state"]),
     ("migrate", &["cluster", "proto", "storage", "state"]),
     ("backup", &["cluster", "proto", "storage", "state"]),
-    ("archive", &["backup", "contain", "machine", "transport"]),
+    ("archive", &["backup", "contain", "go", "machine", "transport"]),
     ("witness", WITNESS),
     ("http2", &[]),
     ("logging", &["go"]),

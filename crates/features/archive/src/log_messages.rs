@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use backup::{Conflict, UploaderEvent};
 
-pub(super) fn time(time_ms: u64) -> String {
+/// Formats a Unix time in milliseconds.
+pub fn time(time_ms: u64) -> String {
     go::rfc3339::seconds(Duration::from_millis(time_ms)).to_string()
 }
 
-pub(super) fn log(event: &UploaderEvent) {
+pub fn log(event: &UploaderEvent) {
     let elapsed = |ms: &u64| go::show_elapsed(Duration::from_millis(*ms));
     match event {
         UploaderEvent::Began(timeline) => {
