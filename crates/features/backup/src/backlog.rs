@@ -46,11 +46,11 @@ impl Backlog {
 }
 
 /// Flags the entries of a chunk that precede `term`. Their leader may have acknowledged them long
-/// before this member applied them.
-pub(crate) fn flag_earlier_terms(chunk: &mut Bytes, term: u64) {
+/// before this member applied them. Also flags all entries up to the index `late`.
+pub(crate) fn flag_late(chunk: &mut Bytes, term: u64, late: u64) {
     let (mut reader, mut encoded) = (Reader(&chunk[..]), Vec::new());
     while let Some((time_ms, entry)) = reader.entry().expect("the tail has encoded it") {
-        if entry.term() < term {
+        if entry.term() < term || entry.index() <= late {
             put_late_entry(&mut encoded, time_ms, &entry);
         } else if encoded.is_empty() {
             return;

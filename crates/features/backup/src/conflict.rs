@@ -25,7 +25,7 @@ impl Inventory {
             other < timeline && earlier.any(|(l, _)| l.cluster_id == timeline.cluster_id);
         let start = own.from;
         // A snapshot restore is deliberate. It keeps the revision, and resets the index.
-        let is_from_snapshot = start.revision as u64 > start.index;
+        let is_from_snapshot = start.revision as u64 > start.index && !start.is_from_trial();
         let revision = if is_from_snapshot {
             own.to.revision
         } else {
@@ -36,6 +36,8 @@ impl Inventory {
         // A cluster leaves its own timeline only under a new leader, and with a longer log.
         let is_fork = other.cluster_id == timeline.cluster_id
             && !is_from_snapshot
+            && !start.is_from_trial()
+            && !end.is_from_trial()
             && (start.term <= end.term || start.index <= end.index);
         if other == timeline {
             None

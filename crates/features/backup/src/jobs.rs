@@ -7,11 +7,12 @@ use bytes::Bytes;
 use state::ReadView;
 use storage::fault::Fault;
 
-use crate::backlog::{Backlog, LocalLog, flag_earlier_terms};
+use crate::backlog::{Backlog, LocalLog, flag_late};
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::content::{self, Record, compress};
 use crate::recent_uploads::{RecentUploads, RepositoryScan};
 use crate::tail::UploadBatch;
+use crate::trial::Claim;
 use crate::{
     Finding, Hashes, History, Inventory, Kind, LogSegment, Object, Point, Policy, Problem, Report,
     Scope, Sizes, Store, StoreError, StoreErrorKind, Timeline, Unreadable,
@@ -27,8 +28,8 @@ pub(crate) struct Run {
 
 /// The entries of an [`Upload`].
 pub(crate) enum Entries {
-    /// With the term in which this member leads.
-    InMemory(UploadBatch, u64),
+    /// With the term in which this member leads, and the index of [`crate::Uploader::mark_late`].
+    InMemory(UploadBatch, u64, u64),
     InWal(Backlog),
 }
 
@@ -69,12 +70,12 @@ impl Upload {
         // The names must show a jump of the clock, so no merged segment may span one.
         let stands_alone = matches!(self.entries, Entries::InWal(_));
         let frame = match self.entries {
-            Entries::InMemory(mut cut, term) => {
+            Entries::InMemory(mut cut, term, late) => {
                 if cut.is_after_jump {
                     run = Run::default();
                 }
                 for chunk in &mut cut.chunks {
-                    flag_earlier_terms(chunk, term);
+                    flag_late(chunk, term, late);
                 }
                 compress(&cut.chunks)
             }
@@ -190,6 +191,7 @@ pub(crate) enum Work {
     },
     /// Stores an object without content.
     Mark(Timeline, Kind),
+    Claim(Claim),
     RepositoryScan(Scope, RecentUploads),
     FullBackup(FullBackupJob),
     Hashes(Timeline, Point, Arc<ReadView>),
@@ -267,6 +269,7 @@ pub(crate) enum Outcome {
     Checked(Result<Option<Inventory>, StoreError>),
     /// The next check shows whether it has worked.
     Marked,
+    Claimed(Result<(), StoreError>),
     Scanned(Result<(RepositoryScan, Vec<Option<Policy>>), String>),
     FullBackupStored(Point, Result<Vec<Object>, FailedFullBackup>),
     RestoreTested(Result<Vec<Problem>, String>),
@@ -290,6 +293,7 @@ impl Task {
                 let _ = store.put(timeline, kind, compress(&[b""]));
                 Outcome::Marked
             }
+            Work::Claim(claim) => Outcome::Claimed(claim.run(store)),
             Work::RepositoryScan(scope, written) => {
                 // After that, an index in the listing that the member lacks is of another history.
                 let listed = written.scan(store, scope).map_err(String::from);

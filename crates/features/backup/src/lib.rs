@@ -30,6 +30,7 @@ mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod uploader;
 mod verify;
 mod waypoints;
@@ -47,6 +48,7 @@ pub use policy::Policy;
 pub use replay::{Failure, Problem, Progress, RestoreContext, Restored, restore, try_key};
 pub use retention::Retention;
 pub use store::{Contents, Store, StoreError, StoreErrorKind, Unreadable};
+pub use trial::TRIAL_TERM_MIN;
 pub use uploader::{Now, Options, Sizes, Status, Uploader, UploaderEvent};
 pub use verify::{Report, Verified, verify};
 pub use waypoints::Waypoint;

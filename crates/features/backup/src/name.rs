@@ -167,6 +167,10 @@ pub enum Kind {
         index: u64,
         term: u64,
     },
+    /// The trial with this term claims the timeline.
+    Claim {
+        term: u64,
+    },
     /// The retention that later leaders must observe. The highest `sequence` counts.
     Retention {
         sequence: u64,
@@ -193,7 +197,7 @@ impl Kind {
         match self {
             Kind::Log(segment) => segment.last.index,
             // A listing never omits it as old.
-            Kind::Retention { .. } => u64::MAX,
+            Kind::Retention { .. } | Kind::Claim { .. } => u64::MAX,
             kind => kind.index(),
         }
     }
@@ -208,7 +212,7 @@ impl Kind {
             | Kind::Stale { index, .. } => index,
             Kind::Log(segment) => segment.first,
             Kind::Finding(finding) => finding.index,
-            Kind::Retention { .. } => 0,
+            Kind::Retention { .. } | Kind::Claim { .. } => 0,
         }
     }
 }
@@ -286,6 +290,7 @@ impl Object {
             ("hashes", _, Some((at, []))) => Kind::Hashes(point(at)),
             ("proof", &[index, time_ms], _) => Kind::RestoreTest { index, time_ms },
             ("expired", &[index], _) => Kind::Expired { index },
+            ("claim", &[term], _) => Kind::Claim { term },
             ("stale", &[index, term], _) => Kind::Stale { index, term },
             ("retention1", &[sequence, log_ms, days, weeks], _) => Kind::Retention {
                 sequence,
@@ -338,6 +343,7 @@ impl fmt::Display for Object {
             Kind::Hashes(at) => write!(f, "hashes-{}", point(at)),
             Kind::RestoreTest { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
             Kind::Expired { index } => write!(f, "expired-{index:012}"),
+            Kind::Claim { term } => write!(f, "claim-{term}"),
             Kind::Stale { index, term } => write!(f, "stale-{index:012}-{term}"),
             Kind::Retention { sequence, periods } => {
                 let [log_ms, days, weeks] = periods.periods();

@@ -202,6 +202,8 @@ pub struct Uploader {
     waypoints: Waypoints,
     /// Up to this index, the waypoints of the previous process have better times than the tail.
     recalled: u64,
+    /// See [`Uploader::mark_late`].
+    late: u64,
     /// See [`Uploader::position`].
     position: u64,
     /// The data at the end of the tail.
@@ -244,6 +246,7 @@ impl Uploader {
         Uploader {
             waypoints,
             recalled: 0,
+            late: 0,
             position: 0,
             options,
             findings,
@@ -311,6 +314,11 @@ impl Uploader {
             self.uploads.expedite(now);
             self.events.push(UploaderEvent::Suspect(finding));
         }
+    }
+
+    /// Records that the entries so far may have been acknowledged long before they were published.
+    pub fn mark_late(&mut self) {
+        self.late = self.tail.last.index;
     }
 
     /// Says which term this member leads, if any.
@@ -401,7 +409,11 @@ impl Uploader {
             }
             None => {
                 let cut = self.tail.cut(sent, sizes.segment_bytes);
-                (cut.first_ms, cut.last, Entries::InMemory(cut, term))
+                (
+                    cut.first_ms,
+                    cut.last,
+                    Entries::InMemory(cut, term, self.late),
+                )
             }
         };
         assert!(last.index > sent, "a piece has entries");

@@ -21,7 +21,7 @@ pub struct Waypoint {
 
 impl Waypoint {
     /// A point whose distance from the previous one is unknown.
-    pub(crate) fn detached(at: Point) -> Waypoint {
+    pub fn detached(at: Point) -> Waypoint {
         Waypoint {
             at,
             bytes: u32::MAX.into(),

@@ -6,6 +6,7 @@ use super::timeline::{self, Choice, Writer};
 use super::{Now, State, Uploader, UploaderEvent};
 use crate::policy::Pause;
 use crate::recent_uploads::RepositoryScan;
+use crate::trial::Claim;
 use crate::{DAY_MS, History, Inventory, Kind, Policy, Problem, Retention, Span, Timeline};
 
 /// Time between listings while a shorter retention awaits the agreement of all voters.
@@ -82,6 +83,11 @@ impl Uploader {
                     return Err(Obstacle::Paused(why));
                 }
             }
+            if self.tail.last.is_from_trial() && choice == Choice::Begin(timeline) {
+                self.stop_uploading(now);
+                self.schedule.claim = Some(Claim::new(inventory, timeline, self.tail.last.term));
+                return Ok(());
+            }
             self.start_uploading(timeline, history, now);
         }
         if let Choice::Assume(_) = choice {
@@ -152,7 +158,7 @@ impl Uploader {
         let is_new = history
             .objects
             .keys()
-            .all(|object| matches!(object.kind, Kind::Retention { .. }));
+            .all(|object| matches!(object.kind, Kind::Retention { .. } | Kind::Claim { .. }));
         self.events.push(match is_new {
             true => UploaderEvent::Began(timeline),
             false => UploaderEvent::Continued(timeline),

@@ -7,6 +7,7 @@ use state::ReadView;
 use super::Now;
 use crate::cleanup::{Cleaned, Cleanup};
 use crate::jobs::{FailedFullBackup, FullBackupError};
+use crate::trial::Claim;
 use crate::{
     Conflict, DAY_MS, Gap, HOUR_MS, Inventory, Kind, Point, Retention, Scope, StoreErrorKind,
     Timeline,
@@ -50,6 +51,7 @@ pub(super) struct Schedule {
     /// Those of the last listing, which have been logged.
     pub(super) conflicts: Vec<(Timeline, Conflict)>,
     pub(super) cleanup: Option<Cleanup>,
+    pub(super) claim: Option<Claim>,
     pub(super) gap: Option<Gap>,
     /// A [`Kind::Retention`] that awaits its upload.
     pub(super) retention_record: Option<Kind>,

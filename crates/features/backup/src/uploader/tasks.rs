@@ -24,7 +24,10 @@ impl Uploader {
         }
         let work = match self.state {
             State::Follower(_) => self.next_check(now)?,
-            State::Listing(_) => Work::RepositoryScan(Scope::RECENT, RecentUploads::default()),
+            State::Listing(_) => match self.schedule.claim.take() {
+                Some(claim) => Work::Claim(claim),
+                None => Work::RepositoryScan(Scope::RECENT, RecentUploads::default()),
+            },
             State::Uploading(..) => self.next_work(now)?,
         };
         (self.tasks.is_busy, self.schedule.began) = (true, now.mono_ms);
@@ -127,7 +130,10 @@ impl Uploader {
         let failure = match done.outcome {
             Outcome::Checked(outcome) => return self.checked(outcome, now),
             Outcome::Marked => return,
+            Outcome::Claimed(outcome) => outcome.err().map(String::from),
             Outcome::Scanned(Ok((scan, others))) => match self.scanned(scan, &others, now) {
+                // Only a stored claim ends an earlier failure.
+                Ok(()) if self.schedule.claim.is_some() => return,
                 Ok(()) => None,
                 Err(Obstacle::Paused(why)) => Some(why.text().to_owned()),
                 Err(Obstacle::Foreign(why)) => {

@@ -41,6 +41,13 @@ pub(super) enum Choice {
 /// Compares each timeline with `tail`. Oldest first.
 pub(super) fn tips(inventory: &Inventory, tail: &mut Tail) -> Vec<(Timeline, Tip)> {
     let mut compare = |history: &History| {
+        if tail.last.is_from_trial() || history.is_from_trial() {
+            let is_own = history.belongs_to_trial(tail.last.term)
+                && history
+                    .tip()
+                    .is_none_or(|tip| tail.has(&tip) != Some(false));
+            return if is_own { Tip::Matches } else { Tip::Differs };
+        }
         let Some(tip) = history.tip() else {
             return Tip::Empty;
         };
