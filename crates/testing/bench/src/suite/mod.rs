@@ -17,6 +17,7 @@ mod services;
 mod store;
 pub mod sweep;
 pub mod trial;
+mod trial_command;
 mod witness;
 
 use crate::results::{Measured, Results, Setup, TOOL, digest};
@@ -49,7 +50,7 @@ enum Servers {
 type Section = (&'static str, Servers, fn(&mut Trial) -> Result<()>);
 
 /// The sections in order of importance. The first [`PUBLISHED`] run by default.
-const SECTIONS: [Section; 28] = [
+const SECTIONS: [Section; 29] = [
     ("sweep", All, sweep::local),
     ("sweep-cloud", All, sweep::cloud),
     ("slow-disks", All, sweep::slow_disks),
@@ -76,6 +77,7 @@ const SECTIONS: [Section; 28] = [
     ("backup-latency", Alone, backups::latency),
     ("backups", Alone, backups::overhead_and_loss),
     ("restore", Alone, backups::restores),
+    ("trial", Alone, trial_command::run),
     ("console", Alone, console::run),
     ("services", Alone, services::run),
 ];
