@@ -40,6 +40,9 @@ use crate::wal::{self, Identity, Recovered, Wal};
 
 pub use lock::DirLock;
 
+/// The file that marks the directory of `quorate trial`.
+pub const TRIAL_MARKER: &str = "quorate-trial";
+
 /// An empty directory in `member.tmp/`: see [`Layout::is_half_restored`].
 const RESTORE_MARK: &str = "restore";
 
@@ -495,6 +498,12 @@ fn check_foreign(
         .map_err(|error| no_access(data_dir, &error))?;
     let has = |name: &str| names.iter().any(|found| found == name);
     let foreign = |text: String| Err(Fault::new(FaultKind::Format, text));
+    if has(TRIAL_MARKER) {
+        return foreign(format!(
+            "data directory {}: belongs to `quorate trial`, whose copy cannot become a member; use another directory.",
+            data_dir.display()
+        ));
+    }
     if has("proxy") && has("member") {
         return foreign("invalid datadir; both member and proxy directories exist".to_string());
     }

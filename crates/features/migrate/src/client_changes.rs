@@ -87,7 +87,7 @@ const CHANGES: &[ClientChange] = &[
 ];
 
 /// The changes for a cluster of this version; all of them if the version is unknown.
-pub(crate) fn since(version: Option<Version>, has_auth: bool) -> Vec<&'static ClientChange> {
+pub fn since(version: Option<Version>, has_auth: bool) -> Vec<&'static ClientChange> {
     let applies = |change: &&ClientChange| {
         let last = Version::new(3, change.last_minor.into(), 0);
         (has_auth || !change.needs_auth)

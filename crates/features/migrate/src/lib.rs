@@ -26,7 +26,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::human;
 
 pub use backup::backup;
-pub use client_changes::ClientChange;
+pub use client_changes::{ClientChange, since as client_changes};
 pub use in_place::migrate_in_place;
 pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, roll_back};

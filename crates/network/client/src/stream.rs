@@ -56,7 +56,8 @@ impl Stream {
         }
     }
 
-    pub(crate) async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
+    /// Like [`Stream::next`], without decoding the message.
+    pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
         if let Some(message) = self.messages.next().await? {
             return Ok(Some(message));
         }

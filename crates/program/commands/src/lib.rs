@@ -37,6 +37,7 @@ mod table;
 mod tests;
 mod token;
 mod top;
+mod trial;
 mod unit;
 mod verify;
 mod version;

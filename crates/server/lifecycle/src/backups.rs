@@ -18,7 +18,7 @@ const UPLOAD_INTERVALS: RangeInclusive<Duration> =
 const WAL_BYTES_MAX: u64 = 2 << 30;
 
 /// `None`: no backups are asked for.
-pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
+pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let given = &config.backups;
     if given.url.is_empty() {
         return Ok(None);

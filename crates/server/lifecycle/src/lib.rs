@@ -39,6 +39,7 @@ mod start;
 mod startup;
 mod supervisor;
 
+pub use backups::settings as backup_settings;
 pub use certificates::load as load_certificates;
 pub use control::Control;
 pub use dry_run_disk::DryRunDisk;

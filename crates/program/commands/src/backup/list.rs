@@ -147,6 +147,9 @@ fn to_text((timeline, history): (&Timeline, &History)) -> String {
             .findings()
             .map(|found| format!("  alarm         {found}")),
     );
+    if history.is_from_trial() {
+        rows.push(format!("  note          {}", source::TRIAL_LIMITS));
+    }
     if history.is_stale() {
         rows.push("  STALE         uploads from a later leader are missing".to_owned());
     }
@@ -172,6 +175,7 @@ fn to_json((timeline, history): (&Timeline, &History)) -> Value {
         "fullBackups": history.full_backups().iter().map(|full_backup| point(full_backup.at)).collect::<Vec<_>>(),
         "lastRestoreTest": history.restore_test().map(|(_, time_ms)| time(time_ms)),
         "alarms": history.findings().map(|found| json!({ "index": found.index, "member": format!("{:x}", found.member) })).collect::<Vec<_>>(),
+        "trial": history.is_from_trial(),
         "stale": history.is_stale(),
         "corruption": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
     }))

@@ -22,6 +22,9 @@ use super::times::{self, show};
 /// Clocks that differ by less than this get no remark.
 const CLOCKS_MS: u64 = 3_000;
 
+pub(crate) const TRIAL_LIMITS: &str =
+    "a trial's backups lack v2 keys and remaining lease TTLs, and their users may be outdated";
+
 /// A repository, as it was listed.
 pub(crate) struct Source {
     pub(crate) archive: Archive,
@@ -367,10 +370,49 @@ impl Source {
         for corruption in &restored.bypassed {
             eprintln!("warning: {corruption}; other objects were used instead");
         }
+        if restored.at.is_from_trial() {
+            self.check_trial(&plan, &restored)?;
+        }
         let keys = restored.view().readable_key_count();
         say!("point:   {}, {keys} keys", restored.at.text(&show));
         self.warn_of_late_writes(&plan, &restored);
         Ok(restored)
+    }
+
+    /// Refuses a time in a trial's gap, and states the limits of its backups.
+    fn check_trial(&self, plan: &Plan, restored: &Restored) -> Result<(), String> {
+        let history = &self.inventory.timelines[&plan.timeline];
+        let revision = restored.at.revision;
+        if let TargetPoint::Time(time) = plan.target {
+            if let Some(gap) = self.inventory.trial_gap(plan.timeline, &restored.at, time) {
+                return Err(format!(
+                    "the backups do not contain this point for certain: they have a gap from \
+                     revision {revision} to {}. Choose either side with --revision",
+                    gap.until.text(&show)
+                ));
+            }
+            if history
+                .restorable()
+                .is_some_and(|end| end.revision == revision)
+            {
+                eprintln!(
+                    "warning: this is the trial's last revision; it may lack writes from before \
+                     that time if the trial was stopped or lagging"
+                );
+            }
+        }
+        if let Some(finding) = history
+            .findings()
+            .find(|f| f.index + 1 >= restored.at.index)
+        {
+            eprintln!(
+                "warning: the trial found a mismatch with its source at index {}; revisions \
+                 after its last verified one may be wrong",
+                finding.index
+            );
+        }
+        say!("note:    {TRIAL_LIMITS}");
+        Ok(())
     }
 
     fn warn_of_late_writes(&self, plan: &Plan, restored: &Restored) {

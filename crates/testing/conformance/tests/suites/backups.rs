@@ -8,6 +8,7 @@ mod restore;
 mod resume;
 mod settings;
 mod timelines;
+mod trial;
 mod undo;
 
 use std::net::SocketAddr;

@@ -215,13 +215,29 @@ impl ApiServer {
 #[test]
 #[ignore = "integrations: starts a real kube-apiserver"]
 fn a_real_api_server_serves_a_restored_namespace() {
+    let repo = Repository::folder();
+    let server = repo.launch().start();
+    restores_a_namespace(&repo, &server, || until_stored(server.socket()));
+}
+
+#[test]
+#[ignore = "integrations: starts a real kube-apiserver"]
+fn a_trial_restores_a_namespace_to_real_etcd() {
+    let (repo, server) = (Repository::folder(), trial::etcd());
+    let mut trial = trial::Trial::with_backups(&repo, &server);
+    restores_a_namespace(&repo, &server, || trial.until_stored(&server) as u64);
+}
+
+fn restores_a_namespace(
+    repo: &Repository,
+    server: &Server,
+    mut stored_revision: impl FnMut() -> u64,
+) {
     let program = need!(
         "kube-apiserver",
         programs::peer("kube-apiserver", "kube-apiserver")
     );
-    let repo = Repository::folder();
-    let server = repo.launch().start();
-    let api = ApiServer::start(&program, &repo, &server);
+    let api = ApiServer::start(&program, repo, server);
     let widget = api.define("widgets", "Widget", "Namespaced");
     let [inside, mut outside] = ["shop", "shop-2"].map(|name| api.populate(name, &widget));
     outside.extend([
@@ -241,7 +257,7 @@ fn a_real_api_server_serves_a_restored_namespace() {
         .iter()
         .map(|path| api.get(path).expect(path))
         .collect();
-    let revision = until_stored(server.socket());
+    let revision = stored_revision();
 
     // The steps of the namespace controller: delete the objects, then remove the finalizer.
     for path in inside.iter().chain(&outside).rev() {
@@ -253,13 +269,14 @@ fn a_real_api_server_serves_a_restored_namespace() {
         }
         api.assert_absent(path);
     }
+    stored_revision();
     ok(repo
-        .ctl(&server)
+        .ctl(server)
         .run(&["compact", &(revision + 1).to_string()]));
 
     let said = ok(undo(
-        &repo,
-        &server,
+        repo,
+        server,
         &format!("--revision {revision} --kubernetes-namespace shop"),
     ));
     assert!(

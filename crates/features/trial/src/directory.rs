@@ -1,0 +1,147 @@
+//! The trial's private, locked directory, and its marker file.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use serde::{Deserialize, Serialize};
+use storage::datadir::TRIAL_MARKER;
+use storage::disk::{Disk as _, OsDisk, create_dir_durable, parent_of};
+use storage::fault::Fault;
+
+use crate::decide::Snapshots;
+use crate::{Error, lock};
+
+const VERSION: u64 = 1;
+const TEMPORARY: &str = "quorate-trial.tmp";
+
+/// `docs/formats/trial.md` describes the fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Marker {
+    version: u64,
+    pub(crate) cluster_id: u64,
+    pub(crate) inode: u64,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) snapshot_revision: i64,
+    pub(crate) verified_revision: i64,
+    pub(crate) users_ms: u64,
+    pub(crate) gaps: u64,
+    pub(crate) last_gap: Option<(i64, i64)>,
+    pub(crate) ended: Option<String>,
+}
+
+pub(crate) struct Directory {
+    pub(crate) path: PathBuf,
+    pub(crate) inode: u64,
+    marker: Mutex<Marker>,
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates the directory if needed. A directory with other content is left unchanged.
+    pub(crate) fn open(path: &Path) -> Result<Directory, Error> {
+        let refusal = |why: &str| Error::Failed(format!("--dir {}: {why}", path.display()));
+        let failed = |error: io::Error| refusal(&error.to_string());
+        if !path.is_dir() {
+            create_dir_durable(&OsDisk, path).map_err(failed)?;
+        }
+        let handle = File::open(path).map_err(failed)?;
+        handle.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => refusal("another trial is using it"),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        let path = path.canonicalize().map_err(failed)?;
+        let names = OsDisk.list(&path).map_err(failed)?;
+        let marker = if names.iter().any(|name| name == TRIAL_MARKER) {
+            let bytes = machine::text_file::read(path.join(TRIAL_MARKER)).map_err(failed)?;
+            parse(&bytes).map_err(|why| refusal(&why))?
+        } else if names
+            .iter()
+            .all(|name| name == "lost+found" || name == TEMPORARY)
+        {
+            Marker {
+                version: VERSION,
+                ..Marker::default()
+            }
+        } else {
+            return Err(refusal(
+                "it is neither empty nor a trial's directory; choose a new one",
+            ));
+        };
+        handle
+            .set_permissions(fs::Permissions::from_mode(0o700))
+            .map_err(failed)?;
+
+        let directory = Directory {
+            path,
+            inode: handle.metadata().map_err(failed)?.ino(),
+            marker: Mutex::new(marker),
+            _lock: handle,
+        };
+        // First, because the disk may be full.
+        let _ = fs::remove_dir_all(directory.path.join("scratch"));
+        directory.update(|_| {})?;
+        Ok(directory)
+    }
+
+    pub(crate) fn marker(&self) -> Marker {
+        lock(&self.marker).clone()
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Marker)) -> Result<(), Fault> {
+        let mut marker = lock(&self.marker);
+        change(&mut marker);
+        let bytes = serde_json::to_vec(&*marker).expect("numbers and text");
+        write_atomically(&self.path.join(TRIAL_MARKER), &bytes)
+    }
+
+    /// Creates a subdirectory if it is missing.
+    pub(crate) fn subdirectory(&self, name: &str) -> Result<PathBuf, Fault> {
+        let path = self.path.join(name);
+        create_dir_durable(&OsDisk, &path).map_err(write_failed(&path))?;
+        Ok(path)
+    }
+
+    pub(crate) fn store_bytes(&self) -> u64 {
+        let files = fs::read_dir(self.path.join("store")).into_iter().flatten();
+        files
+            .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
+            .sum()
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Marker, String> {
+    let corrupt = |why| format!("{TRIAL_MARKER} is corrupt ({why}); use an empty directory");
+    let value: serde_json::Value = serde_json::from_slice(bytes).map_err(corrupt)?;
+    if let Some(found) = value["version"].as_u64().filter(|found| *found != VERSION) {
+        return Err(format!(
+            "it has format version {found}, and this program reads {VERSION}; use a newer Quorate"
+        ));
+    }
+    serde_json::from_value(value).map_err(corrupt)
+}
+
+pub(crate) fn write_failed(path: &Path) -> impl Fn(io::Error) -> Fault {
+    move |error| Fault::write_failed(path.display(), &error)
+}
+
+/// Replaces a file durably. One call at a time for each directory.
+pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), Fault> {
+    let temporary = path.with_file_name(TEMPORARY);
+    let write = || {
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(bytes)?;
+        file.sync_data()?;
+        fs::rename(&temporary, path)?;
+        OsDisk.sync_dir(parent_of(path))
+    };
+    write().map_err(write_failed(path))
+}
