@@ -78,7 +78,7 @@ fn services_are_found_while_their_programs_run() {
         programs::quorate().map(|program| Server::start(&program))
     );
     // All programs for the v3 API find each other.
-    let script = repository().join("examples/register.py");
+    let script = repository().join("examples/python/register.py");
     let v3 = [
         Example::new(&[&python.path, &script], &server),
         Example::new(&[&go.join("register")], &server),
@@ -145,7 +145,7 @@ fn a_file_follows_its_key() {
     };
     let folder = tempfile::tempdir().expect("a folder");
     let [file, reloaded] = ["web.conf", "reloaded"].map(|name| folder.path().join(name));
-    let script = repository().join("examples/follow.py");
+    let script = repository().join("examples/python/follow.py");
     let follow = Example::new(&[&python.path, &script], &server);
     put("port = 80");
     let _running = follow.start(&[
