@@ -1,34 +1,31 @@
 #!/usr/bin/env python3
-"""Registers a service for as long as this program runs, or finds it:
+"""Registers a service while this program runs, or looks it up:
 
-    register.py web 10.0.0.7:80
-    register.py web
+register.py web 10.0.0.7:80
+register.py web
 """
 
-import os
 import sys
 import time
 
-import etcd3
+from cluster import Cluster
+from session import TTL, Expired, Session
 
-host, port = os.environ.get("ETCD", "127.0.0.1:2379").rsplit(":", 1)
-client = etcd3.client(host, int(port))
-service = sys.argv[1]
+cluster = Cluster()
+prefix = f"services/{sys.argv[1]}/"
 
 if len(sys.argv) == 2:
-    for address, _ in client.get_prefix(f"services/{service}/"):
-        print(address.decode())
+    for kv in cluster.retry(lambda client: client.get_prefix_response(prefix)).kvs:
+        print(kv.value.decode())
     sys.exit()
 
 address = sys.argv[2]
 while True:
     try:
-        lease = client.lease(ttl=10)
-        client.put(f"services/{service}/{address}", address, lease)
-        # The answer is 0 if the lease has expired: then register again.
-        while lease.refresh()[0].TTL > 0:
-            time.sleep(3)
-    except etcd3.exceptions.Etcd3Exception as why:
-        # The member restarts, for example.
-        print(f"{type(why).__name__}; trying again", file=sys.stderr)
-        time.sleep(1)
+        session = Session(cluster)
+        session.put(prefix + address, address)
+        while True:
+            time.sleep(TTL / 3)
+            session.renew()
+    except Expired:
+        print("the lease has ended; registering again", file=sys.stderr)

@@ -1,40 +1,56 @@
-// Elects a leader among all processes that name the same election. One works, the others wait:
-//
-//	elect backup $(hostname)
+// Works only while it leads an election: elect ELECTION NAME
 package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"quorate.example/examples/cluster"
 )
 
-func main() {
-	endpoint := os.Getenv("ETCD")
-	if endpoint == "" {
-		endpoint = "127.0.0.1:2379"
+func lead(client *clientv3.Client, prefix, name string) error {
+	session := cluster.NewSession(client)
+	defer session.Close()
+	election := concurrency.NewElection(session, prefix)
+	// The session's context ends with its lease.
+	if err := election.Campaign(clientv3.WithRequireLeader(session.Ctx()), name); err != nil {
+		return err
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}})
-	check(err)
-	// If this process dies, the next one leads after ten seconds.
-	session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
-	check(err)
-	election := concurrency.NewElection(session, "elections/"+os.Args[1])
 
-	check(election.Campaign(context.Background(), os.Args[2]))
-	fmt.Println(os.Args[2], "leads")
-
-	// Work here, and stop as soon as the session is over: another process leads then.
-	<-session.Done()
-	log.Fatal("the session has expired")
+	// The comparison rejects the write of a leader that has been replaced.
+	leads := clientv3.Compare(clientv3.CreateRevision(election.Key()), "=", election.Rev())
+	work := func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return client.Txn(ctx).If(leads).Then(clientv3.OpPut(prefix+"-result", name)).Commit()
+	}
+	for {
+		result, err := cluster.Retry(work)
+		if err != nil {
+			return err
+		}
+		if !result.Succeeded {
+			return errors.New("the leader key is gone")
+		}
+		fmt.Println(name, "leads")
+		select {
+		case <-session.Done():
+			return errors.New("the lease has ended")
+		case <-time.After(time.Second):
+		}
+	}
 }
 
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
+func main() {
+	client := cluster.Connect()
+	for {
+		err := lead(client, os.Args[1], os.Args[2])
+		log.Println("campaigning again:", err)
+		time.Sleep(time.Second)
 	}
 }

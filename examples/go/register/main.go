@@ -1,4 +1,4 @@
-// Registers a service for as long as this program runs, or finds it:
+// Registers a service while this program runs, or looks it up:
 //
 //	register web 10.0.0.7:80
 //	register web
@@ -6,26 +6,26 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate.example/examples/cluster"
 )
 
 func main() {
-	endpoint := os.Getenv("ETCD")
-	if endpoint == "" {
-		endpoint = "127.0.0.1:2379"
-	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}})
-	check(err)
-	ctx := context.Background()
+	client := cluster.Connect()
 	prefix := "services/" + os.Args[1] + "/"
 
 	if len(os.Args) == 2 {
-		found, err := client.Get(ctx, prefix, clientv3.WithPrefix())
-		check(err)
+		found, err := cluster.Retry(func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return client.Get(ctx, prefix, clientv3.WithPrefix())
+		})
+		cluster.Check(err)
 		for _, kv := range found.Kvs {
 			fmt.Println(string(kv.Value))
 		}
@@ -34,20 +34,14 @@ func main() {
 
 	address := os.Args[2]
 	for {
-		lease, err := client.Grant(ctx, 10)
-		check(err)
-		_, err = client.Put(ctx, prefix+address, address, clientv3.WithLease(lease.ID))
-		check(err)
-		// The client renews the lease by itself. The channel closes if the lease has expired: then register again.
-		renewals, err := client.KeepAlive(ctx, lease.ID)
-		check(err)
-		for range renewals {
+		session := cluster.NewSession(client)
+		_, err := cluster.Retry(func(ctx context.Context) (*clientv3.PutResponse, error) {
+			return client.Put(ctx, prefix+address, address, clientv3.WithLease(session.Lease()))
+		})
+		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			cluster.Check(err)
 		}
-	}
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
+		<-session.Done()
+		log.Println("the lease has ended; registering again")
 	}
 }

@@ -1,5 +1,8 @@
 //! The programs of `examples/`, each as a user runs it.
 
+mod pages;
+mod recipes;
+
 use conformance::need;
 use conformance::programs::{self, repository, target_folder};
 use conformance::server::{Launch, Server};
@@ -7,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Time limit for a program to do what it is for. A registration ends after ten seconds.
+const SUITE: &str = "examples";
+
+/// Time limit for a program to do what it is for. A registration ends within 30 seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An example, with the address of the server that it talks to.
@@ -27,6 +32,7 @@ impl Example {
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).args(args);
+        command.env("ETCDCTL_ENDPOINTS", &self.server);
         command.env("ETCD", &self.server).stdin(Stdio::null());
         command
     }
@@ -165,6 +171,12 @@ fn a_file_follows_its_key() {
             std::fs::read_to_string(&reloaded).is_ok_and(|text| text == value)
         });
     }
+}
+
+fn python(name: &str) -> Command {
+    let mut command = Command::new(need!(SUITE, programs::peer("python", "bin/python")).path);
+    command.arg(repository().join(format!("examples/python/{name}.py")));
+    command
 }
 
 /// Builds the programs in Go. The folder has one for each.

@@ -1,0 +1,26 @@
+// Writes a key and reads it back.
+package main
+
+import (
+	"context"
+	"fmt"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate.example/examples/cluster"
+)
+
+func main() {
+	client := cluster.Connect()
+	defer client.Close()
+	found, err := cluster.Retry(func(ctx context.Context) (*clientv3.GetResponse, error) {
+		if _, err := client.Put(ctx, "/app/greeting", "hello"); err != nil {
+			return nil, err
+		}
+		return client.Get(ctx, "/app/greeting")
+	})
+	cluster.Check(err)
+	for _, kv := range found.Kvs {
+		fmt.Println(string(kv.Value))
+	}
+}

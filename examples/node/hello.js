@@ -1,0 +1,30 @@
+// Writes a key and reads it back.
+const { readFileSync } = require('node:fs');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Etcd3 } = require('etcd3');
+
+const { env } = process;
+const client = new Etcd3({
+  hosts: (env.ETCDCTL_ENDPOINTS ?? 'http://127.0.0.1:2379').split(','),
+  credentials: env.ETCDCTL_CACERT && {
+    rootCertificate: readFileSync(env.ETCDCTL_CACERT),
+    certChain: readFileSync(env.ETCDCTL_CERT),
+    privateKey: readFileSync(env.ETCDCTL_KEY),
+  },
+  defaultCallOptions: ({ isStream }) => (isStream ? {} : { deadline: Date.now() + 2000 }),
+});
+
+async function greet() {
+  // Both calls are safe to repeat.
+  for (let attempt = 1; ; attempt++) {
+    try {
+      await client.put('/app/greeting').value('hello');
+      return await client.get('/app/greeting').string();
+    } catch (error) {
+      if (attempt === 20) throw error;
+      await sleep(200);
+    }
+  }
+}
+
+greet().then(console.log).finally(() => client.close());
