@@ -40,6 +40,7 @@
 #   kubelet/      bin/, cni/                  the rest of a node: kubelet, kube-proxy and kube-scheduler; Debian's containerd, runc and nft
 #   umoci/        umoci                       Debian's: builds and unpacks OCI images
 #   helm/         helm                        conda-forge's, where there is a micromamba (optional)
+#   site/         mdbook, lychee              the same: they build the manual's site, and check its links
 #
 # For the long tests, installed only when named as PART:
 #
@@ -389,6 +390,12 @@ actionlint() {
         chmod +x shellcheck && rm -rf conda wheel && ./actionlint -version && ./shellcheck --version
 }
 
+site_tools() {
+    micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" --override-channels --channel conda-forge \
+        --no-deps mdbook=0.5.2 lychee=0.23.0 && cp conda/bin/{mdbook,lychee} . && rm -rf conda &&
+        ./mdbook --version && ./lychee --version
+}
+
 python_linters() {
     python3 -m pip install --quiet --disable-pip-version-check --target . ruff==0.17.8 mypy==2.5.0
 }
@@ -523,6 +530,7 @@ part kube-apiserver kube-apiserver kube_apiserver || say "no micromamba here (op
 part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the image is not tested with the manifests of Kubernetes"
 part kubelet bin/kubelet kubelet || say "no micromamba here (optional): nothing is tested in pods"
 part actionlint actionlint actionlint || say "no micromamba here (optional): scripts and workflows are not linted"
+part site mdbook site_tools || say "no micromamba here (optional): the manual's site is not built"
 part python-linters bin/ruff python_linters || say "no pip here (optional): the chart's tests are not linted"
 part consumers coredns consumers || say "no micromamba here (optional): services are not tested with CoreDNS, Prometheus and Traefik"
 part seaweedfs weed seaweedfs || say "no micromamba here (optional): backups are not tested against a server for S3"

@@ -1,4 +1,5 @@
 # The checks that need no peer programs. `.ci/run` is the complete set; see CONTRIBUTING.md.
+# It cannot run here: its kubelet needs cgroup v1, and these runners have cgroup v2.
 name: CI
 
 on:
@@ -25,6 +26,7 @@ jobs:
       - run: scripts/check-lints.sh
       - run: scripts/check-rust-version.sh
       - run: scripts/check-scripts.sh
+      - run: scripts/build-site.sh
       - run: scripts/check-advisories.sh
 
   linux:

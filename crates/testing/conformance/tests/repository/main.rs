@@ -627,6 +627,27 @@ fn every_test_that_the_advisories_name_exists() {
 }
 
 #[test]
+fn every_guarantee_names_a_test_that_exists() {
+    let files = all_rust_files();
+    let document = read("docs/guarantees.md");
+    let promises: Vec<_> = document
+        .split("\n\n")
+        .filter(|text| text.starts_with("**"))
+        .collect();
+    assert!(promises.len() >= 10, "the page has its promises");
+    for promise in promises {
+        let (_, tests) = promise.split_once("\nTest").expect(promise);
+        for test in tests.split('`').skip(1).step_by(2) {
+            let start = format!("#[test]\nfn {test}(");
+            let nested = start.replace('\n', "\n    ");
+            let exists =
+                |file: &RustFile| file.text.contains(&start) || file.text.contains(&nested);
+            assert!(files.iter().any(exists), "no active test {test}");
+        }
+    }
+}
+
+#[test]
 fn the_manual_names_every_planted_defect() {
     let document = read("docs/testing.md");
     let seeds = read("crates/testing/sim/tests/planted_seeds.txt");

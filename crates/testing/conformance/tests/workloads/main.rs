@@ -12,6 +12,7 @@ mod examples;
 mod kill;
 mod mixed;
 mod operator;
+mod site;
 mod snapshot_corruption;
 
 conformance::test_threads!(2);
