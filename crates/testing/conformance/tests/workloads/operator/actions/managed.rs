@@ -151,9 +151,15 @@ pub fn rotate_ca(model: &mut Model, rng: &mut Rng) -> Planned {
         move |world| {
             // This begins again if a member was removed meanwhile.
             cert(world, member, &["rotate-ca"])?;
+            // The clients restart, as the command advises.
+            world.stop_load();
+            for user in [&world.app, &world.guest] {
+                user.disconnect();
+            }
             for user in ["app", "guest"] {
                 write_certificate(world, member, "renew", user)?;
             }
+            world.start_load();
             retry("the clients use their new files", || {
                 for user in [&world.root, &world.app, &world.guest] {
                     user.disconnect();
