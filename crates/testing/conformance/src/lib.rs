@@ -38,6 +38,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod api_server;
 pub mod certs;
 #[cfg(target_os = "linux")]
 pub mod cluster;
