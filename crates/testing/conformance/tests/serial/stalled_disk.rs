@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use conformance::api_server::ApiServer;
 use conformance::cluster::disk::Disk;
 use conformance::cluster::{Cluster, Parameters, Plan, admin};
 use conformance::dns::{Resolved, resolve};
@@ -13,6 +14,7 @@ use conformance::process::Process;
 use conformance::server::{free_ports, http, http_get, metric_as};
 use conformance::{need, programs, proxies, wait};
 use proto::error::OUT_OF_SERVICE;
+use serde_json::json;
 
 const SUITE: &str = "stalled disks";
 const LIMIT: Duration = Duration::from_secs(20);
@@ -87,6 +89,46 @@ fn a_stall_in_a_pair_with_a_witness_fails_no_request_watch_or_lease() {
             },
             leader,
         );
+    }
+}
+
+#[test]
+#[ignore = "integrations: starts a real kube-apiserver"]
+fn a_stall_fails_no_request_and_freezes_no_cache_of_kube_apiserver() {
+    let program = need!(SUITE, programs::peer("kube-apiserver", "kube-apiserver"));
+    let (cluster, dir) = (
+        start(Plan::with(Parameters::plain(3))),
+        tempfile::tempdir().unwrap(),
+    );
+    let api = ApiServer::start(&program, dir.path(), &cluster.addresses());
+    api.create("api/v1/namespaces", "shop", json!({}));
+    // Each resource has its own client and watch. Every member stalls once, first the leader.
+    for stalled in 0..3 {
+        cluster.wait_status(0, "Tolerates 1");
+        cluster.lead(0).unwrap();
+        let frozen = cluster.freeze_disk(stalled).unwrap();
+        cluster.put((stalled + 1) % 3, "starts-the-stall");
+        sleep(Duration::from_secs(3));
+        for (group, plural) in [
+            ("api", "configmaps"),
+            ("api", "endpoints"),
+            ("api", "secrets"),
+            ("api", "serviceaccounts"),
+            ("apis/coordination.k8s.io", "leases"),
+            ("apis/rbac.authorization.k8s.io", "roles"),
+        ] {
+            let collection = format!("{group}/v1/namespaces/shop/{plural}");
+            for name in (0..6).map(|n| format!("object-{stalled}-{n}")) {
+                let object = json!({ "metadata": { "name": name } });
+                api.send("POST", &collection, &object).expect(&collection);
+                api.get(&format!("{collection}/{name}")).expect(&collection);
+                let cached = format!("{collection}/{name}?resourceVersion=0");
+                wait::until(Duration::from_secs(3), &cached, || api.get(&cached).is_ok());
+            }
+        }
+        api.get("readyz").unwrap();
+        drop(frozen);
+        cluster.wait_log(stalled, "serving clients again");
     }
 }
 
