@@ -78,6 +78,11 @@ impl DiskMonitor {
         self.has_written = true;
     }
 
+    /// Notes that a snapshot replaces the log. The timing of its entries is outdated.
+    pub fn log_replaced(&mut self) {
+        (self.sample, self.commit_us) = (None, 0);
+    }
+
     /// Call it after each step.
     pub fn observe(&mut self, now_us: u64, progress: Progress) {
         let was_stalled = self.health() == DiskHealth::Stalled;

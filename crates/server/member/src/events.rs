@@ -237,10 +237,18 @@ pub(crate) fn log_disk_change(member: &Member, health: DiskHealth) {
         tracing::info!("the disk has caught up: serving clients again");
     }
     match health {
-DiskHealth::Healthy => {}
-DiskHealth::Slow => member.notices().report(Topic::SLOW_DISK, "the disk is much slower than those of the other members, which delays this member's clients. Check its load, or replace it", ""),
-DiskHealth::Stalled => tracing::warn!("the disk completes no writes while other members commit: sending clients to them until it has caught up. Check the disk"),
-}
+        DiskHealth::Healthy => {}
+        DiskHealth::Slow => member.notices().report(
+            Topic::SLOW_DISK,
+            "the disk is much slower than those of the other members, which delays this \
+             member's clients. Check its load, or replace it",
+            "",
+        ),
+        DiskHealth::Stalled => tracing::warn!(
+            "the disk completes no writes while other members commit: sending clients to them \
+             until it has caught up. Check the disk"
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -218,6 +218,7 @@ mod tests {
         let mut entries = append(3, (0, 0), &[(3, "x"); 6]);
         entries.commit = Some(5);
         deliver(&mut core, &entries);
+        core.applied(5, 3);
         core.node.mut_store().cut(3);
         core
     }

@@ -85,6 +85,7 @@ impl Replica {
         );
         // The snapshot may contain these very changes.
         self.conditions.clear();
+        self.disk.log_replaced();
         self.apply_backlog.clear();
         self.unapplied_bytes = 0;
         let job = LogJob {

@@ -60,6 +60,8 @@ const FIXED: &[(u64, &[&str])] = &[
     (476, &["diverge", "take a full backup", "await"]),
     // This has the remaining actions.
     (8892, &[]),
+    // A disk stalls in a pair with a witness.
+    (19976, &[]),
     // With etcd, and without backups.
     (8570, &["migrate"]),
     // A founder that had left created an empty cluster at its next start.

@@ -60,7 +60,8 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 30] = [
+const REGRESSIONS: [(Theme, u64); 31] = [
+    (Theme::Disks, 81),
     (Theme::Any, 4),
     (Theme::Any, 17_975_283_960_034),
     (Theme::Any, 2_521),
