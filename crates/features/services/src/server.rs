@@ -27,6 +27,8 @@ pub struct Host {
     pub boundary: Boundary,
     /// Whether the source's data is wrong or outdated, so that nothing may be served. It must not block.
     pub is_wrong: Box<dyn Fn() -> bool + Send>,
+    /// Told whether the source refuses the credentials. It must not block.
+    pub on_refusal: Box<dyn Fn(bool) + Send>,
 }
 
 impl Host {
@@ -36,6 +38,7 @@ impl Host {
             limits: Limits::of_process(),
             boundary: Boundary::new("services"),
             is_wrong: Box::new(|| false),
+            on_refusal: Box::new(|_| {}),
         }
     }
 

@@ -14,6 +14,9 @@ use transport::{Protocols, Transport};
 
 use super::listeners::accept_local;
 
+const REFUSED: &str = "DNS and the catalog may read no services; set --services-user on this \
+    member, and grant that user read access";
+
 /// The checked options. `None`: both are disabled.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let given = config.services.clone();
@@ -83,10 +86,19 @@ impl ServiceDiscovery {
             weak.upgrade()
                 .is_none_or(|m| m.verdict().is_suspect() || m.raft.is_withdrawn())
         };
+        let weak = Arc::downgrade(member);
+        let on_refusal = move |is_refused| match weak.upgrade() {
+            Some(member) if is_refused => {
+                member.notices().report(Topic::SERVICES_USER, REFUSED, "")
+            }
+            Some(member) => member.notices().clear(Topic::SERVICES_USER),
+            None => {}
+        };
         let host = Host {
             limits: Limits::within(member.settings().memory.limit()),
             boundary: member.metrics.services.clone(),
             is_wrong: Box::new(is_wrong),
+            on_refusal: Box::new(on_refusal),
         };
         Ok(ServiceDiscovery {
             server: Server::start(settings, ports, source, host)?,

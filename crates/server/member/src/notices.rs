@@ -46,6 +46,7 @@ impl Topic {
     pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
     pub const SLOW_DISK: Topic = Topic::lasting("slow-disk").advice();
     pub const DNS: Topic = Topic::lasting("dns");
+    pub const SERVICES_USER: Topic = Topic::wait("services-user");
     pub const V2_EXPIRY: Topic = Topic::lasting("v2-expiry");
     pub const WITNESS_NOTE: Topic = Topic::lasting("witness-note").advice();
     pub const UNKNOWN_TO_PEER: Topic = Topic::lasting("unknown-to-peer");

@@ -124,6 +124,7 @@ impl Follower<'_> {
             });
             mirror.revision.set(0);
             mirror.is_refused.set(true);
+            (mirror.host.on_refusal)(true);
             mirror.review.notify_one();
             mirror.set_known(Api::V3);
             mirror.set_known(Api::V2);
@@ -167,6 +168,7 @@ impl Follower<'_> {
         mirror.change(|directory| directory.overflow -= overflow_before);
         mirror.revision.set(revision);
         mirror.is_refused.set(false);
+        (mirror.host.on_refusal)(false);
         mirror.review.notify_one();
         mirror.set_known(Api::V3);
         Ok(revision)
