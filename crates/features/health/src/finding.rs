@@ -119,7 +119,8 @@ templates! {
     CheckConnection => "Check that the member is running, and check --endpoints and the TLS \
         flags. etcd does not respond after a restart without a quorum: see \
         docs/disaster-recovery.md.",
-    CheckEndpoints => "Correct --endpoints, here and in your clients.",
+    CheckEndpoints => "Correct --endpoints, here and in your clients. After a recovery, \
+        rejoin the old members instead: see docs/disaster-recovery.md.",
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
         releases require the root role.",
     CheckQuorum => "Writes and logins need a quorum. Start any stopped members and check the \

@@ -353,7 +353,12 @@ impl Recovery<'_> {
             if facts.rewinds && prints {
                 backups.source.plan(backups.point).map_err(|why| why.text)?;
             }
-            backups.plan()?;
+            backups.plan().map_err(|why| match facts.local.stored() {
+                Some(_) if !facts.rewinds && !facts.ignores_local => {
+                    format!("{why}. --skip-backups recovers this member's older data")
+                }
+                _ => why,
+            })?;
         }
         Ok(Assessment {
             facts,

@@ -147,6 +147,7 @@ pub(super) fn plan(
         Some(_) => say!("  Writes after index {end} that reached only the other members."),
         None => say!("  All writes after {}.", point.text(&show)),
     }
+    say!("  Those can include revoked certificates and deleted users; check them afterwards.");
     if let Some(witness) = witness {
         say!("  {}", harmless(&witness.losses(end)));
     }

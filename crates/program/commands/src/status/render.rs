@@ -270,7 +270,7 @@ fn backups(backups: &health::Backups) -> String {
             "revision {revision}, {} behind",
             age(backups.behind_seconds)
         ),
-        None => "no restore point yet".to_owned(),
+        None => "no upload by this leader yet".to_owned(),
     });
     parts.extend(
         backups
