@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use member::Error;
 use member::Member;
 use prost::Message;
@@ -25,6 +25,9 @@ use crate::observe::audit;
 use crate::observe::recorder::CallRecorder;
 use crate::route;
 use crate::services::lock;
+
+/// Time for which a rejected keepalive stream waits for its first request.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Calls a unary method, and decodes its response.
 pub(crate) async fn typed<R: Message + Default>(
@@ -69,7 +72,7 @@ pub(crate) async fn unary(call: &Call, message: Bytes) -> Result<Response, Error
 }
 
 /// Opens a streaming method.
-pub(crate) async fn stream(call: Call, requests: Requests) -> Result<Responses, Error> {
+pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Responses, Error> {
     let call = Rc::new(call);
     let recorder = CallRecorder::begin(call.clone());
     let opened = match access::check(&call) {
@@ -82,7 +85,14 @@ pub(crate) async fn stream(call: Call, requests: Requests) -> Result<Responses, 
             };
             call.in_time(Box::pin(open)).await
         }
-        Err(status) => Err(status),
+        Err(status) => {
+            // If the stream ends before Go's `KeepAliveOnce` has sent, it fails instead of retrying.
+            if call.method == Method::LeaseKeepAlive && call.member().raft.is_out_of_service() {
+                let _ =
+                    Box::pin(tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.next())).await;
+            }
+            Err(status)
+        }
     };
     // A watch has a line for each of its watchers. Other streams have theirs now, because they may
     // last for days.
