@@ -50,7 +50,10 @@ impl Directory {
         }
         let handle = File::open(path).map_err(failed)?;
         handle.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => refusal("another trial is using it"),
+            TryLockError::WouldBlock if path.join(TRIAL_MARKER).exists() => {
+                refusal("another trial is using it")
+            }
+            TryLockError::WouldBlock => refusal("a member or another process is using it"),
             TryLockError::Error(error) => failed(error),
         })?;
         let path = path.canonicalize().map_err(failed)?;

@@ -16,7 +16,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::Interruption;
 
-const MESSAGE_BYTES_MAX: usize = 256 << 20;
+/// Bounds of the limit on a response. A larger watch response is requested again in fragments.
+const MESSAGE_BYTES: (u64, u64) = (16 << 20, 256 << 20);
 /// Time limit of a call that scans the database, and of a pause in a snapshot.
 pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 /// As a key, the first one. As the end of a range, none.
@@ -99,8 +100,10 @@ impl Source {
             return Ok(channel);
         }
         let channel = Channel::new(self.options.clone()).map_err(Interruption::Unavailable)?;
+        // Applying a response takes about three times its size.
+        let fits = (machine::memory::limit() / 16).clamp(MESSAGE_BYTES.0, MESSAGE_BYTES.1);
         let channel =
-            channel.with_answers_up_to(self.options.message_bytes_max.1.min(MESSAGE_BYTES_MAX));
+            channel.with_answers_up_to(self.options.message_bytes_max.1.min(fits as usize));
         // In these cases, a login or a read would only time out.
         match send(&channel, &pb::StatusRequest {}, self.timeout).await {
             Ok(status) if status.leader == 0 => {

@@ -15,6 +15,8 @@ use trial::{Backups, Error, Report, Settings};
 use crate::table::{Action, Connection, Invocation, Row};
 
 const EXIT_DIFFERS: u8 = 3;
+/// Further reports are dropped, because a blocked output must not hold up the backups.
+const UNPRINTED_MAX: usize = 16;
 
 pub(crate) const ROW: Row = Row {
     name: "trial",
@@ -176,9 +178,9 @@ fn settings(call: &Invocation<'_>) -> Result<Settings, CommandError> {
 }
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let print: fn(&Report) = match call.given.text("write-out") {
-        "json" => |report| say!("{}", serde_json::json!(report)),
-        "simple" | "table" => |report| say!("{}", render::text(report)),
+    let format: fn(&Report) -> String = match call.given.text("write-out") {
+        "json" => |report| serde_json::json!(report).to_string(),
+        "simple" | "table" => render::text,
         _ => {
             return Err(CommandError::bad_feature(
                 "unsupported output format: expected simple or json",
@@ -195,6 +197,15 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let log = logging::Logger::open(&logging::LogConfig::default());
     log.map_err(|why| format!("cannot open the log: {why}"))?
         .install();
+
+    let (reports, unprinted) = std::sync::mpsc::sync_channel::<String>(UNPRINTED_MAX);
+    let printer = std::thread::Builder::new().spawn(move || {
+        for text in unprinted {
+            say!("{text}");
+        }
+    });
+    let printer = printer.map_err(|why| format!("cannot start a thread: {why}"))?;
+    let print = |report: &Report| _ = reports.try_send(format(report));
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -213,5 +224,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
             })
     });
     runtime.shutdown_background();
+    drop(reports);
+    printer.join().expect("a panic aborts");
     result
 }

@@ -101,6 +101,11 @@ impl Installation {
                 "the path {dir:?} cannot be written to etcd.conf; choose another"
             ));
         }
+        if dir.join(storage::datadir::TRIAL_MARKER).exists() {
+            return Err(format!(
+                "{named} belongs to `quorate trial`; choose another directory"
+            ));
+        }
         let lock = File::open(&dir).map_err(failed)?;
         if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
             return Err(format!(

@@ -50,7 +50,7 @@ fn list(title: &str, items: &[String]) -> String {
 
 fn summary(report: &Report) -> String {
     let result = match report.result {
-        Outcome::Verified => "verified: the copy equals the source",
+        Outcome::Verified => "verified: the last comparison found no difference",
         Outcome::Unverified => "not verified in this run",
         Outcome::Mismatch => "MISMATCH: the copy differs from the source",
         Outcome::Diverged => "DIVERGED: the source's members differ from each other",
@@ -124,7 +124,7 @@ fn backup_lines(backups: &BackupReport) -> Vec<String> {
             "restorable up to revision {revision} in timeline {timeline}, with the users of {}",
             backups.users_as_of
         ),
-        None => "no full backup yet".to_owned(),
+        None => "no restore point confirmed in this run".to_owned(),
     }];
     lines.extend(backups.error.as_ref().map(|why| format!("FAILING: {why}")));
     if let Some((after, until)) = backups.last_gap {

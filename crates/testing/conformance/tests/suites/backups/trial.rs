@@ -344,6 +344,12 @@ fn the_directory_is_private_and_serves_nothing_else() {
         !ended.status.success() && ended.output.contains("belongs to `quorate trial`"),
         "{ended:?}"
     );
+    let init = process::run(
+        Command::new(&repo.quorate.path)
+            .args(["init", "--address=127.0.0.1", "--dir"])
+            .arg(&dir),
+    );
+    assert!(init.err.contains("belongs to `quorate trial`"), "{init:?}");
     once(&repo, &address, "", VERIFIED);
     once(
         &repo,

@@ -147,3 +147,35 @@ fn a_killed_import_resumes_and_a_million_keys_are_deleted_atomically() {
         assert!(said.lines().any(|line| line.starts_with("point:") && line.ends_with(&format!(", {keys} keys"))), "{said}");
     }
 }
+
+#[test]
+#[ignore = "backups: a backlog of 150 MB"]
+fn a_large_backlog_fits_into_the_memory_limit() {
+    const LIMIT_KIB: u64 = 256 << 10;
+    let (repo, server) = (Repository::folder(), etcd());
+    once(&repo, &server.address(), "", VERIFIED);
+    for number in 0..150 {
+        txn(&server, [put_op(number.to_string(), vec![7; 1_000_000], 0)]).expect("a put");
+    }
+    // Only the trial sees these cgroup files.
+    let script = format!(
+        "mount -t tmpfs none /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && \
+         echo {} | tee memory.max >memory/memory.limit_in_bytes && exec \"$0\" \"$@\"",
+        LIMIT_KIB << 10
+    );
+    let mut trial = Process::spawn(
+        Command::new("unshare")
+            .args(["--mount", "sh", "-c", &script])
+            .arg(&repo.quorate.path)
+            .args([
+                "trial",
+                "--dir",
+                &repo.path("trial"),
+                "--endpoints",
+                &server.address(),
+            ]),
+    );
+    trial.until("150 replayed").expect("a report");
+    let peak = memory_kib(trial.child.id(), "VmHWM:").expect("it runs");
+    assert!(peak < LIMIT_KIB / 2, "{peak} KiB");
+}
