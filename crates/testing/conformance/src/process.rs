@@ -5,6 +5,7 @@ use crate::server::shell_status;
 use crate::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -66,7 +67,7 @@ impl Process {
     }
 
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).expect("a log")).into_owned()
+        read_log(self.log.as_ref(), Some(self.child.id()))
     }
 
     pub fn status(&mut self) -> Option<i32> {
@@ -96,4 +97,20 @@ impl Drop for Process {
             );
         }
     }
+}
+
+/// Reads the log of a process, including the lines that it has queued but not yet written.
+pub fn read_log(path: &Path, pid: Option<u32>) -> String {
+    let is_writing = |pid| {
+        let threads = fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten();
+        threads
+            .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok())
+            .any(|stat| stat.contains("(log-output) R"))
+    };
+    for _ in (0..1_000).take_while(|_| pid.is_some_and(is_writing)) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }

@@ -206,9 +206,7 @@ impl Server {
 
     /// Everything printed so far.
     pub fn log(&self) -> String {
-        std::fs::read(&self.log)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        crate::process::read_log(&self.log, self.pid())
     }
 
     /// The process id while it runs.

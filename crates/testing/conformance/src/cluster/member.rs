@@ -302,8 +302,7 @@ impl Member {
 
     /// The output of all starts.
     pub fn log(&self) -> String {
-        let bytes = std::fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        crate::process::read_log(&self.log, self.child.as_ref().map(Child::id))
     }
 
     pub(super) fn log_tail(&self) -> String {

@@ -47,7 +47,7 @@ impl Process {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.1.path()).expect("the log")
+        conformance::process::read_log(self.1.path(), Some(self.0.id()))
     }
 
     fn stop(&mut self) -> Option<i32> {
@@ -263,6 +263,10 @@ fn with_authentication_only_what_the_named_user_may_read_is_shown() {
             "{listed}"
         );
         assert!(!server.log().contains("secret"));
+        let status = format!("status --user root:root --endpoints {}", server.address());
+        until("status names a missing user", || {
+            output(&quorate, &status).contains("--services-user") == shown.is_empty()
+        });
     }
 }
 
