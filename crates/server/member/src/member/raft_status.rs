@@ -16,8 +16,8 @@ use transport::metrics::Counter;
 /// a reader that sees the quarantine end also sees the repaired data.
 #[derive(Default)]
 pub struct RaftStatus {
-    term: AtomicU64,
-    leader: AtomicU64,
+    pub(super) term: AtomicU64,
+    pub(super) leader: AtomicU64,
     is_leader: AtomicBool,
     is_candidate: AtomicBool,
     is_learner: AtomicBool,
