@@ -468,7 +468,7 @@ oldest_rust() {
 go_client() {
     local go
     go=$(command -v go || echo /usr/local/go/bin/go)
-    ( cd "$root/crates/testing/conformance/clients/go" && "$go" build -mod=readonly -modfile="${2:-go.mod}" -trimpath -o "$1/client" main.go services.go )
+    ( cd "$root/crates/testing/conformance/clients/go" && "$go" build -mod=readonly -modfile="${2:-go.mod}" -trimpath -o "$1/client" main.go services.go steady.go )
 }
 
 go_client_3_5() { go_client "$1" etcd-3.5.mod; }
