@@ -28,6 +28,7 @@ use crate::services::lock;
 
 /// Time for which a rejected keepalive stream waits for its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 /// Calls a unary method, and decodes its response.
 pub(crate) async fn typed<R: Message + Default>(
@@ -75,6 +76,9 @@ pub(crate) async fn unary(call: &Call, message: Bytes) -> Result<Response, Error
 pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Responses, Error> {
     let call = Rc::new(call);
     let recorder = CallRecorder::begin(call.clone());
+    if call.metadata.wants_leader && !call.member().raft.has_leader() {
+        Box::pin(await_election(call.member())).await;
+    }
     let opened = match access::check(&call) {
         Ok(()) => {
             let open = async {
@@ -116,6 +120,17 @@ pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Respons
         closing: waits_for_the_client(call.method).then(|| closing(call.member().clone())),
         leader_required: wants_leader.then(|| call.shard.leadership.require()),
     }))
+}
+
+/// Waits briefly if the leader was just lost. Streams move between members during a transfer of
+/// the leadership, and Go's client closes a watch for good after "no leader".
+async fn await_election(member: &Member) {
+    let recently = Instant::now().checked_sub(ELECTION_WAIT);
+    if recently.is_some_and(|then| !member.raft.is_leaderless_since(then)) {
+        let mut leaders = member.raft.leaders();
+        let elected = leaders.wait_for(|(_, leader)| *leader != 0);
+        let _ = tokio::time::timeout(ELECTION_WAIT, elected).await;
+    }
 }
 
 /// Whether streams of a method go on until their client ends them, so that they would hold up a member

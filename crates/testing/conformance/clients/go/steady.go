@@ -93,6 +93,9 @@ func hold(ctx context.Context, client *clientv3.Client, events *int64) {
 	watch := client.Watch(clientv3.WithRequireLeader(ctx), "steady/", clientv3.WithPrefix())
 	go func() {
 		for response := range watch {
+			if err := response.Err(); err != nil {
+				fail("a watch has ended: " + err.Error())
+			}
 			atomic.AddInt64(events, int64(len(response.Events)))
 		}
 	}()
