@@ -9,6 +9,12 @@ use crate::table::{Table, hash};
 use crate::watchers::Watchers;
 use crate::{Client, Counts, Keys, StoredKeys, Traffic, WatcherGuard};
 
+/// Records of an interval after which small ones are sampled.
+const EXACT_RECORDS: u64 = 30_000;
+const SAMPLE_ONE_IN: u64 = 8;
+/// A record with more load always counts, because a few such records can be the culprit.
+const SAMPLED_LOAD_MAX: u64 = 16 << 10;
+
 /// Other threads take its locks only to copy or replace the content.
 #[derive(Default)]
 pub struct Recorder {
@@ -26,6 +32,9 @@ impl Recorder {
     pub fn record(&self, client: &Client<'_>, keys: Option<Keys<'_>>, counts: &Counts) {
         let mut tables = lock(&self.tables);
         tables.total.add(counts);
+        let Some(counts) = &tables.sample(counts) else {
+            return;
+        };
         let hash = client.hash(tables.seed);
         tables.clients.add(hash, counts, counts.load(), |name| {
             *name = StoredClient::new(client)
@@ -60,6 +69,7 @@ struct Tables {
     /// Random, so that the same names do not compete for a set in every interval.
     seed: u64,
     total: Counts,
+    records: u64,
     clients: Table<StoredClient, 64>,
     prefixes: Table<StoredKeys, 128>,
     /// Consecutive counts for the same keys enter the table together. This makes fan-out cheap.
@@ -72,6 +82,7 @@ impl Default for Tables {
         Tables {
             seed: RandomState::new().hash_one(0),
             total: Counts::default(),
+            records: 0,
             clients: Table::default(),
             prefixes: Table::default(),
             last_keys: StoredKeys::default(),
@@ -81,6 +92,16 @@ impl Default for Tables {
 }
 
 impl Tables {
+    /// The counts that a record stands for. The choice is random, so no pattern of requests evades it.
+    fn sample(&mut self, counts: &Counts) -> Option<Counts> {
+        self.records += 1;
+        if self.records <= EXACT_RECORDS || counts.load() > SAMPLED_LOAD_MAX {
+            return Some(*counts);
+        }
+        let is_chosen = hash(self.seed, &self.records.to_le_bytes()).is_multiple_of(SAMPLE_ONE_IN);
+        is_chosen.then(|| Counts::from_columns(counts.columns().map(|count| count * SAMPLE_ONE_IN)))
+    }
+
     fn add_keys(&mut self, keys: Keys<'_>, counts: &Counts) {
         if self.last_keys.get() != keys {
             self.flush();

@@ -157,7 +157,9 @@ fn a_late_culprit_is_found_among_a_million_keys_and_clients() {
     assert_eq!((held.clients.len(), held.prefixes.len()), (256, 512));
     let report = Report::of(history.read(now, WINDOW));
     assert_eq!(report.clients[0].name.address, "0.0.0.7");
-    assert!(report.clients[0].counts.reads > 19_900);
+    // These requests are sampled, with a standard deviation of 375.
+    assert!(report.clients[0].counts.reads.abs_diff(20_000) < 2_500);
+    assert_eq!(report.total.reads, 1_020_019);
     assert!(
         report.prefixes[1].label.prefix.starts_with("/late/"),
         "{:?}",
