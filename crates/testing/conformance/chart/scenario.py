@@ -8,6 +8,7 @@ import ssl
 import sys
 import unittest
 from base64 import b64decode
+from urllib.request import urlopen
 
 from kube import Namespace, Pod
 from tools import CHART, HELM, KUBECTL, CommandFailed, Json, run, until
@@ -112,6 +113,15 @@ class Scenario(unittest.TestCase):
         run(KUBECTL, "delete", "pvc", "--wait=false", *claims)
         until("the claims to be deleted", lambda: old.isdisjoint(uids()))
         run(KUBECTL, "delete", "pod", "--ignore-not-found", *names)
+
+    def await_cluster_version(self) -> None:
+        """A new etcd cluster is at 3.0 until its leader has reached every member."""
+
+        def is_decided() -> bool:
+            with urlopen(f"http://{self.pod(0).ip}:2379/version", timeout=10) as response:
+                return b'"etcdcluster":"3.5.0"' in response.read()
+
+        until("etcd's cluster version", is_decided)
 
     def settle(self) -> dict[str, str]:
         """Waits until exactly the replicas vote, checks their data, and returns their IDs."""

@@ -29,6 +29,7 @@ class Adoption(Scenario):
 
     def test_three_members_keep_their_data_password_and_tokens(self) -> None:
         self.install_etcd({"replicaCount": 3, "password": "legacy"})
+        self.await_cluster_version()
         password = self.secret("db-etcd", "etcd-root-password")
         token_key = self.secret("db-etcd-jwt-token", "jwt-token.pem")
         etcdctl = ["etcdctl", "--command-timeout=60s", f"--endpoints={self.pod(0).ip}:2379"]

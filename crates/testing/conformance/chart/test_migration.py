@@ -62,6 +62,7 @@ class Pods(Scenario):
     def test_a_statefulset_of_another_user_rolls_to_the_image_and_back(self) -> None:
         self.create(3, 1001, ETCD_IMAGE, "/data", "/data")
         members = self.settle()
+        self.await_cluster_version()
         for block, program in enumerate(["quorate", "etcd"]):
             follow("A StatefulSet", block, "migration", IMAGE=IMAGE, ETCD_IMAGE=ETCD_IMAGE)
             self.assertEqual(self.settle(), members)
