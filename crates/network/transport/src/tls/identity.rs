@@ -267,15 +267,18 @@ impl TlsIdentity {
         if !is_to_read && stamps == **self.stamps.load() {
             return;
         }
-        let contents = self.files.read();
-        // Store the metadata even if reading failed, so that the next connection does not read
-        // again.
+        self.read_files(&mut read);
+        // Last, so that concurrent handshakes wait for the new certificates. Also after a failure,
+        // so that the next one does not read again.
         self.stamps.store(Arc::new(stamps));
-        let loaded = match contents {
+    }
+
+    fn read_files(&self, read: &mut Read) {
+        let loaded = match self.files.read() {
             Ok(contents) => {
                 let digest = Some(contents.digest());
                 if read.digest == digest {
-                    return self.log_broken_again(&mut read);
+                    return self.log_broken_again(read);
                 }
                 read.digest = digest;
                 Loaded::new(&self.settings, &contents)
@@ -306,7 +309,7 @@ impl TlsIdentity {
                     self.log_broken(&why);
                     read.broken = Some((why, Instant::now()));
                 } else {
-                    self.log_broken_again(&mut read);
+                    self.log_broken_again(read);
                 }
             }
         }

@@ -398,6 +398,25 @@ async fn changed_files_count_for_the_next_connection_and_broken_ones_do_not() {
     assert!(!meets(&new).await, "its authority is trusted no more");
 }
 
+#[tokio::test]
+async fn a_handshake_during_a_reload_gets_the_new_certificates() {
+    let authority = Authority::new("ca");
+    let bench = Bench::new(&authority, &["127.0.0.1"]);
+    let side = bench.side();
+    let old = side.fresh().await;
+    // Slow to parse, so that handshakes begin at every stage of the reload.
+    bench.put("ca", &authority.0.pem().repeat(500));
+    let mut handshakes = tokio::task::JoinSet::new();
+    while side.counts.reloads.get() == 0 && handshakes.len() < 100 {
+        let side = side.clone();
+        handshakes.spawn(async move { side.fresh().await });
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    for loaded in handshakes.join_all().await {
+        assert!(!Arc::ptr_eq(&loaded, &old));
+    }
+}
+
 #[test]
 fn what_is_wrong_with_a_file_is_told_with_its_name() {
     let authority = Authority::new("one");
