@@ -27,7 +27,7 @@ pub struct Host {
     pub boundary: Boundary,
     /// Whether the source's data is wrong or outdated, so that nothing may be served. It must not block.
     pub is_wrong: Box<dyn Fn() -> bool + Send>,
-    /// Told whether the source refuses the credentials. It must not block.
+    /// Called with whether the source refuses the credentials. It must not block.
     pub on_refusal: Box<dyn Fn(bool) + Send>,
 }
 
