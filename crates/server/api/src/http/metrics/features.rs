@@ -25,6 +25,6 @@ fn panics(lines: &mut Lines, now: &Now) {
 
 #[rustfmt::skip]
 pub(super) const TABLE: &[Row] = &[
-    row("quorate_feature_panics_total", "counter", "Total number of recovered panics in backups, the console, service discovery or tracing.",
+    row("quorate_feature_panics_total", "counter", "Total number of recovered panics in backups, certificates, console, services, tracing or witness.",
         panics),
 ];
