@@ -98,7 +98,7 @@ run_area() {
         witness) ignored witness ;;
         secure)
             ignored secure
-            scripts/bench-init.sh
+            scripts/bench-init.sh "$QUORATE_BIN"
             ;;
         placement) ignored placement ;;
         large) ignored large ;;
