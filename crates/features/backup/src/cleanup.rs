@@ -16,10 +16,9 @@ const REFUSALS_BEFORE_SKIPPING: u32 = 4;
 pub(crate) struct Cleanup {
     /// In this order the work may stop anywhere: a head precedes its parts, old log precedes new.
     pub(crate) objects: BTreeSet<Object>,
-    /// The [`Kind::Expired`] markers to store if some expired log stays behind.
+    /// The [`Kind::Expired`] markers to store before deleting any log. A refused deletion or a
+    /// delayed upload can leave old segments behind, and the gaps after them are not corruption.
     pub(crate) expired: BTreeMap<Timeline, u64>,
-    /// The inventory omits objects, so some expired log may stay behind even without a refusal.
-    pub(crate) is_partial: bool,
 }
 
 /// The result of a [`Cleanup`].
@@ -75,21 +74,19 @@ impl Cleanup {
         store: &dyn Store,
         object: &Object,
     ) -> Result<Option<StoreError>, StoreError> {
-        let refusal = match store.remove(object) {
-            Err(why) if !why.is_refusal() => return Err(why),
-            outcome => outcome.err(),
-        };
         if matches!(object.kind, Kind::Log(_))
-            && (self.is_partial || refusal.is_some())
             && let Some(&index) = self.expired.get(&object.timeline)
         {
             match store.put(object.timeline, Kind::Expired { index }, compress(&[b""])) {
                 Ok(_) => _ = self.expired.remove(&object.timeline),
-                // The next deletion frees space.
-                Err(why) if why.kind == StoreErrorKind::Full => {}
+                // The deletion frees space for the next attempt.
+                Err(why) if why.kind == StoreErrorKind::Full || why.is_refusal() => {}
                 Err(why) => return Err(why),
             }
         }
-        Ok(refusal)
+        match store.remove(object) {
+            Err(why) if !why.is_refusal() => Err(why),
+            outcome => Ok(outcome.err()),
+        }
     }
 }

@@ -467,7 +467,15 @@ fn test_restore(
     let mut history = inventory.timelines.remove(&timeline).unwrap_or_default();
     remove_replaced(store, &mut history)?;
     let full_backups = history.full_backups();
-    let older = full_backups.get(full_backups.len().saturating_sub(2));
+    let (earlier, last_two) = full_backups.split_at(full_backups.len().saturating_sub(2));
+    let older = last_two.first();
+    // Retention may have deleted a third one at the same index, which the listing still shows.
+    for twin in earlier
+        .iter()
+        .filter(|twin| older.is_some_and(|older| older.at.index == twin.at.index))
+    {
+        history.objects.remove(&twin.head);
+    }
     // Full backups that predate a finding have been replaced.
     let found = history.findings().next().map_or(0, |finding| finding.index);
     let newest = full_backups

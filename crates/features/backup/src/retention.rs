@@ -58,10 +58,7 @@ impl Retention {
         let written_ms = listed.map(|listed| listed.written_ms).max();
         // The store's clock limits the harm of ours. A full store still gets room.
         let now_ms = now_ms.min(written_ms.unwrap_or_default().saturating_add(DAY_MS));
-        let mut cleanup = Cleanup {
-            is_partial: inventory.omitted.count > 0,
-            ..Cleanup::default()
-        };
+        let mut cleanup = Cleanup::default();
         for (timeline, history) in managed(inventory, own) {
             let (surplus, expired) = self.of(history, now_ms);
             cleanup.objects.extend(surplus);
