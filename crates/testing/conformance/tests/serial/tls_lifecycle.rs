@@ -202,23 +202,17 @@ fn ghsa_6vch_q96h_7gc3_handshakes_that_do_not_end_are_cut_and_hold_up_nobody_els
     }
     let took = begun.elapsed();
     assert!(took > Duration::from_secs(8), "cut too soon: {took:?}");
-    let page = good.get(server.socket(), "/metrics").expect("metrics").body;
     let cut = "etcd_network_tls_handshakes_total{side=\"client\",result=\"timed_out\"} 700";
-    assert!(
-        page.contains(cut),
-        "{}",
-        lines_with(&page, "_tls_handshakes_")
-    );
+    // A connection is closed before it is counted.
+    conformance::wait::until(Duration::from_secs(10), cut, || {
+        let page = good.get(server.socket(), "/metrics").expect("metrics").body;
+        page.contains(cut)
+    });
     let told = server
         .log()
         .matches("rejected connection on client endpoint")
         .count();
     assert!((1..=40).contains(&told), "{told} lines for 700 connections");
-}
-
-fn lines_with(page: &str, part: &str) -> String {
-    let lines = page.lines().filter(|line| line.contains(part));
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 #[test]
