@@ -52,6 +52,11 @@ fn rows() -> impl Iterator<Item = (Row, Growth)> {
     )
 }
 
+/// Whether each row gets a member of its own.
+fn is_alone() -> bool {
+    suite::number("QUORATE_ALONE", 0) > 0
+}
+
 fn start(program: &Program) -> Capped {
     let limit = suite::number("QUORATE_MEMORY_MIB", 128) << 20;
     Capped::within(program, limit, |launch| launch.flags(FLAGS))
@@ -144,8 +149,7 @@ fn check(data: Data) {
     let growing = rows().filter(|(_, growth)| growth.resident.contains(&data));
     let growing: Vec<Row> = growing.map(|(row, _)| row).collect();
     assert!(!growing.is_empty(), "no row declares {data:?}");
-    let is_alone = suite::number("QUORATE_ALONE", 0) > 0;
-    for rows in growing.chunks(if is_alone { 1 } else { growing.len() }) {
+    for rows in growing.chunks(if is_alone() { 1 } else { growing.len() }) {
         check_rows(&program, rows, data);
     }
 }

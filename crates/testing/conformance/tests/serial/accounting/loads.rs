@@ -17,7 +17,7 @@ use proto::{authpb, v3electionpb as election, v3lockpb as lock};
 use serde_json::json;
 
 use super::client::{Client, Outcome, drain};
-use super::{Row, TIMEOUT, together};
+use super::{Row, TIMEOUT, is_alone, together};
 
 /// The lease of the leased keys.
 pub const LEASE: i64 = 1;
@@ -53,6 +53,8 @@ pub fn callers(row: Row, data: Data) -> usize {
     match (row, data) {
         (Row::Method(Method::LeaseGrant), _) => 256,
         (Row::Method(Method::Txn), Data::History) => 16,
+        // Otherwise the two rows above fill the memory.
+        (_, Data::History | Data::Leases) if is_alone() => 128,
         (_, Data::History | Data::Leases | Data::Members) => 1,
         _ => 8,
     }
@@ -199,6 +201,16 @@ async fn add_v2_user(client: &Client, name: &str, roles: Vec<String>) -> Outcome
         .map(drop)
 }
 
+/// Fills most of the default memory limit.
+async fn add_large_keys(client: &Client) -> Outcome {
+    for number in 0..48_000_000 / client.item_bytes as u64 {
+        client
+            .call(Method::Put, put(client.item(number), 0))
+            .await?;
+    }
+    Ok(())
+}
+
 /// Creates what the steps and the reads refer to.
 pub async fn prepare(client: &Client, data: Data) {
     let prepared = async {
@@ -224,12 +236,10 @@ pub async fn prepare(client: &Client, data: Data) {
                 while add_role(client, &client.item(client.next())).await.is_ok() {}
             }
             // Leases have one size, and half a million of them take long. Keys take most of their room.
-            Data::Leases if client.item_bytes > 1_000 => {
-                for number in 0..48_000_000 / client.item_bytes as u64 {
-                    client
-                        .call(Method::Put, put(client.item(number), 0))
-                        .await?;
-                }
+            Data::Leases if client.item_bytes > 1_000 => add_large_keys(client).await?,
+            // The same for three million revisions, without the transactions that add 128 at once.
+            Data::History if client.item_bytes > 1_000 && is_alone() => {
+                add_large_keys(client).await?;
             }
             Data::Tokens => {
                 for name in ["root", &client.item(0)] {
