@@ -13,17 +13,18 @@ targets=${*:2}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# Only the crates that name a selected target are built.
-packages=(-p fuzz)
+# Only the test programs that name a selected target are built. One without any target lacks libFuzzer, and does not link.
+programs=(-p fuzz --lib)
 for target in ${targets:=$(basename -s .txt "$corpus"/*.txt)}; do
     [[ -f $corpus/$target.txt ]] || { echo "fuzz.sh: no such target: $target" >&2; exit 2; }
-    while IFS=/ read -r _ _ package _; do
-        packages+=(-p "$package")
+    while IFS=/ read -r _ _ package directory program _; do
+        programs+=(-p "$package")
+        [[ $directory != tests ]] || programs+=(--test "${program%.rs}")
     done < <(grep -rl --include '*.rs' 'fuzz::target' crates | xargs grep -lF "\"$target\"")
 done
 
 tests=$(RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-fuzz.sh" cargo test --locked --no-run --message-format json-render-diagnostics \
-    "${packages[@]}" --features fuzz/guided --tests |
+    "${programs[@]}" --features fuzz/guided |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 
 for target in $targets; do
