@@ -143,7 +143,6 @@ fn the_corpus_of_old_divergences_and_poison_passes() {
 fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     let suite = "difftest episodes";
     let tools = need!(suite, Tools::find());
-    let hash = r#"[{"op": "hashkv", "m": {"revision": {"rel": 0}}}]"#;
     let out_of_order = r#"[
         {"op": "grant", "m": {"TTL": 1000, "ID": 3}}, {"op": "put", "m": {"key": "a", "lease": 3}},
         {"op": "grant", "m": {"TTL": 2000, "ID": 2}}, {"op": "put", "m": {"key": "b", "lease": 2}}
@@ -151,13 +150,29 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     let chosen_id = r#"[
         {"op": "grant", "m": {"TTL": 1000}}, {"op": "put", "m": {"key": "a", "lease": {"auto": 0}}}
     ]"#;
-    let episodes = tempfile::tempdir().expect("a scratch folder");
-    for (at, episode) in [out_of_order, hash, chosen_id, hash].iter().enumerate() {
-        std::fs::write(episodes.path().join(format!("{at}.json")), episode).expect("a file");
+    replay(&tools, suite, &[out_of_order, HASH, chosen_id, HASH]);
+}
+
+/// Found by seed 700338070. Only the reference restarts, with an empty store.
+#[test]
+fn a_crash_of_the_reference_leaves_equal_compactions_for_the_next_episode() {
+    let suite = "difftest crash";
+    let tools = need!(suite, Tools::find());
+    let crash = include_str!("../../difftest/corpus/poison-delete-all-then-ignore-value.json");
+    replay(&tools, suite, &[crash, HASH]);
+}
+
+/// An episode that asks for the hash at the revision of the reset.
+const HASH: &str = r#"[{"op": "hashkv", "m": {"revision": {"rel": 0}}}]"#;
+
+fn replay(tools: &Tools, suite: &str, episodes: &[&str]) {
+    let directory = tempfile::tempdir().expect("a scratch folder");
+    for (at, episode) in episodes.iter().enumerate() {
+        std::fs::write(directory.path().join(format!("{at}.json")), episode).expect("a file");
     }
     let mut command = tools.command();
     command.args(["--features", "kv", "--replay"]);
-    run(suite, command.arg(episodes.path()));
+    run(suite, command.arg(directory.path()));
 }
 
 /// Both servers are ours, and the tester falsifies one response, which no replay shows again.
