@@ -9,7 +9,7 @@
 # Exit status: 1 if an area failed, 2 for invalid arguments, 3 if a selected area could not run.
 set -euo pipefail
 
-areas=(v2 v3 etcd lost overload accounting operator placement witness secure backups large bench soak chart console
+areas=(v2 v3 etcd faults lost overload accounting operator placement witness secure backups large bench soak chart console
     upgrade systemd integrations decoders simulator planted model rust-version macos arm64 packages release)
 
 declare -A results
@@ -47,6 +47,15 @@ suite() {
 
 ignored() { scripts/ignored-tests.sh "$1"; }
 
+# Makes the given etcd releases available as peers.
+link_etcd() {
+    for version in "${!etcd[@]}"; do
+        mkdir -p "$QUORATE_PEERS/etcd-$version"
+        [[ ${etcd[$version]} -ef $QUORATE_PEERS/etcd-$version ]] ||
+            ln -sf "${etcd[$version]}"/etcd* "$QUORATE_PEERS/etcd-$version"
+    done
+}
+
 run_area() {
     case $1 in
         v2)
@@ -62,12 +71,15 @@ run_area() {
             QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite workloads difftest::users_of_all_services
             ;;
         etcd)
-            for version in "${!etcd[@]}"; do
-                mkdir -p "$QUORATE_PEERS/etcd-$version"
-                [[ ${etcd[$version]} -ef $QUORATE_PEERS/etcd-$version ]] ||
-                    ln -sf "${etcd[$version]}"/etcd* "$QUORATE_PEERS/etcd-$version"
-            done
+            link_etcd
             ignored etcd
+            ;;
+        faults)
+            link_etcd
+            for version in 3.6 3.7; do
+                [[ -z ${etcd[$version]:-} ]] || export QUORATE_REFERENCE=etcd-$version
+            done
+            QUORATE_SEEDS=50 ignored faults
             ;;
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite serial blackbox::nothing_acknowledged_is_lost ;;
         overload)
