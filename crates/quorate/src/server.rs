@@ -176,7 +176,7 @@ fn run(
         Some(connections),
         Box::new(|| drop(phases.send_replace(Phase::Ready))),
     );
-    drop(running.stop(&end));
+    let end = running.stop(&end).final_end(end);
     Ok(match end {
         End::Requested => Error::stopped(),
         End::Removed => Error::new(ErrorKind::Removed, lifecycle::REMOVED),

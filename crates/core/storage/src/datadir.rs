@@ -34,7 +34,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{self, Disk, Open, parent_of};
+use crate::disk::{self, Disk, Open, parent_of, remove_all};
 use crate::fault::{Fault, FaultKind};
 use crate::wal::{self, Identity, Recovered, Wal};
 
@@ -152,7 +152,8 @@ pub enum State {
     Member,
 }
 
-/// A data directory locked for this process until this value is dropped.
+/// A data directory locked for this process until this value is dropped. Meanwhile its directories
+/// are [held](Disk::hold), so nothing is written into one that replaces them.
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     layout: Layout,
@@ -325,8 +326,15 @@ impl DataDir {
             // Here it means nothing, so it may stay.
             let _ = self.disk.remove(&member.join(RESTORE_MARK));
         }
+        self.lock.hold_member(&self.layout)?;
         self.state = State::Member;
         Ok(())
+    }
+
+    /// Unlocks the directory before the process exits. Its paths stay bound to it, for any task
+    /// that is still running.
+    pub fn unlock_at_exit(mut self) {
+        std::mem::forget(std::mem::take(&mut self.lock.held));
     }
 
     /// Undoes a creation that failed: removes everything that [`DataDir::create`] and
@@ -422,6 +430,8 @@ fn prepare(
     let state = find_state(disk, layout)?;
     if state == State::Fresh {
         discard_unfinished(disk, layout)?;
+    } else {
+        lock.hold_member(layout)?;
     }
     lock.hold_until_exit();
     Ok(Prepared {
@@ -748,16 +758,6 @@ fn discard_unfinished(disk: &dyn Disk, layout: &Layout) -> Result<(), Fault> {
     }
     remove_all(disk, &staging).map_err(|error| Fault::write_failed(staging.display(), &error))?;
     sync_dir(disk, &layout.data_dir)
-}
-
-/// Removes a directory with its content, recursively. The trees here are only a few levels deep.
-fn remove_all(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    if disk.is_dir(path)? {
-        for name in disk.list(path)? {
-            remove_all(disk, &path.join(name))?;
-        }
-    }
-    disk.remove(path)
 }
 
 fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {

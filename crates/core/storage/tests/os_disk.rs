@@ -158,7 +158,10 @@ fn a_member_removes_only_its_own_lock_file() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path().join("data"), None);
     let acquire = || DataDir::acquire(Arc::new(OsDisk), layout.clone(), Permissions::Warn);
-    let first = acquire().unwrap();
+    // Another spelling of the path stands for another process, whose held directories are its own.
+    OsDisk.create_dir_all(&dir.path().join("other")).unwrap();
+    let alias = Layout::new(dir.path().join("other/../data"), None);
+    let first = DataDir::acquire(Arc::new(OsDisk), alias, Permissions::Warn).unwrap();
     OsDisk
         .rename(layout.data_dir(), &dir.path().join("old"))
         .unwrap();
@@ -169,4 +172,42 @@ fn a_member_removes_only_its_own_lock_file() {
     }
     drop(second);
     assert!(OsDisk.list(layout.data_dir()).unwrap().is_empty());
+}
+
+#[test]
+fn a_directory_that_replaces_an_acquired_one_is_left_alone() {
+    for replaced in ["data", "data/member", "data/member/store"] {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path().join("data"), None);
+        let store = layout.store_dir();
+        let identity = Identity {
+            cluster_id: 1,
+            member_id: 2,
+        };
+        let mut acquired = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn).unwrap();
+        let options = Options::with_segment_bytes(64 << 10, 4 << 10);
+        acquired.create(identity, options, |_, _| Ok(())).unwrap();
+
+        // Another spelling of the path is not held, and stands for the operator's view.
+        let outside = root.path().join("old/..");
+        OsDisk.create_dir_all(&root.path().join("old")).unwrap();
+        OsDisk
+            .rename(&outside.join(replaced), &outside.join("old/moved"))
+            .unwrap();
+        OsDisk
+            .create_dir_all(&outside.join("data/member/store/theirs"))
+            .unwrap();
+        assert!(!OsDisk.is_in_place(&store).unwrap());
+
+        OsDisk.open(&store.join("new"), Open::CreateNew).unwrap();
+        OsDisk
+            .rename(&store.join("new"), &store.join("ours"))
+            .unwrap();
+        OsDisk.create_dir_all(&store.join("a/b")).unwrap();
+        OsDisk.remove(&store.join("theirs")).unwrap_err();
+        assert_eq!(OsDisk.list(&store).unwrap(), ["a", "ours"]);
+
+        drop(acquired);
+        assert_eq!(OsDisk.list(&store).unwrap(), ["theirs"]);
+    }
 }

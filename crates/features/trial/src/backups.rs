@@ -184,7 +184,7 @@ impl Host for Jobs {
         };
         let report = backup::verify(&self.archive, history, first, &mut context);
         // The next start also removes it.
-        let _ = std::fs::remove_dir_all(&dir);
+        let _ = storage::disk::remove_all(&OsDiskUnsynced, &dir);
         report.map_err(|failure| match failure {
             Failure::Store(why) => why,
             Failure::RestoreContext(fault) => fault.finding().to_owned(),

@@ -1,14 +1,14 @@
 //! The trial's private, locked directory, and its marker file.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 use storage::datadir::TRIAL_MARKER;
-use storage::disk::{Disk as _, OsDisk, create_dir_durable, parent_of};
+use storage::disk::{self, Disk as _, HeldDir, OsDisk, create_dir_durable};
 use storage::fault::Fault;
 
 use crate::decide::Snapshots;
@@ -38,6 +38,7 @@ pub(crate) struct Directory {
     pub(crate) inode: u64,
     marker: Mutex<Marker>,
     _lock: File,
+    _held: HeldDir,
 }
 
 impl Directory {
@@ -57,6 +58,7 @@ impl Directory {
             TryLockError::Error(error) => failed(error),
         })?;
         let path = path.canonicalize().map_err(failed)?;
+        let held = OsDisk.hold(&path).map_err(failed)?;
         let names = OsDisk.list(&path).map_err(failed)?;
         let marker = if names.iter().any(|name| name == TRIAL_MARKER) {
             let bytes = machine::text_file::read(path.join(TRIAL_MARKER)).map_err(failed)?;
@@ -83,9 +85,10 @@ impl Directory {
             inode: handle.metadata().map_err(failed)?.ino(),
             marker: Mutex::new(marker),
             _lock: handle,
+            _held: held,
         };
         // First, because the disk may be full.
-        let _ = fs::remove_dir_all(directory.path.join("scratch"));
+        let _ = disk::remove_all(&OsDisk, &directory.path.join("scratch"));
         directory.update(|_| {})?;
         Ok(directory)
     }
@@ -134,17 +137,7 @@ pub(crate) fn write_failed(path: &Path) -> impl Fn(io::Error) -> Fault {
 /// Replaces a file durably. One call at a time for each directory.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), Fault> {
     let temporary = path.with_file_name(TEMPORARY);
-    let write = || {
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_data()?;
-        fs::rename(&temporary, path)?;
-        OsDisk.sync_dir(parent_of(path))
-    };
-    write().map_err(write_failed(path))
+    disk::replace_file(&OsDisk, path, &temporary, bytes)
+        .map(drop)
+        .map_err(write_failed(path))
 }

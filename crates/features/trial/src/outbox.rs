@@ -2,7 +2,6 @@
 //! repository leaves no gap. It takes the place of a member's WAL and waypoints.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
@@ -59,7 +58,7 @@ impl Outbox {
                     let size = path.metadata().map_err(write_failed(&path))?.len();
                     sizes.insert((first, last), size.max(FILE_BYTES_MIN));
                 }
-                _ => fs::remove_file(&path).map_err(write_failed(&path))?,
+                _ => OsDisk.remove(&path).map_err(write_failed(&path))?,
             }
         }
         OsDisk.sync_dir(&dir).map_err(write_failed(&dir))?;
@@ -100,14 +99,14 @@ impl Outbox {
             && (oldest.key().1 < uploaded || total > self.bytes_max)
         {
             // The next start finds the file again.
-            let _ = fs::remove_file(self.path(*oldest.key()));
+            let _ = OsDisk.remove(&self.path(*oldest.key()));
             total -= oldest.remove();
         }
         Ok(())
     }
 
     fn read_file(&self, indexes: Indexes) -> Option<Vec<Batch>> {
-        let bytes = fs::read(self.path(indexes)).ok()?;
+        let bytes = storage::disk::read_file(&OsDisk, &self.path(indexes), usize::MAX).ok()?;
         let (content, sum) = bytes.split_last_chunk()?;
         if crc32c::crc32c(content) != u32::from_le_bytes(*sum) {
             return None;

@@ -106,7 +106,7 @@ fn open_state(dir: &Directory) -> Result<(Catalog, State), Fault> {
         ));
     }
     // Removes an interrupted first import.
-    std::fs::remove_dir_all(&path).map_err(write_failed(&path))?;
+    storage::disk::remove_all(&OsDisk, &path).map_err(write_failed(&path))?;
     let (catalog, _) = Catalog::open(disk.clone(), dir.subdirectory("store")?)?;
     Ok((catalog, State::create(params, disk, path, options)?))
 }

@@ -3,9 +3,7 @@
 //! Writes to an unlinked file still succeed. Without this check, the member would keep
 //! acknowledging changes that are lost at the next restart.
 
-use std::fs::{File, Metadata};
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -28,8 +26,6 @@ type HasData = fn(&Path) -> Option<bool>;
 struct Dir {
     path: PathBuf,
     has_data: HasData,
-    /// Some file systems keep the number of an inode only while it is open.
-    open: Option<File>,
     /// Time of the last change after which the directory still had data.
     filled: Option<SystemTime>,
 }
@@ -42,7 +38,6 @@ impl DirMonitor {
         let has_files: HasData = |dir| Some(dir.read_dir().ok()?.next().is_some());
         let dirs = [(layout.wal_dir(), has_log), (layout.store_dir(), has_files)];
         let dirs = dirs.map(|(path, has_data)| Dir {
-            open: File::open(&path).ok(),
             path,
             has_data,
             filled: None,
@@ -84,9 +79,7 @@ impl Dir {
                 return matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
             }
         };
-        let id = |of: &Metadata| (of.dev(), of.ino());
-        let held = self.open.as_ref().and_then(|open| open.metadata().ok());
-        if held.is_some_and(|held| id(&held) != id(&now)) {
+        if matches!(OsDisk.is_in_place(&self.path), Ok(false)) {
             return true;
         }
         // A listing may wait for the disk, so it is made only after a change.

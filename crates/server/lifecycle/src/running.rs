@@ -258,6 +258,7 @@ impl Running {
                 member.was_removed();
                 End::Requested
             }
+            End::Requested => dir_monitor.loss().map_or(end, End::DataGone),
             end => end,
         }
     }
@@ -278,6 +279,7 @@ impl Running {
                     threads,
                     data,
                     is_aborted: true,
+                    lost_directory: None,
                 };
             }
         }
@@ -318,7 +320,12 @@ impl Running {
         }
         flush_backups();
         self.peers.stop();
-        if let Some(why) = threads.stop(LAST_CHECKPOINT) {
+
+        // Some restore runbooks replace the directory without waiting for the process to exit.
+        let lost_directory = DirMonitor::new(&config).loss().filter(|_| is_requested);
+        if lost_directory.is_some() {
+            threads.abort();
+        } else if let Some(why) = threads.stop(LAST_CHECKPOINT) {
             tracing::warn!(
                 error = why,
                 "skipped the final checkpoint; no data is lost, and the next start replays the WAL"
@@ -329,7 +336,8 @@ impl Running {
         StoppedMember {
             threads,
             data,
-            is_aborted: false,
+            is_aborted: lost_directory.is_some(),
+            lost_directory,
         }
     }
 }
@@ -341,17 +349,25 @@ pub struct StoppedMember {
     data: Data,
     /// Whether the threads have not been waited for yet.
     is_aborted: bool,
+    lost_directory: Option<String>,
 }
 
 impl StoppedMember {
+    /// Returns `end`, unless the data directory was moved or deleted during the shutdown.
+    pub fn final_end(&self, end: End) -> End {
+        self.lost_directory.clone().map_or(end, End::DataGone)
+    }
+
     /// Removes the lock file if it can, and frees nothing, because the process ends.
     pub fn leave(mut self) {
         if self.is_aborted {
             self.threads.wait_for_end(member::threads::END_TIMEOUT);
         }
         // Threads that are left may still write, and then the directory stays locked.
-        if self.threads.have_ended() {
-            self.data.dir = None;
+        if self.threads.have_ended()
+            && let Some(dir) = self.data.dir.take()
+        {
+            dir.unlock_at_exit();
         }
         std::mem::forget(self);
     }

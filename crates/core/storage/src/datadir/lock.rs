@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Layout, no_access};
-use crate::disk::{Disk, Lock};
+use crate::disk::{Disk, HeldDir, Lock};
 use crate::fault::{Fault, FaultKind};
 
 /// The held lock. Dropping it removes the file, unless that existed before.
@@ -17,6 +17,7 @@ pub struct DirLock {
     path: PathBuf,
     removes_file: bool,
     lock: Box<dyn Lock>,
+    pub(super) held: Vec<HeldDir>,
 }
 
 impl DirLock {
@@ -26,6 +27,7 @@ impl DirLock {
     /// A fault of kind `Locked` if another process holds the lock; those of the disk.
     pub fn take(disk: Arc<dyn Disk>, layout: &Layout) -> Result<DirLock, Fault> {
         let (dir, path) = (layout.data_dir(), layout.lock_file());
+        let held = disk.hold(dir).map_err(|error| no_access(dir, &error))?;
         let existed = disk.exists(&path).map_err(|error| no_access(dir, &error))?;
         let lock = disk.lock(&path).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Fault::new(
@@ -44,7 +46,18 @@ impl DirLock {
             path,
             removes_file: !existed,
             lock,
+            held: vec![held],
         })
+    }
+
+    /// Also holds the member's directories, each of which can be replaced by itself.
+    pub(super) fn hold_member(&mut self, layout: &Layout) -> Result<(), Fault> {
+        for dir in [layout.member_dir(), layout.store_dir(), layout.wal_dir()] {
+            let held = self.disk.hold(&dir);
+            self.held
+                .push(held.map_err(|error| no_access(&dir, &error))?);
+        }
+        Ok(())
     }
 
     /// Removes the file on drop even if an earlier process left it.

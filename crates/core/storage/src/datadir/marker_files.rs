@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{self, Disk, Open};
+use crate::disk::{self, Disk};
 
 const BYTES_MAX: usize = 16 << 10;
 
@@ -64,9 +64,8 @@ impl MarkerFile {
         if !disk.exists(&path)? {
             return Ok(None);
         }
-        let mut text = vec![0; BYTES_MAX];
-        let length = disk::read_full_at(&*disk.open(&path, Open::Read)?, 0, &mut text)?;
-        Ok(Some(String::from_utf8_lossy(&text[..length]).into_owned()))
+        let text = disk::read_file(disk, &path, BYTES_MAX)?;
+        Ok(Some(String::from_utf8_lossy(&text).into_owned()))
     }
 
     /// Replaces the text, durably.
@@ -74,13 +73,8 @@ impl MarkerFile {
     /// # Errors
     /// The file cannot be written. It then has the old text or the new one.
     pub fn write(self, disk: &dyn Disk, dir: &Path, text: &str) -> io::Result<()> {
-        let next = self.path(dir).with_extension("tmp");
-        let file = disk.open(&next, Open::Create)?;
-        file.set_len(0)?;
-        file.write_at(0, text.as_bytes())?;
-        file.sync()?;
-        disk.rename(&next, &self.path(dir))?;
-        disk.sync_dir(dir)
+        let path = self.path(dir);
+        disk::replace_file(disk, &path, &path.with_extension("tmp"), text.as_bytes()).map(drop)
     }
 
     /// Removes the file, durably, if it exists.

@@ -19,6 +19,7 @@
 //! This module never interprets what is written. Start with [`Disk`].
 
 pub mod enumerate;
+mod held;
 pub mod memory;
 mod os;
 
@@ -26,6 +27,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use held::HeldDir;
 pub use memory::MemDisk;
 pub(crate) use os::is_symlink_error;
 pub use os::{OsDisk, OsDiskUnsynced};
@@ -52,6 +54,12 @@ pub enum Open {
 
 /// A file system, or the part of it that a member uses.
 pub trait Disk: Send + Sync {
+    /// Binds `dir` and the paths below it to the directory that has this name now, until the result
+    /// is dropped. Only a disk that other processes can change needs to implement it.
+    fn hold(&self, _dir: &Path) -> io::Result<HeldDir> {
+        Ok(HeldDir::default())
+    }
+
     /// Creates the directory and its missing parents, mode 0700. Succeeds if it exists. Not durable
     /// until each parent directory is synced; [`create_dir_durable`] does both.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -178,6 +186,42 @@ pub fn create_dir_durable(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         disk.sync_dir(parent_of(dir))?;
     }
     Ok(())
+}
+
+/// Replaces a file atomically and durably by way of `temporary`, which must be in the same
+/// directory. Returns the new file.
+pub fn replace_file(
+    disk: &dyn Disk,
+    path: &Path,
+    temporary: &Path,
+    content: &[u8],
+) -> io::Result<Arc<dyn File>> {
+    let file = disk.open(temporary, Open::Create)?;
+    file.set_len(0)?;
+    file.write_at(0, content)?;
+    file.sync()?;
+    disk.rename(temporary, path)?;
+    disk.sync_dir(parent_of(path))?;
+    Ok(file)
+}
+
+/// Reads a file, or its first `bytes_max` bytes.
+pub fn read_file(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let file = disk.open(path, Open::Read)?;
+    let mut content = vec![0; file.len()?.min(bytes_max as u64) as usize];
+    let length = read_full_at(&*file, 0, &mut content)?;
+    content.truncate(length);
+    Ok(content)
+}
+
+/// Removes a directory with its content, recursively. The trees here are only a few levels deep.
+pub fn remove_all(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    if disk.is_dir(path)? {
+        for name in disk.list(path)? {
+            remove_all(disk, &path.join(name))?;
+        }
+    }
+    disk.remove(path)
 }
 
 /// The directory that contains `path`; `.` for a bare name.

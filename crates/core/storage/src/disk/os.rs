@@ -5,12 +5,15 @@
     reason = "this file is what the rest goes through"
 )]
 
-use std::fs::{DirBuilder, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::io::Errno;
+
+use super::held::{HeldDir, Location};
 use super::{Disk, File, Lock, Open};
 
 /// The operating system's files. Creates directories with mode 0700 and files with mode 0600. If
@@ -30,15 +33,15 @@ struct OsFileUnsynced(OsFile);
 /// The open file; closing it releases the `flock`.
 struct OsLock {
     file: std::fs::File,
-    path: PathBuf,
+    location: Location,
     removes_file: bool,
 }
 
 impl OsLock {
     fn has_its_name(&self) -> io::Result<bool> {
-        let held = self.file.metadata()?;
-        match std::fs::metadata(&self.path) {
-            Ok(named) => Ok((named.dev(), named.ino()) == (held.dev(), held.ino())),
+        let held = rustix::fs::fstat(&self.file)?;
+        match self.location.stat(AtFlags::empty()) {
+            Ok(named) => Ok(is_same_file(&named, &held)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
@@ -47,62 +50,104 @@ impl OsLock {
 
 /// Whether a file could not be opened because it is a symbolic link.
 pub(crate) fn is_symlink_error(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
+    error.raw_os_error() == Some(Errno::LOOP.raw_os_error())
+}
+
+fn is_same_file(one: &Stat, other: &Stat) -> bool {
+    (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
+}
+
+fn is_directory(stat: Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode) == FileType::Directory
+}
+
+impl OsDisk {
+    /// Whether other processes still find a [held](Disk::hold) directory at its path.
+    pub fn is_in_place(self, dir: &Path) -> io::Result<bool> {
+        let held = Location::of(dir).stat(AtFlags::empty())?;
+        Ok(is_same_file(&rustix::fs::stat(dir)?, &held))
+    }
 }
 
 impl Disk for OsDisk {
+    fn hold(&self, dir: &Path) -> io::Result<HeldDir> {
+        HeldDir::open(dir)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path)
+        if path.as_os_str().is_empty() {
+            return Ok(());
+        }
+        let at = Location::of(path);
+        let create = || rustix::fs::mkdirat(at.base(), &at.path, Mode::RWXU);
+
+        let mut created = create();
+        if let (Err(Errno::NOENT), Some(parent)) = (created, path.parent()) {
+            self.create_dir_all(parent)?;
+            created = create();
+        }
+        match created {
+            Err(_) if at.stat(AtFlags::empty()).is_ok_and(is_directory) => Ok(()),
+            created => Ok(created?),
+        }
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(OsFile(options(how).open(path)?)))
+        Ok(Arc::new(OsFile(open(&Location::of(path), how)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        std::fs::rename(from, to)
+        let from = Location::of_entry(from);
+        let to = Location::of_entry(to);
+        rustix::fs::renameat(from.base(), &from.path, to.base(), &to.path).map_err(Into::into)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        if self.is_dir(path)? {
-            std::fs::remove_dir(path)
-        } else {
-            std::fs::remove_file(path)
-        }
+        let mut flags = AtFlags::empty();
+        flags.set(AtFlags::REMOVEDIR, self.is_dir(path)?);
+        let at = Location::of_entry(path);
+        Ok(rustix::fs::unlinkat(at.base(), &at.path, flags)?)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(dir)? {
-            let name = entry?.file_name().into_string().map_err(|name| {
-                io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    format!("file name {name:?} in {} is not UTF-8", dir.display()),
-                )
-            })?;
-            names.push(name);
+        for entry in rustix::fs::Dir::new(Location::of(dir).open_dir()?)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            match name.to_str() {
+                Ok("." | "..") => {}
+                Ok(name) => names.push(name.to_owned()),
+                Err(_) => {
+                    let text = format!("file name {name:?} in {} is not UTF-8", dir.display());
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+                }
+            }
         }
         names.sort_unstable();
         Ok(names)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        std::fs::exists(path)
+        match Location::of(path).stat(AtFlags::empty()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        std::fs::File::open(dir)?.sync_all()
+        std::fs::File::from(Location::of(dir).open_dir()?).sync_all()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         loop {
-            let file = options(Open::Create).open(path)?;
+            let location = Location::of(path);
+            let file = open(&location, Open::Create)?;
             file.try_lock()?;
             // The previous holder may have removed the file just before it released the lock. Then
             // this lock is on a file without a name, so try again.
             let lock = OsLock {
                 file,
-                path: path.to_owned(),
+                location,
                 removes_file: false,
             };
             if lock.has_its_name()? {
@@ -117,21 +162,30 @@ impl Disk for OsDisk {
     }
 
     fn mode(&self, path: &Path) -> io::Result<u32> {
-        Ok(std::fs::metadata(path)?.permissions().mode() & 0o7777)
+        // The type of the mode differs between systems.
+        let mode = u64::from(Location::of(path).stat(AtFlags::empty())?.st_mode);
+        Ok((mode & 0o7777) as u32)
     }
 
     fn is_dir(&self, path: &Path) -> io::Result<bool> {
-        Ok(std::fs::symlink_metadata(path)?.is_dir())
+        Location::of_entry(path)
+            .stat(AtFlags::SYMLINK_NOFOLLOW)
+            .map(is_directory)
     }
 }
 
 impl Disk for OsDiskUnsynced {
+    fn hold(&self, dir: &Path) -> io::Result<HeldDir> {
+        OsDisk.hold(dir)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         OsDisk.create_dir_all(path)
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(OsFileUnsynced(OsFile(options(how).open(path)?))))
+        let file = OsFile(open(&Location::of(path), how)?);
+        Ok(Arc::new(OsFileUnsynced(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -197,19 +251,14 @@ impl File for OsFileUnsynced {
     }
 }
 
-fn options(how: Open) -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options
-        .read(true)
-        .mode(0o600)
-        .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits() as i32);
-    match how {
-        Open::Read => options.write(false),
-        Open::Write => options.write(true),
-        Open::CreateNew => options.write(true).create_new(true),
-        Open::Create => options.write(true).create(true).truncate(false),
+fn open(location: &Location, how: Open) -> io::Result<std::fs::File> {
+    let flags = match how {
+        Open::Read => OFlags::RDONLY,
+        Open::Write => OFlags::RDWR,
+        Open::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
+        Open::Create => OFlags::RDWR | OFlags::CREATE,
     };
-    options
+    Ok(location.open(flags | OFlags::NOFOLLOW)?.into())
 }
 
 impl File for OsFile {
@@ -256,7 +305,8 @@ impl Lock for OsLock {
 impl Drop for OsLock {
     fn drop(&mut self) {
         if self.removes_file && self.has_its_name().unwrap_or(false) {
-            let _ = std::fs::remove_file(&self.path);
+            let at = &self.location;
+            let _ = rustix::fs::unlinkat(at.base(), &at.path, AtFlags::empty());
         }
     }
 }

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 
 use archive::Location;
 use backup::Timeline;
+use storage::disk::{self, OsDisk};
+
+const BYTES_MAX: usize = 16 << 10;
 
 /// Has the URL of the timeline's directory, and on a second line the term.
 pub(super) struct TimelineFile {
@@ -24,17 +27,18 @@ impl TimelineFile {
 
     /// `None` also if the file names another repository.
     pub(super) fn read(&self) -> Option<(Timeline, u64)> {
-        let text = String::from_utf8(machine::text_file::read(&self.path).ok()?).ok()?;
+        let text = String::from_utf8(disk::read_file(&OsDisk, &self.path, BYTES_MAX).ok()?).ok()?;
         let (timeline, term) = text.strip_prefix(&self.repository)?.split_once('\n')?;
         Timeline::parse(timeline).zip(term.trim_end().parse().ok())
     }
 
     pub(super) fn write(&self, timeline: Timeline, term: u64) {
         if self.read() != Some((timeline, term))
-            && let Err(error) = ca::write_file(
+            && let Err(error) = disk::replace_file(
+                &OsDisk,
                 &self.path,
-                format!("{}{timeline}\n{term}\n", self.repository),
-                0o600,
+                &self.path.with_extension("tmp"),
+                format!("{}{timeline}\n{term}\n", self.repository).as_bytes(),
             )
         {
             tracing::warn!(path = %self.path.display(), %error, "failed to record the backup timeline");

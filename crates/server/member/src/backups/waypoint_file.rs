@@ -2,14 +2,14 @@
 //!
 //! The file is only a hint. It is synced only while uploads lag, because a sync delays the WAL's.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::{Point, Waypoint};
 use bytes::{Buf as _, BufMut as _};
+use storage::disk::{self, File, OsDisk};
 
 use super::Backups;
 
@@ -23,8 +23,8 @@ const SYNC_AFTER: Duration = Duration::from_secs(4);
 pub(crate) struct WaypointFile {
     dir: PathBuf,
     header: Vec<u8>,
-    /// With its size. `None` before the first write, and after a failure.
-    file: Option<(File, usize)>,
+    /// With the size of its records. `None` before the first write, and after a failure.
+    file: Option<(Arc<dyn File>, usize)>,
     last_index: u64,
     /// The index of the oldest unsynced waypoint that is being watched, and the time of its write.
     unsynced: Option<(u64, Instant)>,
@@ -49,10 +49,7 @@ impl WaypointFile {
 
     /// The records before the first invalid one. Another version or cluster has none.
     pub(super) fn read(&self) -> Vec<Waypoint> {
-        let mut bytes = Vec::new();
-        if let Ok(file) = File::open(self.path()) {
-            let _ = file.take(2 * FILE_BYTES_MAX as u64).read_to_end(&mut bytes);
-        }
+        let bytes = disk::read_file(&OsDisk, &self.path(), 2 * FILE_BYTES_MAX).unwrap_or_default();
         let records = bytes.strip_prefix(&self.header[..]).unwrap_or_default();
         records.as_chunks().0.iter().map_while(decode).collect()
     }
@@ -69,8 +66,8 @@ impl WaypointFile {
         };
         let records: Vec<u8> = new.iter().flat_map(encode).collect();
         let (file, size) = match open {
-            Some((mut file, size)) => {
-                file.write_all(&records)?;
+            Some((file, size)) => {
+                file.write_at((self.header.len() + size) as u64, &records)?;
                 (file, size + records.len())
             }
             None => (self.replace(&records)?, records.len()),
@@ -83,7 +80,7 @@ impl WaypointFile {
                 .unsynced
                 .get_or_insert((self.last_index, Instant::now()));
             if since.elapsed() >= SYNC_AFTER {
-                file.sync_data()?;
+                file.sync()?;
                 (self.unsynced, self.synced_index) = (None, self.last_index);
             }
         }
@@ -91,19 +88,10 @@ impl WaypointFile {
         Ok(())
     }
 
-    fn replace(&self, records: &[u8]) -> io::Result<File> {
+    fn replace(&self, records: &[u8]) -> io::Result<Arc<dyn File>> {
         let temporary = self.path().with_extension("tmp");
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(&[&self.header, records].concat())?;
-        file.sync_data()?;
-        fs::rename(temporary, self.path())?;
-        File::open(&self.dir)?.sync_all()?;
-        Ok(file)
+        let content = [&self.header, records].concat();
+        disk::replace_file(&OsDisk, &self.path(), &temporary, &content)
     }
 }
 
@@ -150,9 +138,10 @@ mod tests {
         let waypoint = Waypoint { at, bytes: 6 };
         let dir = tempfile::tempdir().unwrap();
         let file = WaypointFile::new(dir.path(), 7);
-        let mut open = file.replace(&encode(&waypoint)).unwrap();
-        assert_eq!(fs::read(file.path()).unwrap(), fixture);
-        open.write_all(&[0; RECORD_BYTES + 9]).unwrap();
+        let open = file.replace(&encode(&waypoint)).unwrap();
+        assert_eq!(std::fs::read(file.path()).unwrap(), fixture);
+        open.write_at(fixture.len() as u64, &[0; RECORD_BYTES + 9])
+            .unwrap();
         assert_eq!(file.read(), [waypoint]);
         assert_eq!(WaypointFile::new(dir.path(), 8).read(), []);
     }

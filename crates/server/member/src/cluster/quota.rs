@@ -118,8 +118,8 @@ fn advice(member: &Member) -> String {
 /// Without the marker, a restart would turn a new voter into an established one.
 fn has_marker(member: &Member) -> bool {
     MarkerFile::OverQuota
-        .path(&member.settings().member_dir)
-        .exists()
+        .read(&OsDisk, &member.settings().member_dir)
+        .is_ok_and(|text| text.is_some())
 }
 
 async fn set_marker(member: &Member, is_wanted: bool) {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use storage::disk::{Disk, File, Lock, Open};
+use storage::disk::{Disk, File, HeldDir, Lock, Open};
 
 /// A thread's disk writes and syncs since it last called [`take_io_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +69,10 @@ impl MeteredFile {
 }
 
 impl Disk for MeteredDisk {
+    fn hold(&self, dir: &Path) -> io::Result<HeldDir> {
+        self.disk.hold(dir)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.disk.create_dir_all(path)
     }

@@ -1,8 +1,10 @@
 //! Misplaced data directories. A member must not start empty when its data is elsewhere, or
 //! acknowledge writes to files that were moved or deleted.
 
+use conformance::cluster::admin;
 use conformance::server::{Launch, Server};
 use conformance::{need, programs, wait};
+use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -64,6 +66,39 @@ fn a_member_whose_directory_is_gone_stops() {
         assert_eq!(server.wait_end().expect("it stops").code(), Some(66));
         assert!(server.log().contains("put it back and start the member"));
     }
+}
+
+#[test]
+fn a_stopping_member_harms_neither_its_moved_directory_nor_the_replacement() {
+    let program = need!(SUITE, programs::quorate());
+    let folder = tempfile::tempdir().unwrap();
+    let [data, old, copy] = ["data", "old", "copy"].map(|name| folder.path().join(name));
+    let member = data.join("member");
+    let mut server = Launch::new(&program).data_dir(&data).start();
+    admin::put(server.socket(), "key", "first".into()).unwrap();
+    server.stop_with_checkpoint();
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&member, &copy])
+        .status();
+    assert!(copied.unwrap().success());
+
+    server.start_again().unwrap();
+    admin::put(server.socket(), "key", "second".into()).unwrap();
+    fs::rename(&member, &old).unwrap();
+    fs::rename(&copy, &member).unwrap();
+    assert_eq!(server.stop(Signal::TERM).unwrap().code(), Some(66));
+
+    let mut stored_value = || {
+        server.start_again().unwrap();
+        let value = admin::get(server.socket(), "key").unwrap().unwrap();
+        server.kill();
+        value
+    };
+    assert_eq!(stored_value(), "first");
+    fs::remove_dir_all(&member).unwrap();
+    fs::rename(&old, &member).unwrap();
+    assert_eq!(stored_value(), "second");
 }
 
 fn files(dir: &Path, end: &str) -> Vec<PathBuf> {

@@ -36,7 +36,7 @@ pub(super) struct BackupHost<'a> {
 /// Removes the files of a finished or interrupted restore test.
 pub fn clear_restore_test(member_dir: &Path) {
     // The next restore test reports any failure.
-    let _ = std::fs::remove_dir_all(member_dir.join(RESTORE_TEST_DIR));
+    let _ = storage::disk::remove_all(&OsDiskUnsynced, &member_dir.join(RESTORE_TEST_DIR));
 }
 
 /// Checks that the member can spare this much memory and disk.
@@ -127,7 +127,9 @@ impl Host for BackupHost<'_> {
         drop(view);
         let dir = member_dir.join(RESTORE_TEST_DIR);
         clear_restore_test(member_dir);
-        std::fs::create_dir(&dir).map_err(|why| format!("{}: {why}", dir.display()))?;
+        OsDiskUnsynced
+            .create_dir_all(&dir)
+            .map_err(|why| format!("{}: {why}", dir.display()))?;
         let mut context = RestoreContext {
             disk: Arc::new(OsDiskUnsynced),
             dir: &dir,
