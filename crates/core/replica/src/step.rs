@@ -435,16 +435,32 @@ impl Replica {
 
     /// Proposes to revoke the leases whose time is up. All of them share one write of the log, and
     /// usually one batch of the apply worker.
-    fn revoke_expired(&mut self, now: Now) {
+    fn revoke_expired(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let may_revoke = self.raft_state.is_leader;
         planted!(OldLeaderRevokesLeases: may_revoke = self.raft_state.leader != 0);
         let next_us = self.duties.next_expiry_us();
         if !may_revoke || next_us.is_none_or(|next_us| next_us > now.monotonic_us) {
             return;
         }
-        for proposal in self.duties.revokes(now) {
-            self.leases_expired += 1;
-            self.propose_own(proposal);
+        let due = self.duties.revokes(now);
+        if due.is_empty() {
+            return;
+        }
+
+        // A revocation names only an ID. Behind another one that is not applied yet, it could end a
+        // new lease with that ID. Gathered proposals and earlier leaders' entries may hold one too.
+        self.core.defer_proposals(false);
+        self.run_raft(effects);
+        let knows_log = self.applied >= self.lead_from;
+        planted!(OldLeaderRevokesLeases: knows_log = true);
+
+        // A skipped lease becomes due again, like one whose revocation was lost.
+        for proposal in due {
+            let lease = proposal.request.lease_revoke.as_ref();
+            if knows_log && lease.is_some_and(|lease| self.duties.is_certain(lease.id)) {
+                self.leases_expired += 1;
+                self.propose_own(proposal);
+            }
         }
     }
 
@@ -520,7 +536,7 @@ impl Replica {
         }
         self.offer_snapshot(effects);
         self.follow_leadership(now, effects);
-        self.revoke_expired(now);
+        self.revoke_expired(now, effects);
         // Without a leader raft drops the request, and the reads would wait until it is repeated.
         if self.core.has_leader() && self.reads.wants_round(now) {
             let context = self.reads.start_round(now, self.ids.next());

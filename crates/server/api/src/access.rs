@@ -71,6 +71,9 @@ pub(crate) fn is_authorized(call: &Call) -> bool {
     let view = call.member().view.load();
     match access {
         Access::Anyone => true,
+        // This member may have missed `AuthEnable`, and applying these two checks no user.
+        // Membership changes confirm their caller later, so that the quorum check can refuse at once.
+        _ if matches!(call.method, Method::Compact | Method::Downgrade) => false,
         _ if !view.auth().is_enabled() => true,
         Access::User => call.need_user(&view).is_ok(),
         Access::Root => is_local(call.method) && call.permit(&view, Store::may_administer).is_ok(),
@@ -94,11 +97,8 @@ pub(crate) async fn authorize(call: &Call) -> Result<(), Error> {
 
 /// Checks that the caller may change the cluster, even if this member lags.
 pub(crate) async fn need_administrator(call: &Call) -> Result<(), Error> {
-    if call.member().view.load().auth().is_enabled() {
-        catch_up(call).await?;
-        administrator(call)?;
-    }
-    Ok(())
+    catch_up(call).await?;
+    administrator(call).map(drop)
 }
 
 /// Waits until this member knows of every deletion and revocation that preceded the call.
