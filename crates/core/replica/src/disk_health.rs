@@ -1,4 +1,4 @@
-//! Classifies this member's disk by comparing it with the disks of the other members.
+//! Detects a slow WAL by comparing it with those of the other members. For stalls, see `stalls`.
 //!
 //! The *lag* of a write is its duration minus twice the time that the others need for an entry. If
 //! all disks are equally slow, or a quorum needs this one, no write lags.
@@ -7,8 +7,6 @@
 const SLOW_WRITES: u32 = 8;
 /// Election timeouts without a lagging write after which a slow but idle disk counts as healthy.
 const SLOW_TIMEOUTS: u64 = 60;
-/// Election timeouts for which a stalled disk must keep up before its member serves again.
-const RECOVERY_TIMEOUTS: u64 = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskHealth {
@@ -16,7 +14,9 @@ pub enum DiskHealth {
     Healthy,
     /// Most writes lag by half a tick. The member serves clients, but should not lead.
     Slow,
-    /// A write has lagged by an election timeout. Clients should use the other members.
+    /// A disk is stalled or full, but the member has all commits so far. Writes should go elsewhere.
+    ReadOnly,
+    /// It also lacks commits. Linearizable reads and watches should go elsewhere too.
     Stalled,
 }
 
@@ -51,7 +51,8 @@ pub(crate) struct DiskMonitor {
     slow_score: u32,
     slow_until_us: u64,
     is_slow: bool,
-    stalled_until_us: u64,
+    is_lagging: bool,
+    others_keep_up: bool,
 }
 
 impl DiskMonitor {
@@ -63,14 +64,18 @@ impl DiskMonitor {
         }
     }
 
-    pub fn health(&self) -> DiskHealth {
-        if self.clock_us < self.stalled_until_us {
-            DiskHealth::Stalled
-        } else if self.is_slow {
-            DiskHealth::Slow
-        } else {
-            DiskHealth::Healthy
-        }
+    pub fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
+    /// Whether the pending write lags by an election timeout.
+    pub fn is_lagging(&self) -> bool {
+        self.is_lagging
+    }
+
+    /// Whether the other members commit about as fast as before.
+    pub fn others_keep_up(&self) -> bool {
+        self.others_keep_up
     }
 
     /// Notes that a write has completed since the last observation.
@@ -85,7 +90,6 @@ impl DiskMonitor {
 
     /// Call it after each step.
     pub fn observe(&mut self, now_us: u64, progress: Progress) {
-        let was_stalled = self.health() == DiskHealth::Stalled;
         self.clock_us += now_us.saturating_sub(self.observed_us).min(self.tick_us);
         self.observed_us = now_us;
         let uncommitted_us = self.time_others(progress);
@@ -94,15 +98,12 @@ impl DiskMonitor {
             .map_or(0, |since| self.clock_us - since);
         let lag_us = writing_us.saturating_sub(2 * self.commit_us);
         let has_written = std::mem::take(&mut self.has_written);
-        let is_stalled = if was_stalled {
-            lag_us > self.election_us / 2 || progress.is_catching_up
-        } else {
-            // The other disks may have stalled just after this one.
-            progress.is_behind && !has_written && lag_us > self.election_us + uncommitted_us
-        };
-        if is_stalled {
-            self.stalled_until_us = self.clock_us + RECOVERY_TIMEOUTS * self.election_us;
-        }
+
+        // The other disks may have stalled just after this one.
+        self.is_lagging =
+            progress.is_behind && !has_written && lag_us > self.election_us + uncommitted_us;
+        self.others_keep_up = uncommitted_us < self.election_us + 2 * self.commit_us;
+
         if has_written && !progress.is_catching_up {
             self.score(self.was_behind && lag_us > self.tick_us / 2);
         }
@@ -144,8 +145,25 @@ impl DiskMonitor {
 
 #[cfg(test)]
 mod tests {
-    use super::DiskHealth::{Healthy, Slow, Stalled};
     use super::*;
+    use Verdict::{Healthy, Lagging, Slow};
+
+    #[derive(Debug, PartialEq)]
+    enum Verdict {
+        Healthy,
+        Slow,
+        Lagging,
+    }
+
+    impl DiskMonitor {
+        fn health(&self) -> Verdict {
+            match (self.is_lagging(), self.is_slow()) {
+                (true, _) => Lagging,
+                (false, true) => Slow,
+                (false, false) => Healthy,
+            }
+        }
+    }
 
     const HANGS: u64 = u64::MAX;
 
@@ -171,7 +189,7 @@ mod tests {
 
     /// Runs phases of a length, our sync time and that of the others, in milliseconds, with 100
     /// entries per second. Returns each change of health with its second.
-    fn changes(phases: &[(u64, u64, u64)]) -> Vec<(u64, DiskHealth)> {
+    fn changes(phases: &[(u64, u64, u64)]) -> Vec<(u64, Verdict)> {
         let mut monitor = DiskMonitor::new(100_000, 10);
         let (mut own, mut others) = (Disk::default(), Disk::default());
         let mut changes = Vec::new();
@@ -202,14 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_ends_only_after_the_disk_has_kept_up() {
-        let phases = [
-            (5000, HANGS, 1),
-            (1000, 1, 1),
-            (4000, 2000, 1),
-            (5000, 1, 1),
-        ];
-        assert_eq!(changes(&phases), [(1, Stalled), (12, Healthy)]);
+    fn a_write_lags_until_it_completes() {
+        let phases = [(5000, HANGS, 1), (1000, 1, 1)];
+        assert_eq!(changes(&phases), [(1, Lagging), (5, Healthy)]);
     }
 
     #[test]

@@ -117,8 +117,8 @@ pub enum Input {
     LeaseCheckpoints(LeaseCheckpoints),
     /// Whether all members can apply entries of the v2 API, from now on. At first they can.
     V2Entries { are_allowed: bool },
-    /// The checkpoint under way waits until the disk has room.
-    CheckpointWaits,
+    /// The state of the disks since the last tick. It holds until the next such input.
+    Disks(crate::Disks<crate::DiskState>),
     /// A checkpoint is durable. The log before it may be cut.
     Checkpointed(Marker),
     /// A snapshot to a member was sent, or sending it failed. Arrives once for each
@@ -153,6 +153,8 @@ pub enum Effect {
     /// This leader's disk is slow or stalled while the other members commit. So it transfers the
     /// leadership to this member. This is for the server's log; nothing needs to be done.
     HandsOver(MemberId),
+    /// The assessment of the disks has changed.
+    Disks(crate::DiskReport),
     /// This many forwarded proposals found no room since the last tick. Only for the server's log.
     ProposalsDropped(usize),
     /// This follower acknowledged entries that the leader never had. Only for the server's log.

@@ -20,9 +20,11 @@ use crate::pending::Pending;
 use crate::placement::Tracker;
 use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, Ready};
 use crate::reads::{ReadPurpose, Reads};
+use crate::stalls::{self, StallMonitor};
 use crate::workers::{LogJob, entry_bytes};
 use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, witness};
 use checkpoints::CheckpointClock;
+use disks::FollowerDisks;
 use installing::Installing;
 use lost_log_check::Suspect;
 use orphans::Orphans;
@@ -33,6 +35,7 @@ mod applying;
 mod backlog;
 mod changes;
 mod checkpoints;
+mod disks;
 mod installing;
 mod lost_log_check;
 mod orphans;
@@ -54,6 +57,8 @@ pub struct Config {
     pub read_replica: bool,
     /// Longest time that a call may wait. etcd: 5 s plus two election timeouts.
     pub request_timeout_us: u64,
+    /// Time without a completed disk operation after which a member withdraws. `None`: never.
+    pub stall_timeout_us: Option<u64>,
     /// Log entries kept behind a checkpoint for followers that lag.
     pub log_keep_entries: u64,
     /// The same in bytes. If the two conflict, these limits win.
@@ -84,6 +89,7 @@ impl Config {
             pre_vote: true,
             read_replica: false,
             request_timeout_us: 7_000_000,
+            stall_timeout_us: Some(stalls::TIMEOUT_US),
             log_keep_entries: 5_000,
             log_limits: LogLimits::default(),
             checkpoint_every_us: 5_000_000,
@@ -160,9 +166,11 @@ pub struct Replica {
     /// The transfer that a caller waits for: its ticket, the target, and the deadline.
     transfer: Option<(Ticket, MemberId, u64)>,
     disk: DiskMonitor,
+    stalls: StallMonitor,
+    follower_disks: FollowerDisks,
     /// Ticks until a leader with a bad disk tries another transfer.
     transfer_backoff: u64,
-    /// The commit index in the last append of the current leader. It can exceed this log.
+    /// The commit index that a leader sent last. It can exceed this log.
     leader_commit: u64,
     followers: Tracker,
     apply_backlog: VecDeque<raftpb::Entry>,
@@ -209,6 +217,8 @@ impl Replica {
             suspect: is_suspect.then(Suspect::default),
             backlog_limit: config.backlog_bytes_max,
             disk: DiskMonitor::new(config.tick_us, config.election_ticks),
+            stalls: StallMonitor::new(&config),
+            follower_disks: FollowerDisks::default(),
             config,
             core,
             ids,
@@ -308,7 +318,7 @@ impl Replica {
 
     fn take(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         if let Input::Peer(message) = &input {
-            self.note_leader_commit(message);
+            self.take_disk_evidence(message);
         }
         match input {
             Input::Tick => self.tick(now, effects),
@@ -339,7 +349,7 @@ impl Replica {
             Input::Resized(usage) => self.duties.files_resized(usage),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
             Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
-            Input::CheckpointWaits => self.checkpoint.waits_for_room = true,
+            Input::Disks(states) => self.stalls.set_states(states),
             Input::Checkpointed(marker) => self.checkpointed(marker, effects),
             Input::SnapshotSent { to, is_sent } => self.snapshot_sent(to.0, is_sent),
             Input::SnapshotReceived(message) if self.is_doubtful(&message) => {
@@ -392,6 +402,7 @@ impl Replica {
                 return effects.push(Effect::Removed);
             }
         }
+        self.watch_disks(effects);
         if self.installing.is_some() {
             return self.expire(now, effects);
         }
@@ -567,6 +578,10 @@ impl Replica {
     }
 
     fn perform(&mut self, mut ready: Ready, effects: &mut Vec<Effect>) {
+        for message in ready.messages.iter_mut().chain(&mut ready.messages_durable) {
+            self.add_disk_evidence(message);
+        }
+
         // raft-rs sends more entries after each heartbeat response. While our disk lags we would
         // drop them, so don't respond. Members that have everything committed still respond: they
         // always form a quorum, and without their responses the leader steps down.
@@ -633,7 +648,6 @@ impl Replica {
         let after = self.raft_state;
         if (before.leader, before.term) != (after.leader, after.term) && before.leader != 0 {
             self.collect_orphans();
-            self.leader_commit = 0;
             // The next leader may run a program that ignores them.
             self.conditions.clear();
             for ticket in self.reads.leader_changed() {
@@ -651,6 +665,7 @@ impl Replica {
         if before.is_leader != after.is_leader {
             self.duties.leadership(now, after.is_leader);
             if after.is_leader {
+                self.leader_commit = 0;
                 self.do_duties(now);
             } else {
                 self.renewals_lost(effects);
@@ -689,10 +704,7 @@ impl Replica {
                 && raft_state.is_alone
                 && self.applied >= self.lead_from,
             is_quarantined: self.duties.is_quarantined(),
-            disk: match self.disk.health() {
-                DiskHealth::Stalled if raft_state.is_leader => DiskHealth::Slow,
-                health => health,
-            },
+            disk: self.disk_health(),
             witness: self.core.witness_status(),
         };
         assert!(status.applied <= status.committed, "{status:?}");

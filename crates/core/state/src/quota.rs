@@ -99,6 +99,7 @@ pub(crate) struct AlarmLevel {
     /// The size when the last request was rejected, or 0. Space may come back between that and the
     /// entry of the alarm. All views share this value.
     rejected_bytes: Arc<AtomicU64>,
+    is_suspended: bool,
 }
 
 /// Key in [`Table::Local`]: [`Usage::alarm_bytes`] and the quota of that time, 8 bytes each, big
@@ -120,6 +121,16 @@ impl AlarmLevel {
         AlarmLevel {
             alarm_bytes,
             ..AlarmLevel::default()
+        }
+    }
+}
+
+impl State {
+    /// While suspended, this member's quota causes no error and no alarm. The replicated state does
+    /// not depend on it.
+    pub fn suspend_quota(&mut self, is_suspended: bool) {
+        if self.small.alarm_level.is_suspended != is_suspended {
+            self.small_mut().alarm_level.is_suspended = is_suspended;
         }
     }
 }
@@ -189,7 +200,9 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
 /// request.
 pub(crate) fn fits_quota(state: &State, cost: u64) -> bool {
     match state.params.quota_bytes {
-        Some(quota) if cost > 0 => file_bytes(state) + cost < quota,
+        Some(quota) if cost > 0 && !state.small.alarm_level.is_suspended => {
+            file_bytes(state) + cost < quota
+        }
         _ => true,
     }
 }

@@ -1,5 +1,5 @@
 //! Checks each call before it is answered, in etcd's order: learner, client version, leader,
-//! access. Before that, a member out of service refuses all calls about data.
+//! access. Before that, a member out of service refuses the calls that it cannot serve.
 //!
 //! While authentication is enabled, every method that is not open to anyone in the table of methods
 //! needs a user ([`authorize`]). Permissions for keys depend on the request, and on the data that it
@@ -18,13 +18,39 @@ use state::auth::Store;
 
 use crate::call::Call;
 
-/// Rejects a call if this member is quarantined or its disk is stalled. Clients retry after this
-/// error, so the call must not have proposed anything.
-pub(crate) fn need_service(member: &Member) -> Result<(), Error> {
-    if member.raft.is_out_of_service() {
+/// What a call needs from this member. Each includes the ones before it.
+#[derive(Clone, Copy)]
+pub(crate) enum Needs {
+    /// Correct data, which may be stale.
+    Data,
+    /// The latest commits.
+    Commits,
+    /// A working disk.
+    Writes,
+}
+
+/// Rejects a call that this member cannot serve, because it is quarantined or its disk has failed.
+/// Clients retry after this error, so the call must not have proposed anything.
+pub(crate) fn need_service(member: &Member, needs: Needs) -> Result<(), Error> {
+    let lacks_disk = match needs {
+        Needs::Data => false,
+        Needs::Commits => member.raft.is_withdrawn(),
+        Needs::Writes => member.raft.rejects_writes(),
+    };
+    if lacks_disk || member.raft.is_quarantined() {
         return Err(Error::from(&error::OUT_OF_SERVICE));
     }
     Ok(())
+}
+
+/// The least that a method needs. A read barrier and a transaction that writes check again.
+fn needs(method: Method) -> Needs {
+    use Method::*;
+    match method {
+        Range | RangeStream | Txn | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => Needs::Data,
+        Watch | Observe | Leader | Snapshot => Needs::Commits,
+        _ => Needs::Writes,
+    }
 }
 
 /// Whether a method for operators needs this member's log.
@@ -47,9 +73,10 @@ fn is_for_operators(method: Method) -> bool {
 /// Rejects a call that this member does not answer now.
 pub(crate) fn check(call: &Call) -> Result<(), Error> {
     let (member, method) = (call.member(), call.method.info());
-    if !is_for_operators(call.method) || changes_members(call.method) && member.raft.is_withdrawn()
+    if !is_for_operators(call.method)
+        || changes_members(call.method) && member.raft.rejects_writes()
     {
-        need_service(member)?;
+        need_service(member, needs(call.method))?;
     }
     // A learner answers serializable reads. `range::range` rejects the others.
     if method.learner == Learner::Rejects && member.is_restricted_learner() {
@@ -291,6 +318,7 @@ pub(crate) mod tests {
         let job = ApplyJob {
             entries: entries.map(|entry| (entry, None)).collect(),
             is_cheap: false,
+            suspends_quota: false,
         };
         let mut apply = member::testing::parts().booted.apply;
         let output = apply.apply([job]).expect("no fault");

@@ -204,6 +204,9 @@ impl Shard {
         serializable: bool,
     ) -> Result<Guard<Arc<ReadView>>, Error> {
         if !serializable && !self.member.raft.reads_are_local() {
+            if self.member.raft.is_withdrawn() {
+                return Err(Error::from(&error::OUT_OF_SERVICE));
+            }
             self.ask(client, Request::ReadBarrier).await?;
         }
         Ok(self.member.view.load())

@@ -201,6 +201,8 @@ pub struct Raft {
     pub leader_priority: i64,
     /// Whether this member stays a learner, and serves all requests.
     pub read_replica: bool,
+    /// `None`: a failed disk never makes this member reject clients.
+    pub disk_stall_timeout: Option<Duration>,
 }
 
 impl Raft {
@@ -661,6 +663,7 @@ fn raft(given: &Given, notes: &mut Vec<LogRecord>) -> Raft {
         learners_max: given.int("max-learners"),
         leader_priority: given.int("leader-priority"),
         read_replica: given.flag("read-replica"),
+        disk_stall_timeout: positive(given, "disk-stall-timeout"),
     }
 }
 

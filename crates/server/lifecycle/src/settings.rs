@@ -57,6 +57,10 @@ pub(super) fn boot_params(
             pre_vote: config.raft.pre_vote,
             read_replica: config.raft.read_replica,
             request_timeout_us,
+            stall_timeout_us: config
+                .raft
+                .disk_stall_timeout
+                .map(|timeout| u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)),
             log_keep_entries: config.raft.snapshot_catchup_entries,
             log_limits: LogLimits {
                 spare: memory.share(48, usual.log_limits.spare),

@@ -228,11 +228,12 @@ pub(super) fn no_thread(why: io::Error) -> StartError {
 }
 
 fn disk(config: &Config) -> Arc<MeteredDisk> {
+    let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
     if config.unsafe_no_fsync {
         tracing::warn!("--unsafe-no-fsync is set: a power failure can lose acknowledged writes");
-        MeteredDisk::new(Arc::new(OsDiskUnsynced))
+        MeteredDisk::new(Arc::new(OsDiskUnsynced), &layout)
     } else {
-        MeteredDisk::new(Arc::new(OsDisk))
+        MeteredDisk::new(Arc::new(OsDisk), &layout)
     }
 }
 
@@ -333,6 +334,7 @@ fn start_workers(
         watch_limits: watch_limits(config, &member.settings().memory),
         tick: Duration::from_millis(config.raft.heartbeat_ms),
         scrub: config.checks.scrub,
+        probes_disks: config.raft.disk_stall_timeout.is_some(),
         disk: disk.clone(),
     };
     let threads = Threads::start(workers, inboxes, context)?;

@@ -11,7 +11,7 @@ use logging::{Level, LogRecord};
 use prost::Message;
 use proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use proto::raftpb::Entry;
-use replica::DiskHealth;
+use replica::{DiskHealth, DiskReport, DiskState};
 use replica::{Status, Ticket};
 use state::membership::id_to_hex;
 use state::version::Version;
@@ -233,7 +233,7 @@ pub(crate) fn log_disk_change(member: &Member, health: DiskHealth) {
         return;
     }
     member.notices().clear(Topic::SLOW_DISK);
-    if before == DiskHealth::Stalled {
+    if member.raft.rejects_writes() && matches!(health, DiskHealth::Healthy | DiskHealth::Slow) {
         tracing::info!("the disk has caught up: serving clients again");
     }
     match health {
@@ -244,11 +244,35 @@ pub(crate) fn log_disk_change(member: &Member, health: DiskHealth) {
              member's clients. Check its load, or replace it",
             "",
         ),
+        DiskHealth::ReadOnly => tracing::warn!(
+            "a disk is stalled or full: sending writes to the other members. Check the disk"
+        ),
         DiskHealth::Stalled => tracing::warn!(
             "the disk completes no writes while other members commit: sending clients to them \
              until it has caught up. Check the disk"
         ),
     }
+}
+
+/// Names a disk that has become stalled or full. Call it before the report is published.
+pub(crate) fn log_disk_report(member: &Member, report: DiskReport) {
+    let before = member.raft.disks().states;
+    if report.states.wal == DiskState::Stalled && before.wal != DiskState::Stalled {
+        tracing::warn!("the disk of the WAL is stalled: it completes no writes. Check the disk");
+    }
+
+    let message = match report.states.data {
+        DiskState::Working => return member.notices().clear(Topic::DATA_DISK),
+        DiskState::Stalled => {
+            "the disk of the data directory is stalled. This member accepts writes only \
+             while they fit into its memory. Check the disk"
+        }
+        DiskState::Full => {
+            "the disk of the data directory is full. This member accepts writes only \
+             while they fit into its memory. Free up space"
+        }
+    };
+    member.notices().report(Topic::DATA_DISK, message, "");
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use proto::etcdserverpb::{
     InternalRaftRequest, Request as V2Request, RequestHeader, ResponseHeader, V2RenumberRequest,
 };
 use replica::ids::RequestIds;
-use replica::{Input, Request, v2_watch};
+use replica::{DiskState, Input, Request, v2_watch};
 use state::auth::Caller;
 use state::version::Version;
 use state::{ReadView, v2};
@@ -51,9 +51,6 @@ mod gate;
 mod raft_status;
 mod verdicts;
 mod wal_activity;
-
-/// Election timeouts after which a pending WAL write counts as stalled.
-const STALL_TIMEOUTS: u32 = 3;
 
 /// Limits for clients.
 #[derive(Clone, Debug)]
@@ -360,9 +357,9 @@ impl Member {
         is_connected_quorate.or_else(|| self.peer_versions.is_quorate(id))
     }
 
-    /// Whether the disk keeps this member from acknowledging entries.
+    /// Whether a disk keeps this member from acknowledging entries, or soon will.
     pub fn is_log_blocked(&self) -> bool {
-        self.metrics.is_disk_full.get() > 0 || self.is_disk_stalled()
+        self.raft.disks().states != Default::default() || self.raft.is_withdrawn()
     }
 
     /// The age of the unfinished WAL write, or zero.
@@ -372,8 +369,7 @@ impl Member {
 
     /// Also true if the other disks are no better, in which case this member stays in service.
     pub fn is_disk_stalled(&self) -> bool {
-        self.raft.is_withdrawn()
-            || self.wal_activity.pending_for() > STALL_TIMEOUTS * self.settings.election_timeout
+        self.raft.is_withdrawn() || self.raft.disks().blocking == DiskState::Stalled
     }
 
     pub fn notices(&self) -> &Notices {
@@ -681,6 +677,7 @@ impl Member {
         self.limits
             .quota_bytes
             .is_none_or(|quota| self.view.load().file_bytes() + cost < quota)
+            || self.raft.disks().suspends_quota
     }
 }
 

@@ -91,7 +91,7 @@ pub fn report(member: &Member) -> Report {
         memory: Some(now.memory),
         memory_limit: Some(memory.limit()),
         is_memory_short: memory.is_short(),
-        is_disk_full: member.metrics.is_disk_full.get() > 0,
+        is_disk_full: member.raft.disks().blocking == replica::DiskState::Full,
         is_disk_stalled: member.is_disk_stalled(),
         is_starting: !member.placement.is_serving(),
         installation: Some(member.settings().installation.clone()),

@@ -32,6 +32,8 @@
 mod apply;
 pub mod backups;
 mod compaction_log;
+mod disk_activity;
+mod disk_probe;
 mod handle;
 pub mod metered;
 mod scrub;
@@ -68,6 +70,8 @@ use metered::{IoStats, MeteredDisk};
 use proto::error::RpcError;
 
 use apply::{Applier, ApplyHandle, ApplyInput, Outlets};
+use disk_activity::DiskActivity;
+use disk_probe::DiskProbe;
 use handle::ReplicaDriver;
 pub use handle::ReplicaHandle;
 use scrub::ScrubInput;
@@ -158,6 +162,8 @@ pub struct ThreadContext {
     pub scrub: Option<Duration>,
     /// The disk of the workers.
     pub disk: Arc<MeteredDisk>,
+    /// Whether to write to idle directories, to detect a stall.
+    pub probes_disks: bool,
 }
 
 /// The running threads. Dropping it ends them, and waits for that without a time limit.
@@ -186,8 +192,6 @@ struct Alarm {
 struct Ending {
     /// The last checkpoint is being written. From now on, don't wait for space on the disk.
     has_begun: AtomicBool,
-    /// The log waits for space on the disk.
-    is_disk_full: AtomicBool,
     /// The reason why no checkpoint can be written any more.
     no_checkpoint: OnceLock<String>,
 }
@@ -282,11 +286,17 @@ impl Threads {
         let applying = apply.clone();
         threads.spawn("apply", move || applying.run())?;
         let (stored, store_alarm) = (apply.clone(), alarm.clone());
-        let reports = replica.clone();
+        let activity = threads.disk.activity.data.clone();
         let member = around.member.clone();
         threads.spawn("store", move || {
-            let waits = || reports.report(Input::CheckpointWaits);
-            run_store(store, &store_inbox, &stored, &store_alarm, &member, waits)
+            run_store(
+                store,
+                &store_inbox,
+                &stored,
+                &store_alarm,
+                &member,
+                &activity,
+            )
         })?;
         let (hashed, hash_alarm) = (apply.clone(), alarm.clone());
         threads.spawn("hash", move || {
@@ -296,6 +306,7 @@ impl Threads {
             log,
             inbox: log_inbox.clone(),
             spares: spare_sender,
+            activity: threads.disk.activity.wal.clone(),
             replica: replica.clone(),
             member: around.member.clone(),
             alarm: alarm.clone(),
@@ -319,8 +330,31 @@ impl Threads {
             heartbeats: Heartbeats::new(around.tick),
             witness: Default::default(),
         });
-        threads.spawn("replica", move || replica.run(around.tick, &alarm))?;
+        let disk = threads.disk.clone();
+        threads.spawn("replica", move || replica.run(around.tick, &disk, &alarm))?;
+        if around.probes_disks {
+            threads.spawn_probes()?;
+        }
         Ok(threads)
+    }
+
+    /// Each directory needs its own thread, because a probe may hang.
+    fn spawn_probes(&mut self) -> std::io::Result<()> {
+        let dirs = self.disk.dirs.clone();
+        for (dir, period, needs_space) in [
+            (dirs.wal, disk_probe::WAL_PERIOD, false),
+            (dirs.data, disk_probe::DATA_PERIOD, true),
+        ] {
+            let probe = DiskProbe {
+                disk: self.disk.clone(),
+                dir,
+                period,
+                needs_space,
+            };
+            let alarm = self.alarm.clone();
+            self.spawn("disk-probe", move || probe.run(&alarm))?;
+        }
+        Ok(())
     }
 
     fn spawn(
@@ -357,9 +391,9 @@ impl Threads {
         SnapshotReceiver::new(inside, (self.disk.clone(), layout))
     }
 
-    /// True while the log waits for room on the disk.
+    /// True while a writer waits for room on the disk.
     pub fn is_disk_full(&self) -> bool {
-        self.alarm.ending.is_disk_full.load(Ordering::Acquire)
+        self.disk.activity.wal.is_full() || self.disk.activity.data.is_full()
     }
 
     /// Writes a last checkpoint, so that the next start has little to replay, and ends the threads.
@@ -397,6 +431,9 @@ impl Threads {
         // Fails only if that thread has ended.
         let _ = self.scrub.send(ScrubInput::Stop);
         self.hubs.iter().for_each(|hub| hub.close());
+        for handle in &self.handles {
+            handle.thread().unpark();
+        }
     }
 
     /// If not after a stop, some hang, most likely in a call to the disk.
@@ -492,6 +529,7 @@ struct LogThread {
     log: LogWorker,
     inbox: Arc<Inbox<LogInput>>,
     spares: Sender<SpareJob>,
+    activity: Arc<DiskActivity>,
     replica: Arc<ReplicaHandle>,
     member: Arc<Member>,
     alarm: Alarm,
@@ -506,7 +544,7 @@ impl LogThread {
     }
 
     fn serve(&mut self) -> Result<(), Fault> {
-        let mut is_reported = false;
+        let mut is_full = false;
         let (mut spare_again, mut lacks_spare) = (Instant::now(), false);
         // Last entry of the jobs, those included that wait for room on the disk.
         let mut last = 0;
@@ -540,18 +578,15 @@ impl LogThread {
             self.member.wal_activity.begin(began);
             let outcome = self.log.run(jobs)?;
             self.member.wal_activity.end();
-            let is_disk_full = &self.alarm.ending.is_disk_full;
-            is_disk_full.store(outcome.is_none(), Ordering::Release);
-            (self.member.metrics.is_disk_full).set(outcome.is_none().into());
+            let was_full = is_full;
+            self.activity.set_full(&mut is_full, outcome.is_none());
             self.count(metered::take_io_stats());
             match outcome {
-                None if !is_reported => {
+                None if !was_full => {
                     tracing::error!("the disk is full: writes wait for free space; reads continue");
-                    is_reported = true;
                 }
                 None => {}
                 Some(done) => {
-                    is_reported = false;
                     warn_if_slow(began);
                     if last > 0 {
                         self.member.stages.pass(Stage::Durable, last, 0);
@@ -617,30 +652,28 @@ fn prepare_spares(jobs: &Receiver<SpareJob>, log: &Inbox<LogInput>, alarm: &Alar
     }
 }
 
-/// Writes checkpoints and segments for the apply thread, one job at a time. Calls `waits` if the disk
-/// has no room for one.
+/// Writes checkpoints and segments for the apply thread, one job at a time.
 fn run_store(
     mut store: StoreWorker,
     jobs: &Receiver<StoreJob>,
     apply: &ApplyHandle,
     alarm: &Alarm,
     member: &Member,
-    waits: impl Fn(),
+    activity: &DiskActivity,
 ) {
     // Corruption found in the catalog, until the next commit has replaced the file.
     let mut catalog_corruption = None;
     for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();
-        let mut is_reported = false;
+        let mut is_full = false;
         let done = loop {
             match store.run(job) {
                 Ok(done) => break done,
                 Err(StoreError::Fault(fault)) => return alarm.raise(fault),
                 Err(StoreError::NoSpace(again, fault)) => {
-                    if !is_reported {
+                    if !is_full {
                         tracing::error!(error = %fault, "the disk is full: the checkpoint waits for free space");
-                        is_reported = true;
-                        waits();
+                        activity.set_full(&mut is_full, true);
                     }
                     if alarm.is_stopping() || alarm.ending.has_begun.load(Ordering::Acquire) {
                         let _ = alarm.ending.no_checkpoint.set(fault.to_string());
@@ -651,6 +684,7 @@ fn run_store(
                 }
             }
         };
+        activity.set_full(&mut is_full, false);
         match &done {
             StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => {
                 member.metrics.backend_commit.observe(began.elapsed());

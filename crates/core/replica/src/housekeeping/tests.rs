@@ -159,6 +159,7 @@ impl Driver {
         Input::Apply(ApplyJob {
             entries: entries.map(entry).collect(),
             is_cheap: false,
+            suspends_quota: false,
         })
     }
 

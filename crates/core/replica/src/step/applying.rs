@@ -35,7 +35,11 @@ impl Replica {
             let is_cheap = self.apply_jobs == 1
                 && entries.len() <= BRIEF_ENTRIES_MAX
                 && entries.iter().all(|(entry, _)| fast_path::is_cheap(entry));
-            effects.push(Effect::Apply(ApplyJob { entries, is_cheap }));
+            effects.push(Effect::Apply(ApplyJob {
+                entries,
+                is_cheap,
+                suspends_quota: self.stalls.report().suspends_quota,
+            }));
         }
     }
 

@@ -10,8 +10,6 @@ use crate::{Effect, Now};
 #[derive(Debug, Default)]
 pub(super) struct CheckpointClock {
     pub(super) running: bool,
-    /// The checkpoint under way can't end before the disk has room.
-    pub(super) waits_for_room: bool,
     /// An alarm has begun. Only a checkpoint keeps the quota of that time, by which the next start
     /// knows whether the quota was raised.
     pub(super) is_urgent: bool,
@@ -32,15 +30,8 @@ impl CheckpointClock {
     }
 
     /// Bytes applied during the running checkpoint. They stay in memory until the next one ends.
-    ///
-    /// They do not count on a full disk: the WAL soon has no room either, and a leader then transfers
-    /// its leadership.
     pub(super) fn lag_bytes(&self) -> u64 {
-        if self.running && !self.waits_for_room {
-            self.bytes
-        } else {
-            0
-        }
+        if self.running { self.bytes } else { 0 }
     }
 }
 
@@ -57,7 +48,6 @@ impl Replica {
         );
         *clock = CheckpointClock {
             running: true,
-            waits_for_room: false,
             is_urgent: false,
             index: self.applied,
             started_us: now.monotonic_us,

@@ -69,15 +69,6 @@ impl Replica {
             effects.push(Effect::Reply(ticket, Err(&error::TOO_MANY_REQUESTS)));
             return;
         }
-        if self.is_withdrawn() {
-            // A membership change can be the second proposal of its call.
-            let why = match kind {
-                Proposal::Normal => &error::OUT_OF_SERVICE,
-                Proposal::Change { .. } => &error::TIMEOUT_WAIT_APPLIED_INDEX,
-            };
-            effects.push(Effect::Reply(ticket, Err(why)));
-            return;
-        }
         self.pending.insert(id, ticket, deadline_us);
         self.offer(Stalled {
             id,

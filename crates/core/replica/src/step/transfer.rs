@@ -9,16 +9,15 @@
 //! Entries that the others have committed without this disk prove that a quorum works without this
 //! member. Without such entries (a single member, or all disks full) an election would not help,
 //! and the leader stays. With a witness, entries that only the partner has prove the same.
+//! For the data disk and an idle WAL, the followers' reports on their own disks are the evidence.
 //!
 //! The former leader can't be elected again before its disk works: requests for votes leave a
 //! member only after all earlier writes to its disk ([`LogJob::messages`](crate::workers::LogJob)).
 
 use proto::error;
-use proto::raftpb::{Message, MessageType};
 
 use super::Replica;
-use crate::disk_health::{DiskHealth, Progress};
-use crate::{Effect, MemberId, Now, Reply, Ticket};
+use crate::{DiskState, Effect, MemberId, Reply, Ticket};
 
 impl Replica {
     /// Begins a requested transfer of the leadership. The server has checked that the target is a
@@ -50,34 +49,6 @@ impl Replica {
         effects.extend(changed.map(Effect::Followers));
     }
 
-    /// Whether this member sends its clients to the others, because its disk is stalled.
-    pub(super) fn is_withdrawn(&self) -> bool {
-        !self.raft_state.is_leader && self.disk.health() == DiskHealth::Stalled
-    }
-
-    pub(super) fn note_leader_commit(&mut self, message: &Message) {
-        if message.r#type() == MessageType::MsgApp
-            && (message.from(), message.term()) == (self.raft_state.leader, self.raft_state.term)
-        {
-            self.leader_commit = message.commit();
-        }
-    }
-
-    pub(super) fn observe_disk(&mut self, now: Now) {
-        let last = self.raft_state.last;
-        let replicated = self.core.replicated().max(self.leader_commit);
-        let is_catching_up = self.leader_commit > last;
-        let progress = Progress {
-            last,
-            replicated,
-            is_behind: replicated > self.core.durable_index() || self.installing.is_some(),
-            // If checkpoints stall, the full backlog keeps entries from reaching the WAL.
-            is_writing: !self.persist_jobs.is_empty() || is_catching_up && self.is_backlog_full(),
-            is_catching_up,
-        };
-        self.disk.observe(now.monotonic_us, progress);
-    }
-
     /// A quarantined leader would answer from wrong data, and reject its clients. Its log is that of
     /// the others, so it goes on voting.
     pub(super) fn leave_if_quarantined(&mut self) {
@@ -97,13 +68,18 @@ impl Replica {
     /// election timeout.
     pub(super) fn leave_if_disk_lags(&mut self, effects: &mut Vec<Effect>) {
         self.transfer_backoff = self.transfer_backoff.saturating_sub(1);
-        // An idle disk proves nothing, and the successor's may have failed since.
+
+        // An earlier slow write proves nothing now, and the successor's disk may have failed since.
+        let is_full = self.stalls.report().states.wal == DiskState::Full;
+        let wal_lags = (self.disk.is_slow() || self.disk.is_lagging() || is_full)
+            && self.core.replicated() > self.core.durable_index();
+        let fallback = || self.core.successor().filter(|_| wal_lags);
+
         if self.raft_state.is_leader
-            && self.disk.health() != DiskHealth::Healthy
-            && self.core.replicated() > self.core.durable_index()
+            && (wal_lags || self.stalls.should_hand_over())
             && self.transfer_backoff == 0
             && !self.core.is_transferring()
-            && let Some(successor) = self.core.successor()
+            && let Some(successor) = self.working_successor().or_else(fallback)
         {
             self.transfer_backoff = 2 * self.config.election_ticks;
             self.core.transfer_leader(successor);

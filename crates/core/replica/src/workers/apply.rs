@@ -21,6 +21,8 @@ pub struct ApplyJob {
     /// other job. It takes microseconds, so the thread that has the job may apply it itself instead
     /// of waking the apply thread.
     pub is_cheap: bool,
+    /// See [`crate::DiskReport::suspends_quota`].
+    pub suspends_quota: bool,
 }
 
 /// Result of a batch, for the replica.
@@ -158,7 +160,9 @@ impl ApplyWorker {
         let mut v2 = Vec::new();
         let mut done = ApplyDone::default();
         let mut done_jobs = 0;
-        let jobs = jobs.into_iter().inspect(|_| done_jobs += 1);
+        let mut jobs = jobs.into_iter().inspect(|_| done_jobs += 1).peekable();
+        self.state
+            .suspend_quota(jobs.peek().is_some_and(|job| job.suspends_quota));
         for (entry, ticket) in jobs.flat_map(|job| job.entries) {
             let mut applied = self.state.apply(&entry)?;
             assert_eq!(
@@ -507,6 +511,7 @@ mod tests {
         let job = ApplyJob {
             entries: vec![(entry, ticket)],
             is_cheap: false,
+            suspends_quota: false,
         };
         let output = worker.apply([job]).expect("no fault");
         output.answers.into_iter().map(|a| a.ticket).collect()

@@ -34,6 +34,8 @@ pub struct Node {
     pub ids: Arc<RequestIds>,
     pub view: ReadView,
     pub is_removed: bool,
+    /// The log has completed a write since the last tick.
+    pub has_logged: bool,
     pub _data_dir: DataDir,
     pub inbox: VecDeque<Input>,
     pub answers: BTreeMap<Ticket, Result<Reply, &'static proto::error::RpcError>>,
@@ -52,6 +54,7 @@ pub struct Cost {
 pub enum Worker {
     Log,
     Apply,
+    Store,
 }
 
 pub struct Cluster {
@@ -146,6 +149,7 @@ pub fn open_with(disk: &MemDisk, params: Params) -> Node {
         ids,
         view,
         is_removed: false,
+        has_logged: false,
         _data_dir: data_dir,
         inbox: VecDeque::new(),
         answers: BTreeMap::new(),
@@ -250,6 +254,7 @@ impl Cluster {
         let worker = match effect {
             Effect::Persist(_) => Some(Worker::Log),
             Effect::Apply(_) => Some(Worker::Apply),
+            Effect::Checkpoint => Some(Worker::Store),
             _ => None,
         };
         match worker {
@@ -283,6 +288,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a member");
         match effect {
             Effect::Persist(job) => {
+                node.has_logged = true;
                 self.cost.log_jobs += 1;
                 self.cost.syncs += u32::from(job.must_sync);
                 let done = node
@@ -323,7 +329,7 @@ impl Cluster {
             Effect::InstallSnapshot => node.must_own(housekeeping::Input::Install),
             Effect::DropSnapshot => node.must_own(housekeeping::Input::DropReceived),
             Effect::MembersChanged | Effect::HandsOver(_) => {}
-            Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
+            Effect::Disks(_) | Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
             Effect::FollowerDiverged(follower) => panic!("{follower:?} has diverged"),
             Effect::AskPast => self.asked_past.push(id),
             Effect::Witness(call) => panic!("these clusters have no witness: {call:?}"),
@@ -384,7 +390,18 @@ impl Cluster {
     pub fn tick(&mut self, count: u64) {
         for _ in 0..count {
             self.now.monotonic_us += TICK_US;
-            for node in self.nodes.values_mut() {
+            for (id, node) in &mut self.nodes {
+                let has_logged = std::mem::take(&mut node.has_logged);
+                let [wal, data] = [Worker::Log, Worker::Store].map(|worker| {
+                    let has_progressed = worker == Worker::Log && has_logged;
+                    if self.halted.contains(&(*id, worker)) && !has_progressed {
+                        replica::DiskState::Stalled
+                    } else {
+                        replica::DiskState::Working
+                    }
+                });
+                node.inbox
+                    .push_back(Input::Disks(replica::Disks { wal, data }));
                 node.inbox.push_back(Input::Tick);
             }
             self.settle();

@@ -6,6 +6,7 @@ mod duties;
 mod failover;
 mod harness;
 mod lagging;
+mod stalls;
 mod watch_history;
 
 use std::sync::Arc;
@@ -661,18 +662,19 @@ fn a_leader_whose_disk_hangs_makes_way_within_an_election_timeout_and_comes_back
     assert_eq!(cluster.get(next, "a").as_deref(), Some("1"));
     cluster.put(next, "b", "2", 0);
     cluster.put(third, "c", "3", 0);
-    cluster.tick(30);
+    cluster.tick(40);
     assert_eq!(cluster.leader(), Some(next), "it keeps the lead");
     // It rejects at once what it could answer only after its disk writes again.
     let read = cluster.ask(stuck, Request::ReadBarrier);
     assert_eq!(read.err(), Some(&error::TIMEOUT_WAIT_APPLIED_INDEX));
-    let put = cluster.begin_put(stuck, "b", "never");
-    cluster.settle();
-    let answers = &mut cluster.nodes.get_mut(&stuck).expect("a member").answers;
+    // The server rejects the writes of clients. Its own, such as the cleanup of a lock, go through.
+    let put = cluster.begin_put(stuck, "cleanup", "1");
+    cluster.tick(1);
     assert!(matches!(
-        answers.remove(&put),
-        Some(Err(&error::OUT_OF_SERVICE))
+        cluster.answer(stuck, put),
+        Some(Err(&error::TIMEOUT_WAIT_APPLIED_INDEX))
     ));
+    assert_eq!(cluster.get(next, "cleanup").as_deref(), Some("1"));
 
     // Its disk could not store a vote, so it neither leads nor votes. It does both once the disk
     // has room.
@@ -724,7 +726,7 @@ fn a_stall_that_begins_with_a_change_of_leader_is_detected() {
             target: MemberId(next),
         },
     );
-    cluster.tick(2 * ELECTION_TICKS);
+    cluster.tick(5 * ELECTION_TICKS + 1);
     assert_eq!(
         cluster.nodes[&stalled].replica.status().disk,
         replica::DiskHealth::Stalled

@@ -171,8 +171,12 @@ async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
 
 /// Does the cheapest possible read.
 async fn read(client: &Anonymous, serializable: bool, timeout: Duration) -> Result<(), String> {
+    // If no other member can do better, this one stays ready until a write has to wait.
+    let member = &client.shard.member;
+    let holds_writes = member.is_disk_stalled() && !member.wal_pending_for().is_zero();
+
     // Readiness fails, but not liveness: a restart would hang on the same disk.
-    if !serializable && client.shard.member.raft.is_withdrawn() {
+    if !serializable && (member.raft.rejects_writes() || holds_writes) {
         return Err("the disk is stalled or full".to_owned());
     }
     let outcome = tokio::time::timeout(timeout, async {

@@ -154,10 +154,7 @@ impl KeepAlives {
             };
             self.call.received(&message);
             let pb::LeaseKeepAliveRequest { id } = message::decode(message)?;
-            // Renewals need no disk, and a reconnection could outlast a short lease.
-            if self.member().raft.is_quarantined() {
-                access::need_service(self.member())?;
-            }
+            access::need_service(self.member(), access::Needs::Data)?;
             let view = self.member().view.load();
             // Authentication may be newer than the stream.
             self.call.need_user(&view)?;

@@ -8,6 +8,7 @@ use state::{Deferred, Response, quota, validate};
 
 use super::lazy_response::{self, ResponseEncoder};
 use super::{large_range, range};
+use crate::access::{Needs, need_service};
 use crate::admission::{self, Cost, admit};
 use crate::call::Call;
 use crate::message::{self, Encoded};
@@ -28,6 +29,10 @@ pub(crate) async fn delete_range(
 
 /// Answers a valid transaction that may write.
 pub(crate) async fn txn(call: &Call, request: pb::TxnRequest) -> Result<message::Response, Error> {
+    // The cleanup of a lock must reach the leader even if this member cannot apply it.
+    if !call.is_inner {
+        need_service(call.member(), Needs::Writes)?;
+    }
     let cost = quota::txn_cost(&request);
     write(call, cost, |entry| entry.txn = Some(request)).await
 }

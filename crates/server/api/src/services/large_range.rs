@@ -197,6 +197,7 @@ mod tests {
         let job = ApplyJob {
             entries: entries.collect(),
             is_cheap: false,
+            suspends_quota: false,
         };
         let mut apply = member::testing::parts().booted.apply;
         let mut output = apply.apply([job]).expect("no fault");

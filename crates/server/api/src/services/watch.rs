@@ -124,7 +124,7 @@ impl Watch {
     /// If authentication was enabled after a watcher was created without a user, the stream ends
     /// with an error after which clients of etcd open it again, now with a token.
     fn review(&mut self) -> Result<(), Error> {
-        access::need_service(self.call.member())?;
+        access::need_service(self.call.member(), access::Needs::Commits)?;
         let Some(reviewed) = self.reviewed else {
             return Ok(());
         };

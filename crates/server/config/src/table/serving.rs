@@ -145,6 +145,8 @@ pub(super) const CLUSTERING: &[Row] = &[
         "Leadership moves to the healthy voter with the highest priority, which may be negative."),
     Row::new("read-replica", Bool, "false", "", Works,
         "Serve all client requests as a learner, and never become a voter."),
+    Row::new("disk-stall-timeout", Duration, "5s", "", Works,
+        "Time without a completed disk write after which a member sends clients to the others, if their disks work; 0 disables this, and the test writes to an idle disk."),
     Row::new("version-for-peers", Text, "auto", "", Works,
         "Version advertised to peers, such as 3.5, which caps the cluster version; auto means the lower of the cluster version and this binary's."),
 ];

@@ -44,6 +44,7 @@ const OURS: &[&str] = &[
     "scrub-interval",
     "leader-priority",
     "read-replica",
+    "disk-stall-timeout",
     "auto-restore",
     "auto-restore-identity-file",
     "kubernetes-statefulset",

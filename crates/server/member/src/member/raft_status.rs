@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
-use arc_swap::ArcSwapOption;
-use replica::{DiskHealth, Status};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use replica::{DiskHealth, DiskReport, Status};
 use tokio::sync::watch;
 use transport::metrics::Counter;
 
@@ -32,6 +32,8 @@ pub struct RaftStatus {
     is_quarantined: AtomicBool,
     is_disk_slow: AtomicBool,
     is_withdrawn: AtomicBool,
+    rejects_writes: AtomicBool,
+    disks: ArcSwap<DiskReport>,
     /// [`RaftStatus::is_out_of_service`], for tasks that wait for a change.
     out_of_service: watch::Sender<bool>,
     witness: ArcSwapOption<replica::witness::Status>,
@@ -90,6 +92,10 @@ impl RaftStatus {
                 .store(status.is_quarantined, Ordering::Release);
             self.is_disk_slow
                 .store(status.disk == DiskHealth::Slow, Ordering::Release);
+            self.rejects_writes.store(
+                matches!(status.disk, DiskHealth::ReadOnly | DiskHealth::Stalled),
+                Ordering::Release,
+            );
             self.is_withdrawn
                 .store(status.disk == DiskHealth::Stalled, Ordering::Release);
             self.out_of_service.send_replace(self.is_out_of_service());
@@ -137,6 +143,19 @@ impl RaftStatus {
         self.is_withdrawn.load(Ordering::Acquire)
     }
 
+    /// Whether this member sends writes to the others because of its disk. It may still serve reads.
+    pub fn rejects_writes(&self) -> bool {
+        self.rejects_writes.load(Ordering::Acquire)
+    }
+
+    pub fn disks(&self) -> DiskReport {
+        **self.disks.load()
+    }
+
+    pub(crate) fn set_disks(&self, report: DiskReport) {
+        self.disks.store(Arc::new(report));
+    }
+
     pub fn is_out_of_service(&self) -> bool {
         self.is_quarantined() || self.is_withdrawn()
     }
@@ -144,6 +163,8 @@ impl RaftStatus {
     pub fn disk(&self) -> DiskHealth {
         if self.is_withdrawn() {
             DiskHealth::Stalled
+        } else if self.rejects_writes() {
+            DiskHealth::ReadOnly
         } else if self.is_disk_slow.load(Ordering::Acquire) {
             DiskHealth::Slow
         } else {

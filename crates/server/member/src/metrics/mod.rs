@@ -101,8 +101,6 @@ pub struct Metrics {
     pub compaction_pauses_ms: Histogram,
     /// 1 while a snapshot from another member replaces the state.
     pub is_installing: Gauge,
-    /// 1 while log writes wait for free disk space.
-    pub is_disk_full: Gauge,
 
     pub wal_fsync: Histogram,
     pub wal_write: Histogram,
@@ -158,7 +156,6 @@ impl Default for Metrics {
             compactions_ms: Histogram::new(100.0, 14),
             compaction_pauses_ms: Histogram::new(1.0, 13),
             is_installing: Gauge::default(),
-            is_disk_full: Gauge::default(),
             wal_fsync: milliseconds(),
             wal_write: milliseconds(),
             wal_write_bytes: Counter::default(),

@@ -18,10 +18,11 @@ use std::time::{Duration, Instant};
 use proto::error::{self, RpcError};
 use proto::raftpb::{Entry, Message, MessageType};
 use replica::duties::LeaseCheckpoints;
-use replica::{Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
+use replica::{Disks, Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
 use state::membership::id_to_hex;
 
 use super::apply::{ApplyHandle, ApplyInput};
+use super::metered::MeteredDisk;
 use super::witness_driver::WitnessDriver;
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
@@ -166,10 +167,11 @@ impl ReplicaHandle {
     }
 
     /// Runs steps for waiting inputs and ticks, until the member stops.
-    pub(super) fn run(&self, tick: Duration, alarm: &Alarm) {
+    pub(super) fn run(&self, tick: Duration, disk: &MeteredDisk, alarm: &Alarm) {
         let mut next_tick = Instant::now() + tick;
         let mut inputs = Vec::new();
         let mut lease_checkpoints = LeaseCheckpoints::Keep;
+        let mut progress = Disks::default();
         let mut allows_v2 = true;
         let mut limit_reviewed = Instant::now();
         // In its first step, the only member of a cluster elects itself without waiting.
@@ -184,6 +186,10 @@ impl ReplicaHandle {
                     inputs.push(Input::LeaseCheckpoints(wanted));
                 }
                 inputs.extend(self.look_at_v2(&mut allows_v2));
+                inputs.push(Input::Disks(Disks {
+                    wal: disk.activity.wal.sample(&mut progress.wal),
+                    data: disk.activity.data.sample(&mut progress.data),
+                }));
                 inputs.push(Input::Tick);
                 self.look_at_data(alarm);
                 self.look_at_memory(&mut limit_reviewed);
@@ -399,9 +405,14 @@ impl ReplicaDriver {
                     answers.add(ticket, answer);
                 }
                 Effect::Status(status) => {
-                    events::log_role_change(&self.member, &status);events::log_disk_change(&self.member, status.disk);
+                    events::log_role_change(&self.member, &status);
+                    events::log_disk_change(&self.member, status.disk);
                     self.witness.observe(&self.member, &status);
                     self.member.raft.set(status);
+                }
+                Effect::Disks(report) => {
+                    events::log_disk_report(&self.member, report);
+                    self.member.raft.set_disks(report);
                 }
                 Effect::Followers(followers) => self.member.placement.set_followers(followers),
                 Effect::ProposalsDropped(dropped) => self.member.notices().report(

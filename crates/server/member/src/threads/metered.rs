@@ -1,16 +1,20 @@
 //! Measures the writes and syncs of a disk, for each thread.
 //!
 //! The log and the store know no clock. Their threads ask here, after a piece of work, how long
-//! its writes and syncs took.
+//! its writes and syncs took. Each operation also counts as [`DiskActivity`] of its directory.
 
 use std::cell::Cell;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use replica::Disks;
+use storage::datadir::Layout;
 use storage::disk::{Disk, File, HeldDir, Lock, Open};
+
+use super::disk_activity::DiskActivity;
 
 /// A thread's disk writes and syncs since it last called [`take_io_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,14 +38,32 @@ pub fn take_io_stats() -> IoStats {
 /// A disk whose writes and syncs are measured.
 pub struct MeteredDisk {
     disk: Arc<dyn Disk>,
+    pub(super) dirs: Disks<PathBuf>,
+    pub(super) activity: Disks<Arc<DiskActivity>>,
     /// Finished writes and syncs of all threads. Each open file shares it.
     finished: Arc<AtomicU64>,
 }
 
 impl MeteredDisk {
-    pub fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
-        let finished = Arc::default();
-        Arc::new(MeteredDisk { disk, finished })
+    pub fn new(disk: Arc<dyn Disk>, layout: &Layout) -> Arc<Self> {
+        Arc::new(MeteredDisk {
+            disk,
+            dirs: Disks {
+                wal: layout.wal_dir(),
+                data: layout.store_dir(),
+            },
+            activity: Disks::default(),
+            finished: Arc::default(),
+        })
+    }
+
+    pub(super) fn activity_of(&self, path: &Path) -> &Arc<DiskActivity> {
+        // `--wal-dir` may be an ancestor of the data directory.
+        if path.starts_with(&self.dirs.wal) && !path.starts_with(&self.dirs.data) {
+            &self.activity.wal
+        } else {
+            &self.activity.data
+        }
     }
 
     /// Number of writes and syncs that all threads have finished. While it grows, the disk works.
@@ -56,6 +78,7 @@ impl MeteredDisk {
 
 struct MeteredFile {
     file: Arc<dyn File>,
+    activity: Arc<DiskActivity>,
     finished: Arc<AtomicU64>,
 }
 
@@ -78,16 +101,20 @@ impl Disk for MeteredDisk {
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        let (file, finished) = (self.disk.open(path, how)?, self.finished.clone());
-        Ok(Arc::new(MeteredFile { file, finished }))
+        let activity = self.activity_of(path).clone();
+        Ok(Arc::new(MeteredFile {
+            file: activity.change(|| self.disk.open(path, how))?,
+            activity,
+            finished: self.finished.clone(),
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
+        self.activity_of(to).change(|| self.disk.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove(path)
+        self.activity_of(path).change(|| self.disk.remove(path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -99,7 +126,7 @@ impl Disk for MeteredDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.disk.sync_dir(dir)
+        self.activity_of(dir).sync(|| self.disk.sync_dir(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
@@ -126,7 +153,7 @@ impl File for MeteredFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let began = Instant::now();
-        let written = self.file.write_at(offset, bytes);
+        let written = self.activity.change(|| self.file.write_at(offset, bytes));
         self.spend(|io_stats| {
             io_stats.written_bytes += bytes.len() as u64;
             io_stats.writes += 1;
@@ -140,12 +167,12 @@ impl File for MeteredFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.activity.change(|| self.file.set_len(len))
     }
 
     fn sync(&self) -> io::Result<()> {
         let began = Instant::now();
-        let synced = self.file.sync();
+        let synced = self.activity.sync(|| self.file.sync());
         self.spend(|io_stats| {
             io_stats.syncs += 1;
             io_stats.syncing += began.elapsed();
@@ -165,7 +192,7 @@ mod tests {
 
     #[test]
     fn each_thread_is_told_what_it_has_spent_itself_and_once() {
-        let disk = MeteredDisk::new(Arc::new(MemDisk::new()));
+        let disk = MeteredDisk::new(Arc::new(MemDisk::new()), &Layout::new("/", None));
         let file = disk
             .open(Path::new("/f"), Open::CreateNew)
             .expect("a new file");

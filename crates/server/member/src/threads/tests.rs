@@ -43,7 +43,11 @@ fn start(callers: usize) -> Running {
         watch_limits: watch::Limits::default(),
         tick: Duration::from_millis(5),
         scrub: None,
-        disk: MeteredDisk::new(Arc::new(storage::disk::MemDisk::new())),
+        disk: MeteredDisk::new(
+            Arc::new(storage::disk::MemDisk::new()),
+            &Layout::new("/", None),
+        ),
+        probes_disks: false,
     };
     let threads = Threads::start(core, inboxes, around).expect("threads");
     Running {

@@ -57,8 +57,8 @@ fn the_go_client_is_unharmed(parameters: Parameters, leader: usize) {
     assert!(lines.any(|line| line == "ready"));
 
     let frozen = cluster.freeze_disk(0).unwrap();
-    for _ in 0..2 {
-        sleep(Duration::from_secs(3));
+    for seconds in [7, 3] {
+        sleep(Duration::from_secs(seconds));
         // After a failure the client has exited, and its output names the cause.
         let _ = writeln!(client.stdin.as_ref().unwrap());
     }
@@ -108,7 +108,7 @@ fn a_stall_fails_no_request_and_freezes_no_cache_of_kube_apiserver() {
         cluster.lead(0).unwrap();
         let frozen = cluster.freeze_disk(stalled).unwrap();
         cluster.put((stalled + 1) % 3, "starts-the-stall");
-        sleep(Duration::from_secs(3));
+        sleep(Duration::from_secs(7));
         for (group, plural) in [
             ("api", "configmaps"),
             ("api", "endpoints"),
@@ -177,6 +177,7 @@ fn json_v2_and_dns_clients_get_errors_until_the_disk_has_recovered() {
     for (method, path) in [
         ("POST", "/v3/kv/put"),
         ("POST", "/v3/kv/range"),
+        ("POST", "/v3/lease/grant"),
         ("PUT", "/v2/keys/a"),
     ] {
         let reply = http(stalled, method, path, PUT).unwrap();
@@ -186,6 +187,12 @@ fn json_v2_and_dns_clients_get_errors_until_the_disk_has_recovered() {
             reply.body
         );
     }
+    let stale = r#"{"key":"YQ==","serializable":true}"#;
+    assert_eq!(
+        http(stalled, "POST", "/v3/kv/range", stale).unwrap().status,
+        200
+    );
+    assert_eq!(http_get(stalled, "/v2/keys/").unwrap().status, 200);
     for (path, status) in [("/health", 503), ("/readyz", 503), ("/livez", 200)] {
         assert_eq!(http_get(stalled, path).unwrap().status, status, "{path}");
     }
@@ -237,4 +244,35 @@ fn etcdctl_and_the_proxies_move_to_another_member() {
             cluster.address(other)
         ));
     }
+}
+
+#[test]
+fn a_sole_member_reports_the_stall_of_an_idle_disk_and_keeps_serving_reads() {
+    let cluster = start(Plan::with(Parameters::plain(1)).flags(["--disk-stall-timeout=1s"]));
+    let member = cluster.address(0);
+    let _frozen = cluster.freeze_disk(0).unwrap();
+    cluster.wait_log(0, "the disk of the WAL is stalled");
+    cluster.wait_status(0, "is stalled");
+    admin::get(member, "a").unwrap();
+
+    std::thread::spawn(move || http(member, "POST", "/v3/kv/put", PUT));
+    wait::until(LIMIT, "a failed health check", || {
+        http_get(member, "/health").unwrap().status == 503
+    });
+}
+
+#[test]
+fn a_timeout_of_zero_lets_a_write_outlast_the_stall() {
+    let flags = ["--disk-stall-timeout=0"];
+    let cluster = start(Plan::with(Parameters::plain(3)).flags(flags));
+    cluster.lead(1).unwrap();
+    let member = cluster.address(0);
+    let frozen = cluster.freeze_disk(0).unwrap();
+    cluster.put(1, "b");
+    cluster.wait_log(0, "the disk of the WAL is stalled");
+
+    let put = std::thread::spawn(move || http(member, "POST", "/v3/kv/put", PUT));
+    wait::until(LIMIT, "the commit", || cluster.has(1, "a"));
+    drop(frozen);
+    assert_eq!(put.join().unwrap().unwrap().status, 200);
 }

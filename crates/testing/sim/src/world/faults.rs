@@ -126,6 +126,8 @@ impl World {
         }
         let fault = *self.rng.faults.pick(&kinds);
         let member = self.choose_member();
+        // Only the worlds about disks, so that the other recorded seeds keep their faults.
+        let has_two_disks = self.plan.leader_stays_full;
         match fault {
             Fault::Crash => self.end_soon(member, Moment::PowerCut),
             Fault::Blackout => self.blackout(),
@@ -133,6 +135,12 @@ impl World {
             Fault::Partition => self.partition(),
             Fault::Pause => self.pause(member),
             Fault::FailedSync => self.fail_sync(member),
+            Fault::FullDisk if has_two_disks && self.rng.faults.chance(200) => {
+                self.block_data_disk(member, replica::DiskState::Full)
+            }
+            Fault::SlowDisk if has_two_disks && self.rng.faults.chance(200) => {
+                self.block_data_disk(member, replica::DiskState::Stalled)
+            }
             Fault::FullDisk => self.fill_disk(member),
             Fault::SlowDisk if self.rng.faults.chance(400) => {
                 self.links.count("stalled disk");
@@ -498,6 +506,7 @@ impl World {
             let machine = &mut self.machines[member];
             machine.slow_until_us = 0;
             machine.stalled_until_us = 0;
+            machine.data_fault = Default::default();
             machine.ends_at_work = None;
             machine.disk.faults(|faults| faults.failing_syncs = 0);
             // A paused process goes on by itself, within seconds.

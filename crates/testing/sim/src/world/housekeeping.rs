@@ -221,9 +221,14 @@ impl World {
 
     /// Finishes a job of the store worker, or retries it later if the disk is full.
     pub(super) fn stored(&mut self, member: usize) {
+        if self.is_data_disk_blocked(member) {
+            return self.after(member, NO_SPACE_RETRY_US, Moment::Stored);
+        }
         let life = self.life(member);
         let job = life.store_running.take().expect("a job is running");
-        match life.store.run(job) {
+        let outcome = life.store.run(job);
+        life.store_lacks_room = matches!(outcome, Err(StoreError::NoSpace(..)));
+        match outcome {
             Ok(done) => {
                 let is_abandoned = matches!(done, StoreDone::RewriteAbandoned(_));
                 self.note(member, "stored", u64::from(is_abandoned), 0);
@@ -232,7 +237,6 @@ impl World {
             Err(StoreError::NoSpace(job, _)) => {
                 life.store_running = Some(*job);
                 self.note(member, "store held", 0, 0);
-                self.input(member, ReplicaInput::CheckpointWaits);
                 self.after(member, NO_SPACE_RETRY_US, Moment::Stored);
             }
             Err(StoreError::Fault(fault)) => {

@@ -44,6 +44,8 @@ pub(super) struct Machine {
     pub slow_until_us: u64,
     /// No write of the log that begins before this time ends before it.
     pub stalled_until_us: u64,
+    /// The data directory is on a disk of its own, which is in this state until this time.
+    pub data_fault: (replica::DiskState, u64),
     /// A fault was injected that explains the end of the current life.
     pub expects_end: bool,
     pub is_full: bool,
@@ -118,6 +120,9 @@ pub(super) struct Life {
     /// A turn of the owner of the state is scheduled or running.
     pub is_working: bool,
     pub store_running: Option<StoreJob>,
+    pub store_lacks_room: bool,
+    /// The log has completed a write since the last tick.
+    pub has_logged: bool,
     pub hash_running: Option<HashJob>,
     /// Defragmentations requested, and defragmentations finished.
     pub defragmentations: (u64, u64),
@@ -158,6 +163,7 @@ impl Machine {
             paused_until_us: 0,
             slow_until_us: 0,
             stalled_until_us: 0,
+            data_fault: Default::default(),
             expects_end: false,
             is_full: false,
             rotten: BTreeSet::new(),
@@ -288,6 +294,8 @@ impl World {
             work: Vec::new(),
             is_working: false,
             store_running: None,
+            store_lacks_room: false,
+            has_logged: false,
             hash_running: None,
             defragmentations: (0, 0),
             incoming: None,
@@ -414,6 +422,7 @@ impl World {
             Moment::Tick => {
                 let next = machine.clock.takes(TICK_US);
                 self.schedule(next, Event::Life(member, life, Moment::Tick));
+                self.report_disks(member);
                 self.input(member, Input::Tick);
                 self.care(member);
             }
@@ -554,7 +563,7 @@ impl World {
                 self.witness_observes(member, &status);
                 self.life(member).status = status;
             }
-            Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
+            Effect::Disks(_) | Effect::Followers(_) | Effect::ProposalsDropped(_) => {}
             Effect::FollowerDiverged(MemberId(id)) => {
                 self.links.count("diverged follower ignored");
                 if !self.machines[id as usize - 1].is_lost {
@@ -642,6 +651,7 @@ impl World {
     fn logged(&mut self, member: usize) {
         let life = self.life(member);
         let jobs = life.log_running.take().expect("jobs are running");
+        life.has_logged = true;
         self.machines[member].witness.log_submitted(&jobs);
         let outcome = self.life(member).log.run(jobs);
         self.log_outcome(member, outcome);

@@ -134,6 +134,9 @@ impl World {
     }
 
     fn take_slice(&mut self, to: usize, id: u64, slice: Slice) -> Result<bool, Fault> {
+        if self.is_data_disk_blocked(to) {
+            return Ok(false);
+        }
         let life = self.life(to);
         match slice {
             Slice::Begin(message, is_etcd) => {

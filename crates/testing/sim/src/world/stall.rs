@@ -1,16 +1,67 @@
 //! Stalls one disk of an otherwise healthy cluster. Its member, and no other, must leave client
-//! service while the others commit, and must return afterwards.
+//! service while the others commit, and must return afterwards. A failed data disk must not stop
+//! the commits.
 
-use replica::DiskHealth;
+use replica::{DiskHealth, DiskState, Disks, Input};
 
 use super::World;
 
-const STALL_US: u64 = 12_000_000;
+const STALL_US: u64 = 16_000_000;
 /// Time for a member to withdraw once the others have committed an entry that it lacks.
-const WITHDRAW_US: u64 = 3_000_000;
+const WITHDRAW_US: u64 = 7_000_000;
 const RETURN_US: u64 = 30_000_000;
 
 impl World {
+    pub(super) fn block_data_disk(&mut self, member: usize, state: DiskState) {
+        self.links.count("blocked data disk");
+        let end_us = self.now_us + self.rng.faults.between(500_000, STALL_US);
+        self.machines[member].data_fault = (state, end_us);
+    }
+
+    pub(super) fn is_data_disk_blocked(&self, member: usize) -> bool {
+        self.machines[member].data_fault.1 > self.now_us
+    }
+
+    /// Samples the disks as the server does, whose probe also finds the fault of an idle one.
+    pub(super) fn report_disks(&mut self, member: usize) {
+        let data_fault = self
+            .is_data_disk_blocked(member)
+            .then_some(self.machines[member].data_fault.0);
+        let is_wal_stalled = self.machines[member].stalled_until_us > self.now_us;
+        let life = self.life(member);
+        let has_logged = std::mem::take(&mut life.has_logged);
+
+        let wal = if life.log.is_held() {
+            DiskState::Full
+        } else if !has_logged && (is_wal_stalled || life.log_running.is_some()) {
+            DiskState::Stalled
+        } else {
+            DiskState::Working
+        };
+        let data = data_fault
+            .or(life.store_lacks_room.then_some(DiskState::Full))
+            .unwrap_or_default();
+        self.input(member, Input::Disks(Disks { wal, data }));
+    }
+
+    fn check_data_disk(&mut self, member: usize) {
+        let state = *self.rng.faults.pick(&[DiskState::Stalled, DiskState::Full]);
+        self.machines[member].data_fault = (state, u64::MAX);
+        self.run_until(self.now_us + STALL_US);
+
+        let index = self.ledger.index_last();
+        let commits = self.run_while(RETURN_US, |world| world.ledger.index_last() == index);
+        let life = self.machines[member].life.as_ref();
+        let leads = life.is_some_and(|life| life.status.is_leader);
+        if self.failure.is_none() && !self.is_over && (leads || !commits) {
+            self.fail(format!(
+                "the data disk of machine {member} holds up the cluster: {}",
+                self.standings()
+            ));
+        }
+        self.machines[member].data_fault = Default::default();
+    }
+
     pub(super) fn check_stall(&mut self, member: usize) {
         let is_recovering = |world: &World| !world.withdrawn().is_empty();
         self.run_while(RETURN_US, is_recovering);
@@ -32,6 +83,17 @@ impl World {
             self.expect_withdrawn(&[member]);
         }
         self.run_until(end_us);
+        self.run_while(RETURN_US, is_recovering);
+        self.expect_withdrawn(&[]);
+
+        // The stalled member leads no more, so take the one that does.
+        let leads = |machine: &super::machine::Machine| {
+            machine
+                .life
+                .as_ref()
+                .is_some_and(|life| life.status.is_leader)
+        };
+        self.check_data_disk(self.machines.iter().position(leads).unwrap_or(member));
         self.run_while(RETURN_US, is_recovering);
         self.expect_withdrawn(&[]);
     }

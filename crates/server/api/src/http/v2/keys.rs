@@ -18,7 +18,7 @@ use super::context::RequestContext;
 use super::form::{self, Form};
 use super::store::{self, StoreError};
 use super::{access, bodies, responses, watch};
-use crate::access::need_service;
+use crate::access::{Needs, need_service};
 use crate::http::wrong_method;
 
 pub(crate) const PREFIX: &[u8] = b"/v2/keys";
@@ -35,9 +35,6 @@ pub(crate) struct KeyRequest {
 pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     if !METHODS.contains(&context.method.as_str()) {
         return wrong_method("HEAD,GET,PUT,POST,DELETE");
-    }
-    if let Err(refusal) = need_service(context.member()) {
-        return responses::message(StatusCode::SERVICE_UNAVAILABLE, &refusal.message());
     }
     let outcome = respond(context).await;
     let mut response = outcome.unwrap_or_else(|refusal| responses::key_error(&refusal));
@@ -62,6 +59,21 @@ async fn respond(context: &RequestContext<'_>) -> Result<Response<Body>, StoreEr
         request,
         with_nodes,
     } = parse(context.method, key, form, store::now_ns())?;
+
+    let needs = if !context.is_read() {
+        Needs::Writes
+    } else if request.wait() || request.quorum() {
+        Needs::Commits
+    } else {
+        Needs::Data
+    };
+    if let Err(refusal) = need_service(context.member(), needs) {
+        return Ok(responses::message(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &refusal.message(),
+        ));
+    }
+
     if !access::may_use_key(context, key, request.recursive()).await {
         return Err(rejected(error::UNAUTHORIZED, "Insufficient credentials"));
     }

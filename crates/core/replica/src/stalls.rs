@@ -1,0 +1,224 @@
+//! Decides how a member reacts while one of its disks is stalled or full.
+//!
+//! It takes the mildest action that suffices: report, hand over leadership, reject writes, withdraw.
+//! All but the report need evidence that the other members can do better. Times are counted in
+//! ticks, so a pause of the process is no stall.
+
+use crate::{Config, DiskHealth};
+
+/// The default of [`Config::stall_timeout_us`]. It also times the report if withdrawal is disabled.
+pub(crate) const TIMEOUT_US: u64 = 5_000_000;
+
+/// Election timeouts for which a disk that was blocked is not relied on.
+const SUSPECT_TIMEOUTS: u64 = 5;
+/// Election timeouts after which a leader hands over, even if nothing waits for its disk. By then
+/// the followers have reported a stall that they share.
+const HANDOVER_TIMEOUTS: u64 = 3;
+/// Election timeouts in which a recovered data disk reclaims the space of compacted history.
+const RECLAIM_TIMEOUTS: u64 = 30;
+
+/// One value for each directory. They may be on the same device.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Disks<T> {
+    pub wal: T,
+    pub data: T,
+}
+
+impl<T: PartialEq> Disks<T> {
+    pub fn contains(&self, value: &T) -> bool {
+        self.wal == *value || self.data == *value
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskState {
+    /// Idle, or completing its operations.
+    #[default]
+    Working,
+    /// An operation is pending, and none has completed.
+    Stalled,
+    Full,
+}
+
+/// What the operator and the server need to know about the disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskReport {
+    /// A stall appears here once it has lasted for the timeout.
+    pub states: Disks<DiskState>,
+    /// The state of a disk that new entries depend on. Memory bridges a data disk for a while.
+    pub blocking: DiskState,
+    /// The files may exceed the quota only because the disk could not reclaim space. The other
+    /// members enforce it meanwhile.
+    pub suspends_quota: bool,
+}
+
+/// The state of the replica at a tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Observation {
+    pub applied: u64,
+    /// The last index that the other members are known to have committed.
+    pub replicated: u64,
+    /// The other members have not left an entry uncommitted for unusually long.
+    pub others_keep_up: bool,
+    /// New entries cannot do without the data disk much longer.
+    pub needs_data_disk: bool,
+    pub is_sole_voter: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StallMonitor {
+    election: u64,
+    timeout: u64,
+    request_timeout: u64,
+    may_withdraw: bool,
+
+    now: u64,
+    states: Disks<DiskState>,
+    blocked_for: Disks<u64>,
+    /// For how long a disk has been blocked while the other members worked.
+    alone_for: u64,
+    /// A committed index that this member has yet to apply, and for how long it has known that.
+    goal: u64,
+    behind_for: u64,
+
+    suspect_until: u64,
+    dispensable_until: u64,
+    reclaiming_until: u64,
+    should_hand_over: bool,
+    health: DiskHealth,
+    report: DiskReport,
+}
+
+impl StallMonitor {
+    pub fn new(config: &Config) -> StallMonitor {
+        let timeout_us = config.stall_timeout_us.unwrap_or(TIMEOUT_US);
+        StallMonitor {
+            election: config.election_ticks,
+            timeout: timeout_us.div_ceil(config.tick_us).max(1),
+            request_timeout: config.request_timeout_us / config.tick_us,
+            may_withdraw: config.stall_timeout_us.is_some(),
+            ..StallMonitor::default()
+        }
+    }
+
+    pub fn set_states(&mut self, states: Disks<DiskState>) {
+        self.states = states;
+    }
+
+    /// Notes that a quorum of other members has working disks.
+    pub fn set_dispensable(&mut self) {
+        self.dispensable_until = self.now + self.election / 2;
+    }
+
+    /// Whether the cluster should not rely on this member's disks.
+    pub fn is_suspect(&self) -> bool {
+        self.now < self.suspect_until
+    }
+
+    pub fn should_hand_over(&self) -> bool {
+        self.should_hand_over
+    }
+
+    /// Never [`DiskHealth::Slow`].
+    pub fn health(&self) -> DiskHealth {
+        self.health
+    }
+
+    pub fn report(&self) -> DiskReport {
+        self.report
+    }
+
+    pub fn tick(&mut self, seen: Observation) {
+        self.now += 1;
+        let count = |ticks: u64, goes_on: bool| if goes_on { ticks + 1 } else { 0 };
+        let wal = count(self.blocked_for.wal, self.states.wal != DiskState::Working);
+        let data = count(
+            self.blocked_for.data,
+            self.states.data != DiskState::Working,
+        );
+        self.blocked_for = Disks { wal, data };
+        let has_caught_up = self.follow_commits(seen);
+
+        // An etcd leader reports nothing about the other disks, so their commits count too.
+        let is_left_behind = self.behind_for >= self.election / 2;
+        let is_dispensable = self.now < self.dispensable_until;
+        let others_work = is_dispensable || is_left_behind && seen.others_keep_up;
+        self.alone_for = count(self.alone_for, others_work && wal.max(data) > 0);
+
+        let early = self.states_after(self.election / 2);
+        if early != Disks::default() {
+            self.suspect_until = self.now + SUSPECT_TIMEOUTS * self.election;
+        }
+        let cannot_reclaim = early.data != DiskState::Working && !seen.is_sole_voter;
+        let is_reclaiming = self.now < self.reclaiming_until;
+        if cannot_reclaim && others_work || is_reclaiming && self.health == DiskHealth::Stalled {
+            self.reclaiming_until = self.now + RECLAIM_TIMEOUTS * self.election;
+        }
+
+        // A leader's full backlog would hold the proposals of all members.
+        let is_urgent = seen.needs_data_disk && data >= self.election;
+        let is_overdue = wal.max(data) >= HANDOVER_TIMEOUTS * self.election;
+        self.should_hand_over = is_dispensable && (is_urgent || is_overdue);
+
+        let states = self.states_after(self.timeout);
+        self.report = DiskReport {
+            states,
+            // A member that is left behind may be downloading a snapshot.
+            blocking: match states.wal {
+                DiskState::Working if seen.needs_data_disk || is_left_behind => states.data,
+                state => state,
+            },
+            suspends_quota: cannot_reclaim || is_reclaiming,
+        };
+        self.health = self.next_health(is_left_behind, has_caught_up);
+    }
+
+    /// The states, without stalls that are shorter than `ticks`.
+    fn states_after(&self, ticks: u64) -> Disks<DiskState> {
+        let settled = |state, blocked_for| match state {
+            DiskState::Stalled if blocked_for < ticks => DiskState::Working,
+            state => state,
+        };
+        Disks {
+            wal: settled(self.states.wal, self.blocked_for.wal),
+            data: settled(self.states.data, self.blocked_for.data),
+        }
+    }
+
+    /// Returns whether this member has just applied a commit soon enough to serve a request for it.
+    fn follow_commits(&mut self, seen: Observation) -> bool {
+        // To return, a member needs everything that was committed while its disk was blocked.
+        if self.health == DiskHealth::Stalled && self.report.blocking != DiskState::Working {
+            self.goal = seen.replicated;
+            self.behind_for = self.behind_for.min(self.election);
+        }
+        self.goal = self.goal.min(seen.replicated);
+        if seen.applied < self.goal {
+            self.behind_for += 1;
+            return false;
+        }
+        self.goal = seen.replicated;
+        std::mem::take(&mut self.behind_for) <= self.request_timeout
+    }
+
+    fn next_health(&self, is_left_behind: bool, has_caught_up: bool) -> DiskHealth {
+        let has_recovered = has_caught_up && self.report.blocking == DiskState::Working;
+        if self.health == DiskHealth::Stalled && !has_recovered {
+            return DiskHealth::Stalled;
+        }
+
+        let has_failed_alone = match self.report.blocking {
+            DiskState::Working => false,
+            // Disks that stall together rarely recover at the same moment.
+            DiskState::Stalled => self.alone_for > self.timeout * 3 / 5,
+            DiskState::Full => self.alone_for > 0,
+        };
+        if !(has_failed_alone && self.may_withdraw) {
+            DiskHealth::Healthy
+        } else if is_left_behind {
+            DiskHealth::Stalled
+        } else {
+            DiskHealth::ReadOnly
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Writes to an idle directory, so that a stall shows before a client's write runs into it.
+//!
+//! The probe only causes an operation; [`MeteredDisk`] observes it like any other.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use storage::disk::{Disk as _, File, Open};
+
+use super::Alarm;
+use super::metered::MeteredDisk;
+
+/// Every write depends on the WAL, but memory bridges a stall of the data directory.
+pub(super) const WAL_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const DATA_PERIOD: Duration = Duration::from_secs(2);
+/// Periods without an operation after which a directory is probed.
+const IDLE_PERIODS: u32 = 3;
+
+pub(super) struct DiskProbe {
+    pub disk: Arc<MeteredDisk>,
+    pub dir: PathBuf,
+    pub period: Duration,
+    /// Whether to test for free space too. The WAL allocates its files in advance.
+    pub needs_space: bool,
+}
+
+impl DiskProbe {
+    /// Runs until the member stops and unparks this thread.
+    pub(super) fn run(&self, alarm: &Alarm) {
+        let activity = self.disk.activity_of(&self.dir);
+        let mut file = None;
+        let mut seen = activity.progress();
+        let mut idle_periods = 0;
+        let mut is_full = false;
+        loop {
+            std::thread::park_timeout(self.period);
+            if alarm.is_stopping() {
+                return;
+            }
+
+            let is_idle = activity.progress() == seen && !activity.is_busy();
+            idle_periods = if is_idle { idle_periods + 1 } else { 0 };
+            if idle_periods >= IDLE_PERIODS || is_full {
+                // Any other error is reported by the next write of data.
+                let lacks_space = self.write(&mut file).is_err_and(|error| {
+                    use io::ErrorKind::{QuotaExceeded, StorageFull};
+                    matches!(error.kind(), StorageFull | QuotaExceeded)
+                });
+                activity.set_full(&mut is_full, lacks_space && self.needs_space);
+                idle_periods = 0;
+            }
+            seen = activity.progress();
+        }
+    }
+
+    fn write(&self, file: &mut Option<Arc<dyn File>>) -> io::Result<()> {
+        let file = match file {
+            Some(file) => file,
+            None => {
+                // Without a name, the file disturbs no tool that lists or copies the directory.
+                let path = self.dir.join(".touch");
+                let opened = self.disk.open(&path, Open::Create)?;
+                self.disk.remove(&path)?;
+                file.insert(opened)
+            }
+        };
+        file.write_at(0, &[0; 4096])?;
+        file.sync()?;
+        if self.needs_space {
+            file.set_len(0)?;
+        }
+        Ok(())
+    }
+}
