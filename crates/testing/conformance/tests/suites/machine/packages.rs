@@ -22,6 +22,23 @@ pub fn rpms() -> Result<&'static Packages, String> {
     Ok(BUILT.get_or_init(|| build("rpm", &program)))
 }
 
+/// Gives a machine `rpm` and `dnf`. As on Red Hat 8 and later, `yum` is a link to `dnf`.
+pub fn install_dnf(machine: &Machine) -> Result<(), String> {
+    let rpm = programs::peer("rpm", "root/usr/bin/rpm")?.path;
+    machine.bring(rpm.ancestors().nth(3).expect("root"), "/rpm");
+    machine.write("/base.spec", include_bytes!("base.spec"));
+    machine.insist(
+        "set -e
+         cp -a /rpm/usr /rpm/etc /
+         ldconfig
+         ln -sf dnf /usr/bin/yum
+         rpmbuild --quiet -bb --define '_rpmdir /base' /base.spec
+         rpm --install /base/*/*.rpm",
+    );
+    machine.write("/etc/dnf/vars/releasever", b"7\n");
+    Ok(())
+}
+
 impl Packages {
     /// Writes the files into `/`, where the machine's commands run.
     pub fn put_on(&self, machine: &Machine) {

@@ -1,5 +1,5 @@
 # Stands in for the package etcd of CentOS 7: the real programs of that release, at its paths, with its unit and with what the macros
-# of its systemd put into the scripts. The subpackage provides what a machine of Debian has outside of rpm's database.
+# of its systemd put into the scripts.
 %global _binary_payload w0.ufdio
 %global _build_id_links none
 %global __os_install_post %{nil}
@@ -12,12 +12,6 @@ License: Apache-2.0
 AutoReqProv: no
 
 %description
-
-%package -n base
-Summary: base
-Provides: /bin/sh shadow-utils
-
-%description -n base
 
 %install
 cd %{buildroot}
@@ -41,8 +35,6 @@ Restart=on-failure
 [Install]
 WantedBy=multi-user.target
 END
-
-%files -n base
 
 %files
 /usr/bin/*

@@ -6,24 +6,21 @@ use crate::machine::{LOG, Machine, packages};
 use conformance::{need, programs};
 
 const SET_UP: &str = r#"set -e
-cp -a /rpm/usr /rpm/etc / && ldconfig
 rpmbuild --quiet -bb --define '_rpmdir /archive' /etcd.spec && createrepo_c --quiet /archive
 printf '[main]\nassumeyes=1\ngpgcheck=0\n[archive]\nname=archive\nbaseurl=file:///archive\n' >/etc/dnf/dnf.conf
-mkdir -p /etc/dnf/vars && echo 7 >/etc/dnf/vars/releasever
-dnf install base etcd
+dnf install etcd
 sed -i 's|localhost:2379|&,http://localhost:4001|' /etc/etcd/etcd.conf
 systemctl enable --now etcd"#;
 
 #[test]
 #[ignore = "systemd: CI runs it with apt"]
 fn one_transaction_replaces_the_package_and_another_brings_it_back() {
-    let tools = need!(SUITE, programs::peer("rpm", "root/usr/bin/rpm")).path;
     let etcd = need!(SUITE, programs::etcd("etcd-3.3")).path;
     let ours = need!(SUITE, packages::rpms());
     let machine = need!(SUITE, Machine::one());
     let [switch, v2, back] = commands(RED_HAT);
     ours.put_on(&machine);
-    machine.bring(tools.ancestors().nth(3).expect("root"), "/rpm");
+    need!(SUITE, packages::install_dnf(&machine));
     machine.bring(etcd.parent().expect("a folder"), "/etcd-3.3");
     machine.write("/etcd.spec", include_bytes!("etcd.spec"));
     machine.edit_service("log", LOG);
