@@ -2,7 +2,9 @@
 //! [`crate::switch`] does the same for `migration.md`.
 
 mod disaster_recovery;
+mod shell;
 mod tutorial;
+mod two_machines;
 
 use conformance::programs;
 
