@@ -22,7 +22,6 @@ mod report;
 mod results;
 mod row;
 mod servers;
-mod slow_syncs;
 pub mod stats;
 mod suite;
 pub mod transport;

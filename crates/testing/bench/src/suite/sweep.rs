@@ -5,9 +5,9 @@ use super::trial::Trial;
 use crate::cluster::Cluster;
 use crate::engine::{Plan, Until};
 use crate::load::Watched;
+use crate::report;
 use crate::row::Goal::{Ratio, Value};
 use crate::workload::{self, Options, Report, Workload};
-use crate::{report, slow_syncs};
 use anyhow::{Context, Result};
 use std::time::Duration;
 
@@ -91,9 +91,10 @@ pub fn slow_disks(trial: &mut Trial) -> Result<()> {
 
 fn delayed(trial: &Trial, members: usize, sync: Duration) -> Result<Cluster> {
     let (spec, dir) = (trial.spec, trial.dir);
-    slow_syncs::with(sync, || {
-        Cluster::start_relayed(spec, dir, members, CLOUD_ROUND_TRIP)
-    })
+    slow_syncs::with(
+        move |_| sync,
+        || Cluster::start_relayed(spec, dir, members, CLOUD_ROUND_TRIP),
+    )?
 }
 
 /// Measures one rate. Returns its median latency.

@@ -158,8 +158,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["cluster", "proto", "storage", "state", "replica", "backup"],
     ),
     // `sim` for its checker, which also judges what real clients saw.
-    ("conformance", &["machine", "proto", "sim"]),
-    ("bench", &["http2", "proto"]),
+    ("conformance", &["machine", "proto", "sim", "slow-syncs"]),
+    ("bench", &["http2", "proto", "slow-syncs"]),
+    ("slow-syncs", &[]),
     ("fuzz", &[]),
     ("model-check", &[]),
 ];

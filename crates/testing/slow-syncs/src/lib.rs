@@ -1,26 +1,47 @@
-//! Simulates a slower disk: in servers started here, each sync takes a fixed time and does nothing.
+//! Simulates a slower disk: in servers started here, each sync takes a given time and does nothing.
 //!
 //! A seccomp filter passes the calls to a thread of this process. Unlike `LD_PRELOAD`, that works
 //! for Go programs and static binaries. It needs Linux 5.8, and no privileges.
 
-#![allow(unsafe_code)]
+#![cfg(target_os = "linux")]
 
-use anyhow::{Context, Result};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Runs `start` on a thread whose child processes inherit the filter.
-pub fn with<T: Send>(duration: Duration, start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+/// A waiting call of `fsync` or `fdatasync`.
+pub struct Call {
+    thread: u32,
+    descriptor: u64,
+}
+
+impl Call {
+    /// The file or directory to sync. Fails if the caller has exited.
+    pub fn path(&self) -> io::Result<PathBuf> {
+        std::fs::read_link(format!("/proc/{}/fd/{}", self.thread, self.descriptor))
+    }
+}
+
+/// Runs `start` on a thread whose child processes inherit the filter. `delay` returns the duration
+/// of each of their syncs.
+pub fn with<T: Send>(
+    delay: impl FnMut(&Call) -> Duration + Send + 'static,
+    start: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
     let (sender, listener) = std::sync::mpsc::channel();
     // Without the filter itself, so that it ends with the last server.
-    std::thread::spawn(move || listener.recv().map(|listener| respond(&listener, duration)));
+    std::thread::spawn(move || listener.recv().map(|listener| respond(&listener, delay)));
+
     std::thread::scope(|scope| {
         let filtered = scope.spawn(move || {
-            sender.send(install_filter().context("cannot intercept syncs with seccomp")?)?;
-            start()
+            let listener = install_filter().map_err(|error| {
+                io::Error::other(format!("cannot intercept syncs with seccomp: {error}"))
+            })?;
+            sender.send(listener).map_err(io::Error::other)?;
+            Ok(start())
         });
         filtered.join().expect("no panic")
     })
@@ -62,12 +83,12 @@ fn install_filter() -> io::Result<OwnedFd> {
 }
 
 /// Both `ioctl` calls fail only if a signal has interrupted the sync, which then starts again.
-fn respond(listener: &OwnedFd, duration: Duration) {
+fn respond(listener: &OwnedFd, mut delay: impl FnMut(&Call) -> Duration) {
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
     // At most one for each thread of the servers.
-    let mut waiting = VecDeque::<(Instant, u64)>::new();
+    let mut waiting = BTreeSet::<(Instant, u64)>::new();
     loop {
-        let timeout = waiting.front().and_then(|(due, _)| {
+        let timeout = waiting.first().and_then(|(due, _)| {
             Timespec::try_from(due.saturating_duration_since(Instant::now())).ok()
         });
         let mut polled = [PollFd::new(listener, PollFlags::IN)];
@@ -85,14 +106,18 @@ fn respond(listener: &OwnedFd, duration: Duration) {
                     &raw mut call,
                 ) == 0
                 {
-                    waiting.push_back((Instant::now() + duration, call.id));
+                    let duration = delay(&Call {
+                        thread: call.pid,
+                        descriptor: call.data.args[0],
+                    });
+                    waiting.insert((Instant::now() + duration, call.id));
                 }
             }
         }
-        while let Some(&(due, id)) = waiting.front()
+        while let Some(&(due, id)) = waiting.first()
             && due <= Instant::now()
         {
-            waiting.pop_front();
+            waiting.pop_first();
             let success = libc::seccomp_notif_resp {
                 id,
                 val: 0,
