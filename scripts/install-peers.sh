@@ -28,6 +28,7 @@
 #   compressors/  zip, xz, zstd, bzip2, lz4   Debian's: `snapshot restore` must recognize their formats
 #   seaweedfs/    weed                        conda-forge's server for S3, where there is a micromamba (optional)
 #   go-client/    client                      a program of ours on etcd's Go client 3.5.0, built with the machine's Go
+#   availability-clients/  clients            the clients of the availability test, on etcd's Go client 3.6.5
 #   protoc/       protoc                      the Rust crate etcd-client asks for it when it is built
 #   cargo-deny/   cargo-deny
 #   actionlint/   actionlint, shellcheck      linters, where there is a micromamba (optional)
@@ -475,6 +476,13 @@ go_client_3_5() { go_client "$1" etcd-3.5.mod; }
 
 go_client_3_6() { go_client "$1" etcd-3.6.mod; }
 
+availability_clients() {
+    local go
+    go=$(command -v go || echo /usr/local/go/bin/go)
+    ( cd "$root/crates/testing/conformance/clients/go" &&
+        "$go" build -mod=readonly -modfile=etcd-3.6.mod -trimpath -o "$1/clients" ./availability )
+}
+
 # Its module names no dependencies. Ours does, and leaves out the other backends, which take minutes to build.
 confd() {
     local go module
@@ -511,6 +519,7 @@ required nginx bin/nginx nginx
 required age age age
 required compressors bin/zip compressors
 required go-client client go_client "$clients/go"
+required availability-clients clients availability_clients "$clients/go"
 required h2spec h2spec h2spec "$clients/h2spec"
 required protoc bin/protoc protoc
 required cargo-deny cargo-deny cargo_deny

@@ -207,6 +207,11 @@ impl Cluster {
         self.network.as_ref()
     }
 
+    /// Adds a namespace for programs other than members, and returns its host number.
+    pub fn add_host(&mut self) -> Result<usize, String> {
+        self.network.as_mut().ok_or("no network")?.add_host()
+    }
+
     /// Everything that a member has printed.
     pub fn log(&self, member: usize) -> String {
         self.members[member].log()

@@ -7,6 +7,7 @@
 //! recovers from its journal as after a real power cut.
 
 use super::{as_text, tool};
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -113,9 +114,22 @@ impl Mounted {
         Ok(Frozen(self.folder.clone()))
     }
 
-    /// Fills all free space.
+    /// Fills all free space. Another call takes the space that was freed meanwhile.
     pub fn fill(&self) -> Result<(), String> {
-        let mut ballast = File::create(self.ballast()).map_err(|e| e.to_string())?;
+        assert!(self.is_mounted, "this would fill the host's file system");
+        let ballast = File::options()
+            .create(true)
+            .append(true)
+            .open(self.ballast());
+        let mut ballast = ballast.map_err(|e| e.to_string())?;
+
+        // Allocating is much faster than writing, which then takes only the rest.
+        const STEP: u64 = 1 << 20;
+        let mut end = ballast.metadata().map_err(|e| e.to_string())?.len();
+        while fallocate(&ballast, FallocateFlags::empty(), end, STEP).is_ok() {
+            end += STEP;
+        }
+
         let mut piece = 1 << 20;
         while piece > 0 {
             match ballast.write(&vec![0; piece]) {

@@ -5,12 +5,12 @@
 //!   without an error and arrive nowhere. Packets from B to A still arrive.
 //! - Slow: the member's interface gets a token bucket filter. Packets wait in its short queue, and
 //!   are lost when the queue is full.
-//! - Delay and random loss: see [`super::line`].
+//! - Delay and random loss: see [`super::packet_faults`].
 //!
 //! The first two use `ip` and `tc` of iproute2. Names contain the process id, so that simultaneous
 //! runs do not collide. Each run removes the leftovers of killed ones.
 
-use super::packet_faults::{LinkQuality, PacketFaults};
+use super::packet_faults::{LinkQuality, PacketFaults, enter};
 use super::tool;
 use crate::suite::Rng;
 use std::net::Ipv4Addr;
@@ -126,6 +126,29 @@ impl Network {
             &["-n", &namespace, "neigh", "del", &address, "dev", "e0"],
         );
         Ok(())
+    }
+
+    /// Adds or removes a route with which `from`'s connections to `to` fail immediately.
+    pub fn set_unreachable(&self, from: usize, to: usize, is_set: bool) -> Result<(), String> {
+        let change = if is_set { "add" } else { "del" };
+        let address = self.address(to).to_string();
+        let namespace = self.namespace(from);
+        tool(
+            "ip",
+            &["-n", &namespace, "route", change, "unreachable", &address],
+        )
+        .map(drop)
+    }
+
+    /// Runs `make` in a host's namespace. The sockets and processes that it creates stay there.
+    pub fn within<T: Send>(&self, host: usize, make: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let inside = scope.spawn(|| {
+                enter(&self.namespace(host)).expect("the namespace exists");
+                make()
+            });
+            inside.join().expect("no panic")
+        })
     }
 
     /// Cuts `host` off from all other hosts. Clients still reach it.

@@ -3,6 +3,7 @@
 #![cfg(target_os = "linux")]
 
 mod accounting;
+mod availability;
 mod blackbox;
 mod diagnostics;
 mod disk_full;

@@ -1,7 +1,7 @@
 //! Tests the harness's own packet delay and loss, which need root.
 
 use conformance::cluster::network::Network;
-use conformance::cluster::packet_faults::{LinkQuality, enter};
+use conformance::cluster::packet_faults::LinkQuality;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,8 @@ fn a_bad_line_delays_reorders_and_loses_as_it_should() {
     };
     let faults = conformance::need!(suite, network.inject_packet_faults(near, quality, 7));
     let address = SocketAddr::from((network.address(far), 9));
-    let receiver = within(network.namespace(far), move || {
-        UdpSocket::bind(address).unwrap()
-    });
-    let sender = within(network.namespace(near), move || {
+    let receiver = network.within(far, move || UdpSocket::bind(address).unwrap());
+    let sender = network.within(near, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect(address).unwrap();
         socket
@@ -57,13 +55,4 @@ fn a_bad_line_delays_reorders_and_loses_as_it_should() {
     ));
     assert!((700..900).contains(&count), "{count} arrived");
     assert!(least >= 30_000 && median < 60_000 && overtaken > 100);
-}
-
-/// Runs `make` on a thread in a namespace. A socket that it returns stays in that namespace.
-fn within<T: Send + 'static>(namespace: String, make: impl FnOnce() -> T + Send + 'static) -> T {
-    let made = std::thread::spawn(move || {
-        enter(&namespace).unwrap();
-        make()
-    });
-    made.join().unwrap()
 }
