@@ -144,11 +144,6 @@ impl Cluster {
         bail!("{}: nobody is left to write to", self.spec.name)
     }
 
-    /// Whether a write through each member succeeds at once.
-    pub fn all_take_writes(&self) -> bool {
-        (self.servers.iter()).all(|server| put(&server.endpoint()).is_ok())
-    }
-
     /// Silently stops all traffic between two members of a relayed cluster.
     pub fn cut(&self, a: usize, b: usize) {
         self.relays[a].block(self.servers[b].pid());
