@@ -6,6 +6,12 @@
 //!
 //! The server's lock and election services use this as well as the command line tools, hence the
 //! trait [`WatchClient`]. Source: upstream `client/v3/concurrency`.
+//!
+//! # Retries
+//!
+//! Calls with the same lease share a key, and the cleanup after a failed call can be applied long
+//! after a retry has succeeded. So [`Waiter::cleanup`] compares the modification revision that its
+//! own call wrote, and a call rewrites a key that another call may still clean up.
 
 use std::collections::VecDeque;
 
@@ -68,14 +74,16 @@ pub struct Waiter {
     pub created: i64,
     /// The header of the answer that showed it, of a time when the key existed.
     pub header: Option<ResponseHeader>,
-    /// The value that the key had already, if this lease had a place.
-    before: Option<Bytes>,
-    /// Whether it was the oldest from the beginning.
+    /// The key's modification revision, as this call wrote or accepted it.
+    modified: i64,
+    lease: i64,
+    /// Whether the key was the oldest at this call's last transaction.
     is_first: bool,
 }
 
 impl Waiter {
-    /// Takes the last place in the queue `name`, or the place that the lease has already.
+    /// Takes the last place in the queue `name`, or the place that the lease has already. An
+    /// existing key keeps its value if `value` is `None`.
     ///
     /// # Errors
     /// The call fails, for example because the lease does not exist.
@@ -83,8 +91,36 @@ impl Waiter {
         cluster: &impl WatchClient,
         name: &[u8],
         lease: i64,
-        value: Bytes,
+        value: impl Into<Option<Bytes>>,
     ) -> Result<Waiter, Error> {
+        let value = value.into();
+        loop {
+            let initial = value.clone().unwrap_or_default();
+            let (mut place, existing) = Waiter::enqueue(cluster, name, lease, initial).await?;
+            let Some(existing) = existing else {
+                return Ok(place);
+            };
+
+            // Only a call that waited has a cleanup. Otherwise add no revision that etcd does not.
+            let changed = value.clone().filter(|value| *value != existing);
+            if changed.is_none() && place.was_always_first(cluster).await? {
+                return Ok(place);
+            }
+
+            // If the earlier call's cleanup wins, queue again.
+            if place.rewrite(cluster, changed).await? {
+                return Ok(place);
+            }
+        }
+    }
+
+    /// Creates the key. If it exists already, also returns its value.
+    async fn enqueue(
+        cluster: &impl WatchClient,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+    ) -> Result<(Waiter, Option<Bytes>), Error> {
         let prefix = [name, b"/"].concat();
         // As Go writes numbers.
         let sign = if lease < 0 { "-" } else { "" };
@@ -116,14 +152,70 @@ impl Waiter {
         let created = existing
             .as_ref()
             .map_or(revision, |pair| pair.create_revision);
-        Ok(Waiter {
+        let place = Waiter {
             prefix,
             key,
             created,
             header: answer.header,
-            before: existing.map(|pair| pair.value),
+            modified: existing.as_ref().map_or(revision, |pair| pair.mod_revision),
+            lease,
             is_first: oldest.is_none_or(|pair| pair.create_revision == created),
-        })
+        };
+        Ok((place, existing.map(|pair| pair.value)))
+    }
+
+    /// Whether the history shows that the key has been the oldest since its creation.
+    async fn was_always_first(&self, cluster: &impl WatchClient) -> Result<bool, Error> {
+        if !self.is_first {
+            return Ok(false);
+        }
+        let request = RangeRequest {
+            revision: self.created,
+            keys_only: true,
+            ..oldest(&self.prefix)
+        };
+        match cluster.call(&request).await {
+            Ok(then) => Ok(then.kvs.first().is_some_and(|pair| pair.key == self.key)),
+            Err(why) if why.is(&error::COMPACTED) => Ok(false),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Writes the key again, which disarms the cleanups of other calls. False if the key is gone.
+    async fn rewrite(
+        &mut self,
+        cluster: &impl WatchClient,
+        value: Option<Bytes>,
+    ) -> Result<bool, Error> {
+        let put = PutRequest {
+            key: self.key.clone(),
+            ignore_value: value.is_none(),
+            value: value.unwrap_or_default(),
+            lease: self.lease,
+            ..Default::default()
+        };
+        let request = TxnRequest {
+            compare: vec![was_created(&self.key, self.created)],
+            success: operations([
+                Request::RequestPut(put),
+                Request::RequestRange(oldest(&self.prefix)),
+            ]),
+            failure: Vec::new(),
+        };
+        let mut answer = cluster.call(&request).await?;
+        let Some(header) = answer.header.filter(|_| answer.succeeded) else {
+            return Ok(false);
+        };
+        self.modified = header.revision;
+
+        // Once the key is the oldest, another call may hold the lock with it. This call must then
+        // succeed without waiting, so that it never cleans up.
+        let oldest = pair_in(answer.responses.pop().and_then(|last| last.response));
+        if !self.is_first && oldest.is_some_and(|pair| pair.key == self.key) {
+            self.is_first = true;
+            self.header = Some(header);
+        }
+        Ok(true)
     }
 
     /// Waits until every older key of the queue is deleted.
@@ -154,11 +246,15 @@ impl Waiter {
             ..Default::default()
         };
         let answer = cluster.call(&own).await?;
-        let is_there = |pair: &KeyValue| pair.create_revision == self.created;
-        if !answer.kvs.first().is_some_and(is_there) {
+        let own = answer.kvs.first();
+        let own = own.filter(|pair| pair.create_revision == self.created);
+        let own = own.ok_or(WaitError::Expired)?;
+        self.header = answer.header;
+
+        // A concurrent call with this lease may have been abandoned.
+        if own.mod_revision != self.modified && !self.rewrite(cluster, None).await? {
             return Err(WaitError::Expired);
         }
-        self.header = answer.header;
         Ok(())
     }
 
@@ -172,23 +268,28 @@ impl Waiter {
         }
     }
 
-    /// Whether the place was taken with another value than this one.
-    pub fn has_other_value(&self, value: &[u8]) -> bool {
-        self.before.as_ref().is_some_and(|before| before != value)
-    }
-
     /// Gives the place up.
     ///
     /// # Errors
     /// The call fails.
     pub async fn leave(&self, cluster: &impl WatchClient) -> Result<(), Error> {
-        cluster.call(&self.leaving()).await?;
+        cluster.call(&resignation(&self.key, self.created)).await?;
         Ok(())
     }
 
-    /// The request of [`Waiter::leave`], for those who cannot wait for its answer.
-    pub fn leaving(&self) -> TxnRequest {
-        resignation(&self.key, self.created)
+    /// The request that gives the place up after a failed wait, unless another call has taken it
+    /// over. It is safe to repeat and to apply late.
+    pub fn cleanup(&self) -> TxnRequest {
+        let is_unchanged = Compare {
+            result: CompareResult::Equal as i32,
+            target: CompareTarget::Mod as i32,
+            key: self.key.clone(),
+            target_union: Some(TargetUnion::ModRevision(self.modified)),
+            ..Default::default()
+        };
+        let mut request = resignation(&self.key, self.created);
+        request.compare = vec![is_unchanged];
+        request
     }
 }
 

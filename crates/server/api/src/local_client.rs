@@ -4,12 +4,15 @@
 
 use std::pin::Pin;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use client::concurrency::{Events, WatchClient};
 use client::{Client, Error};
 use futures_util::{Stream, StreamExt};
 use member::auth::User;
 use prost::Message;
+use proto::error::{self, Code};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::methods::Method;
@@ -20,6 +23,10 @@ use crate::call::Call;
 use crate::services::watch;
 use crate::shard::Shard;
 use crate::{grpc, message, route};
+
+/// Time for which [`LocalClient::leave_behind`] repeats a call.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+const CLEANUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Makes calls for the client of another call.
 #[derive(Clone)]
@@ -54,20 +61,41 @@ impl LocalClient {
         }
     }
 
-    /// Makes a call whose answer nobody waits for.
+    /// Makes an idempotent call in the background, and repeats it while the cluster is unavailable.
     pub(crate) fn leave_behind<Q: Message>(&self, method: Method, request: &Q) {
-        let (mut call, message) = (self.begin(method), request.encode_to_vec());
+        let message = Bytes::from(request.encode_to_vec());
+        let mut call = self.begin(method);
         call.user = self.user.as_ref().map(User::lasting);
         // Not of the connection, so it gets its turn also if the client is behind.
         call.caller = Rc::new(Caller::new(
             self.caller.protocols,
             self.caller.remote.clone(),
         ));
+
         tokio::task::spawn_local(async move {
-            // If it fails, the lease ends what was to be ended.
-            let _ = route::unary(&call, message.into()).await;
+            let member = call.member();
+            let deadline = Instant::now() + CLEANUP_TIMEOUT;
+            while let Err(why) = route::unary(&call, message.clone()).await {
+                // A lock call that is retried on an etcd member does not disarm a late cleanup.
+                let has_etcd = member.links.are_all_quorate() == Some(false);
+                if !is_temporary(&why) || has_etcd || Instant::now() >= deadline {
+                    return;
+                }
+                tokio::select! {
+                    () = member.is_closing() => return,
+                    () = tokio::time::sleep(CLEANUP_PAUSE) => {}
+                }
+            }
         });
     }
+}
+
+/// Whether a write may succeed later. A member without a leader reports its own timeout as an
+/// exceeded deadline.
+fn is_temporary(why: &member::Error) -> bool {
+    why.code() == Code::Unavailable
+        || matches!(why, member::Error::Overload(_))
+        || *why == member::Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)
 }
 
 impl Client for LocalClient {

@@ -1,7 +1,8 @@
 //! Answers `v3lockpb.Lock` and `v3electionpb.Election`.
 //!
 //! Both are queues of keys; see [`client::concurrency`]. A client that waits costs this member its call
-//! and one watch. If it goes away or its time is up, its key is deleted.
+//! and one watch. If it goes away or its time is up, its key is deleted. It keeps its place while the
+//! member is withdrawn because of a stalled disk.
 //!
 //! etcd's services call the server as a client would, and lose the codes of errors on the way:
 //! clients see errors of etcd's list as `Unknown`. Source: upstream
@@ -9,11 +10,10 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
 use client::Client as _;
 use client::concurrency::{self, Observer, WaitError, Waiter};
 use futures_util::StreamExt as _;
-use member::Error;
+use member::{Error, Member};
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::methods::Method;
@@ -34,9 +34,9 @@ pub(crate) async fn lock(
 ) -> Result<lock::LockResponse, Error> {
     let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
-    let place = Waiter::take(&inner, &request.name, lease, Bytes::new()).await;
+    let place = Waiter::take(&inner, &request.name, lease, None).await;
     let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
-    match waiting.place.wait(&inner).await {
+    match waiting.wait(call.member()).await {
         Ok(()) => {}
         Err(WaitError::Expired) => return Err(unlisted("mutex: session is expired")),
         Err(WaitError::Failed(why)) => return Err(unknown(why)),
@@ -69,16 +69,12 @@ pub(crate) async fn campaign(
 ) -> Result<election::CampaignResponse, Error> {
     let inner = LocalClient::of(call);
     let lease = lease(&inner, request.lease).await?;
-    let place = Waiter::take(&inner, &request.name, lease, request.value.clone()).await;
+    let place = Waiter::take(&inner, &request.name, lease, request.value).await;
     let mut waiting = Waiting::begin(&inner, place.map_err(unknown)?);
     let leader = waiting.place.leader_key(request.name, lease);
     // As in etcd, of the time when the place was taken.
     let header = waiting.place.header;
-    if waiting.place.has_other_value(&request.value) {
-        let proclaimed = concurrency::proclaim(&inner, &leader, request.value).await;
-        proclaimed.map_err(unknown)?.ok_or_else(not_leader)?;
-    }
-    match waiting.place.wait(&inner).await {
+    match waiting.wait(call.member()).await {
         Ok(()) => {}
         Err(WaitError::Expired) => return Err(not_leader()),
         Err(WaitError::Failed(why)) => return Err(unknown(why)),
@@ -124,15 +120,21 @@ pub(crate) async fn resign(
     Ok(election::ResignResponse { header })
 }
 
-/// Serves a stream of leaders. An error ends it as if there were nothing more to tell, as in etcd.
+/// Serves a stream of leaders. As in etcd, an error ends it with the status OK, except that a member
+/// out of service sends the client to another one.
 pub(crate) async fn observe(call: Rc<Call>, requests: Requests) -> Result<Responses, Error> {
     let request: election::LeaderRequest = call.only(requests).await?;
     let observer = Observer::new(LocalClient::of(&call), &request.name);
     let reports = futures_util::stream::unfold(observer, async |mut observer| {
-        Some((observer.next().await.ok()?, observer))
+        let report = match observer.next().await {
+            Ok(report) => Ok(report),
+            Err(why) if is_interruption(&why) => Err(Error::from(&error::OUT_OF_SERVICE)),
+            Err(_) => return None,
+        };
+        Some((report, observer))
     });
     Ok(Box::pin(reports.map(move |report| {
-        let report = Encoded::of(&report);
+        let report = Encoded::of(&report?);
         let permit = admit_now(
             &*call,
             Cost::Response {
@@ -170,6 +172,27 @@ impl<'a> Waiting<'a> {
         }
     }
 
+    /// Waits for the place's turn, also across a withdrawal of this member or a change of leader.
+    async fn wait(&mut self, member: &Member) -> Result<(), WaitError> {
+        loop {
+            let why = match self.place.wait(self.inner).await {
+                Err(WaitError::Failed(why)) => why,
+                outcome => return outcome,
+            };
+            let is_temporary = member.raft.is_withdrawn()
+                || is_interruption(&why)
+                || why.is(&error::LEADER_CHANGED);
+            if !is_temporary || member.raft.is_quarantined() {
+                return Err(why.into());
+            }
+
+            // Boxed, because it is rare and would make every waiting call larger.
+            if !Box::pin(outlast_withdrawal(member)).await {
+                return Err(why.into());
+            }
+        }
+    }
+
     /// The place's turn has come.
     fn end(mut self) -> Waiter {
         self.is_over = true;
@@ -180,8 +203,23 @@ impl<'a> Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if !self.is_over {
-            self.inner.leave_behind(Method::Txn, &self.place.leaving());
+            self.inner.leave_behind(Method::Txn, &self.place.cleanup());
         }
+    }
+}
+
+/// Whether an inner call failed because this member went out of service.
+fn is_interruption(why: &client::Error) -> bool {
+    why.is(&error::OUT_OF_SERVICE) || why.is(&error::TIMEOUT_WAIT_APPLIED_INDEX)
+}
+
+/// Waits until the member is not withdrawn. Returns false if it stops first.
+async fn outlast_withdrawal(member: &Member) -> bool {
+    let mut changes = member.raft.service_changes();
+    tokio::select! {
+        biased;
+        () = member.is_closing() => false,
+        returned = changes.wait_for(|_| !member.raft.is_withdrawn()) => returned.is_ok(),
     }
 }
 
