@@ -133,7 +133,9 @@ pub enum Renewal {
     Done(i64),
     /// Renewed, but a checkpoint with a remaining time of 0 must be applied before the answer.
     NeedsCheckpoint,
-    /// The lease does not exist or has expired.
+    /// Its time is up, but a new leader would restart it until its revocation is committed.
+    Expiring,
+    /// The lease does not exist.
     Gone,
 }
 
@@ -201,7 +203,8 @@ impl Leases {
             return;
         };
         let mut deadline_us = lead.deadline_us(clock);
-        if remaining_s == 0 {
+        // A renewal that is applied after the revocation was proposed cannot save the lease.
+        if remaining_s == 0 && !lead.revoking.contains_key(&id) {
             // The last leader may have answered this renewal.
             let renewed_us = now.monotonic_us.saturating_add(micros(clock.ttl_s));
             deadline_us = deadline_us.max(renewed_us);
@@ -358,7 +361,7 @@ impl Leases {
         };
         // A revoke may already be in the log, so the lease can't be renewed any more.
         if lead.deadline_us(clock) <= now.monotonic_us {
-            return Renewal::Gone;
+            return Renewal::Expiring;
         }
         let deadline_us = now.monotonic_us.saturating_add(micros(clock.ttl_s));
         lead.set_deadline(id, clock, deadline_us);
@@ -369,8 +372,15 @@ impl Leases {
         }
     }
 
-    /// Granted TTL in seconds.
+    /// Granted TTL in seconds, unless the lease is being revoked.
     pub fn ttl_s(&self, id: i64) -> Option<i64> {
+        if self
+            .lead
+            .as_ref()
+            .is_some_and(|lead| lead.revoking.contains_key(&id))
+        {
+            return None;
+        }
         self.clocks.get(&id).map(|clock| clock.ttl_s)
     }
 
@@ -501,7 +511,19 @@ mod tests {
     fn a_lease_whose_time_is_up_can_not_be_renewed() {
         let mut leases = leader();
         leases.granted(at(0), 7, 2);
+        assert_eq!(leases.renew(at(2 * SECOND), 7), Renewal::Expiring);
+        leases.revoked(7);
         assert_eq!(leases.renew(at(2 * SECOND), 7), Renewal::Gone);
+    }
+
+    #[test]
+    fn a_logged_renewal_does_not_revive_a_lease_that_is_being_revoked() {
+        let mut leases = leader();
+        leases.granted(at(0), 7, 2);
+        assert_eq!(leases.expired(at(2 * SECOND)), [7]);
+        leases.checkpointed(at(3 * SECOND), 7, 0);
+        assert_eq!(leases.ttl_s(7), None);
+        assert_eq!(leases.renew(at(3 * SECOND), 7), Renewal::Expiring);
     }
 
     #[test]

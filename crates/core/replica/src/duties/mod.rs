@@ -303,7 +303,7 @@ impl Duties {
         self.leases.renew(now, id)
     }
 
-    /// Granted TTL in seconds.
+    /// Granted TTL in seconds, unless the lease is being revoked.
     pub fn lease_ttl_s(&self, id: i64) -> Option<i64> {
         self.leases.ttl_s(id)
     }

@@ -5,7 +5,8 @@
 //! the lease. So a slow write delays no renewal.
 //!
 //! A few renewals must be in the log before they are answered, because the log says that the lease
-//! has little time left ([`crate::duties`]).
+//! has little time left ([`crate::duties`]). The renewal of an expired lease waits until the
+//! revocation is applied, because only then is the end final.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ const WAITING_MAX: usize = 100_000;
 /// Time after which a renewal that was not applied is proposed again.
 const RETRY_US: u64 = 1_000_000;
 
-/// Calls that wait until a renewal is applied, by lease.
+/// Calls that wait until a renewal or a revocation is applied, by lease.
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     waiting: BTreeMap<i64, Waiting>,
@@ -42,11 +43,17 @@ struct Waiting {
 }
 
 impl Renewals {
-    /// Adds a call. Returns whether the renewal must be proposed now.
-    fn add(&mut self, now: Now, id: i64, call: (Ticket, u64)) -> bool {
+    /// Adds a call that needs no proposal.
+    fn hold(&mut self, id: i64, call: (Ticket, u64)) -> &mut Waiting {
         self.count += 1;
         let waiting = self.waiting.entry(id).or_default();
         waiting.calls.push(call);
+        waiting
+    }
+
+    /// Adds a call. Returns whether the renewal must be proposed now.
+    fn add(&mut self, now: Now, id: i64, call: (Ticket, u64)) -> bool {
+        let waiting = self.hold(id, call);
         let last_us = waiting.asked_us;
         let is_due = last_us.is_none_or(|asked_us| now.monotonic_us >= asked_us + RETRY_US);
         if is_due {
@@ -116,21 +123,22 @@ impl Replica {
 
     /// Renews a lease of this leader.
     pub(super) fn renew(&mut self, now: Now, ticket: Ticket, id: i64, effects: &mut Vec<Effect>) {
-        let ttl_s = match self.duties.lease_renew(now, id) {
-            Renewal::Done(ttl_s) => Some(ttl_s),
-            Renewal::Gone => None,
-            Renewal::NeedsCheckpoint => return self.renew_in_log(now, ticket, id, effects),
+        let call = (ticket, now.monotonic_us + self.config.request_timeout_us);
+        let reply = match self.duties.lease_renew(now, id) {
+            Renewal::Done(ttl_s) => Ok(Reply::LeaseRenewed { ttl_s: Some(ttl_s) }),
+            Renewal::Gone => Ok(Reply::LeaseRenewed { ttl_s: None }),
+            _ if self.renewals.count >= WAITING_MAX => Err(&error::TOO_MANY_REQUESTS),
+            Renewal::NeedsCheckpoint => return self.renew_in_log(now, id, call),
+            Renewal::Expiring => {
+                self.renewals.hold(id, call);
+                return;
+            }
         };
-        effects.push(Effect::Reply(ticket, Ok(Reply::LeaseRenewed { ttl_s })));
+        effects.push(Effect::Reply(ticket, reply));
     }
 
-    fn renew_in_log(&mut self, now: Now, ticket: Ticket, id: i64, effects: &mut Vec<Effect>) {
-        if self.renewals.count >= WAITING_MAX {
-            effects.push(Effect::Reply(ticket, Err(&error::TOO_MANY_REQUESTS)));
-            return;
-        }
-        let deadline_us = now.monotonic_us + self.config.request_timeout_us;
-        if self.renewals.add(now, id, (ticket, deadline_us)) {
+    fn renew_in_log(&mut self, now: Now, id: i64, call: (Ticket, u64)) {
+        if self.renewals.add(now, id, call) {
             let renewed = LeaseCheckpoint {
                 id,
                 remaining_ttl: 0,
@@ -150,7 +158,10 @@ impl Replica {
     /// Answers the renewals that an applied entry has made or prevented.
     pub(super) fn renewals_applied(&mut self, fact: &Fact, effects: &mut Vec<Effect>) {
         let (id, ttl_s) = match fact {
-            Fact::LeaseCheckpointed { id, remaining_s: 0 } => (*id, self.duties.lease_ttl_s(*id)),
+            Fact::LeaseCheckpointed { id, remaining_s: 0 } => match self.duties.lease_ttl_s(*id) {
+                Some(ttl_s) => (*id, Some(ttl_s)),
+                None => return,
+            },
             Fact::LeaseRevoked { id } => (*id, None),
             _ => return,
         };

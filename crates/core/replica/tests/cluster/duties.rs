@@ -20,6 +20,13 @@ fn grant(id: i64, ttl: i64) -> pb::InternalRaftRequest {
     }
 }
 
+fn revoke(id: i64) -> pb::InternalRaftRequest {
+    pb::InternalRaftRequest {
+        lease_revoke: Some(pb::LeaseRevokeRequest { id }),
+        ..Default::default()
+    }
+}
+
 /// Three members that put remaining times into the log. The lease 7 of 20 s has the key `a`, and 5 s
 /// left.
 fn with_an_old_lease() -> (Cluster, u64) {
@@ -57,11 +64,7 @@ fn a_lease_that_another_member_knows_as_revoked_is_not_renewed() {
     let follower = leader % 3 + 1;
     cluster.propose(leader, grant(7, 60));
     cluster.halted = vec![(leader, Worker::Apply)];
-    let revoke = pb::InternalRaftRequest {
-        lease_revoke: Some(pb::LeaseRevokeRequest { id: 7 }),
-        ..Default::default()
-    };
-    let revoke = cluster.proposal(follower, revoke);
+    let revoke = cluster.proposal(follower, revoke(7));
     let revoked = cluster.hand_in(follower, revoke);
     cluster.tick(2);
     assert!(cluster.answer(follower, revoked).is_some());
@@ -74,6 +77,72 @@ fn a_lease_that_another_member_knows_as_revoked_is_not_renewed() {
         cluster.answer(leader, renewed),
         Some(Ok(Reply::LeaseRenewed { ttl_s: None }))
     ));
+}
+
+#[test]
+fn a_renewal_reports_an_expiry_only_after_the_revocation_is_applied() {
+    let (mut cluster, leader) = led(3);
+    cluster.propose(leader, grant(7, 2));
+    cluster.hang(&[1, 2, 3]);
+    cluster.tick(25);
+    let renewed = cluster.hand_in(leader, Request::LeaseRenew { id: 7 });
+    cluster.tick(5);
+    assert!(cluster.answer(leader, renewed).is_none());
+
+    cluster.wake();
+    cluster.settle();
+    assert!(matches!(
+        cluster.answer(leader, renewed),
+        Some(Ok(Reply::LeaseRenewed { ttl_s: None }))
+    ));
+}
+
+#[test]
+fn a_delayed_expiry_spares_a_new_lease_with_the_same_id() {
+    // The old lease ends by its expiry, or by a revocation that is gathered behind a write.
+    for (ticks, requests) in [
+        (25, vec![grant(7, 60)]),
+        (5, vec![put("a", "1", 0), revoke(7), grant(7, 60)]),
+    ] {
+        let (mut cluster, leader) = led(3);
+        cluster.propose(leader, grant(7, 2));
+        cluster.hang(&[1, 2, 3]);
+        cluster.tick(ticks);
+        for request in requests {
+            let proposal = cluster.proposal(leader, request);
+            cluster.hand_in(leader, proposal);
+            cluster.settle();
+        }
+        cluster.tick(35);
+
+        cluster.wake();
+        cluster.tick(40);
+        assert_eq!(granted_ttls(&cluster, leader), [60], "{ticks}");
+    }
+}
+
+#[test]
+fn a_new_leader_expires_no_lease_before_it_has_applied_the_earlier_entries() {
+    let (mut cluster, leader) = led(3);
+    let next = leader % 3 + 1;
+    cluster.propose(leader, grant(7, 2));
+    cluster.tick(1);
+    cluster.halted = vec![(next, Worker::Apply)];
+    cluster.propose(leader, revoke(7));
+    cluster.propose(leader, grant(7, 60));
+    let target = MemberId(next);
+    cluster.hand_in(leader, Request::MoveLeader { target });
+    cluster.tick(35);
+    assert_eq!(cluster.leader(), Some(next));
+
+    cluster.wake();
+    cluster.tick(40);
+    assert_eq!(granted_ttls(&cluster, next), [60]);
+}
+
+fn granted_ttls(cluster: &Cluster, member: u64) -> Vec<i64> {
+    let leases = cluster.nodes[&member].view.leases().all();
+    leases.map(|(_, lease)| lease.ttl_s).collect()
 }
 
 #[test]
