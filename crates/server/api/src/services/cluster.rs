@@ -6,6 +6,7 @@ use member::cluster::changes;
 use proto::etcdserverpb as pb;
 use state::membership::Member;
 
+use crate::access;
 use crate::admission::{Cost, admitted};
 use crate::call::Call;
 
@@ -25,10 +26,11 @@ pub(crate) async fn member_add(
     call: &Call,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, Error> {
+    let by = access::administrator(call)?;
     let (added, all) = admitted(
         call,
         Cost::Request,
-        changes::add(call.member(), &request.peer_ur_ls, request.is_learner),
+        changes::add(call.member(), &by, &request.peer_ur_ls, request.is_learner),
     )
     .await?;
     Ok(pb::MemberAddResponse {
@@ -42,10 +44,11 @@ pub(crate) async fn member_remove(
     call: &Call,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Error> {
+    let by = access::administrator(call)?;
     let left = admitted(
         call,
         Cost::Request,
-        changes::remove(call.member(), request.id),
+        changes::remove(call.member(), &by, request.id),
     )
     .await?;
     Ok(pb::MemberRemoveResponse {
@@ -58,10 +61,11 @@ pub(crate) async fn member_update(
     call: &Call,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Error> {
+    let by = access::administrator(call)?;
     let all = admitted(
         call,
         Cost::Request,
-        changes::update(call.member(), request.id, request.peer_ur_ls),
+        changes::update(call.member(), Some(&by), request.id, request.peer_ur_ls),
     )
     .await?;
     Ok(pb::MemberUpdateResponse {

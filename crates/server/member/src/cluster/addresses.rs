@@ -60,7 +60,7 @@ pub async fn update_if_alone(member: &Arc<Member>, config: &Config) {
     }
     let urls = config.urls.advertise_peer.iter().map(Url::to_string);
     let (id, advertised) = (id_to_hex(own.id), show_list(&config.urls.advertise_peer));
-    match changes::update(member, own.id, urls.collect()).await {
+    match changes::update(member, None, own.id, urls.collect()).await {
         Ok(_) => tracing::info!(
             from = own.peer_urls().join(","),
             to = advertised,
@@ -90,7 +90,7 @@ pub async fn finish_move(member: &Arc<Member>, config: &Config) {
     if !Intent::Move.is_stored(&config.data_dir) {
         return;
     }
-    while let Err(why) = changes::update(member, member.member_id, urls.clone()).await {
+    while let Err(why) = changes::update(member, None, member.member_id, urls.clone()).await {
         member.notices().report(
             Topic::MOVE,
             "cannot update the peer URLs; retrying",

@@ -52,7 +52,11 @@ impl Administrator {
     /// Checks against all that the cluster has committed. Call it before an effect that carries no
     /// user, such as a membership change.
     pub(super) async fn confirm(&self, member: &Member) -> Result<(), &'static RpcError> {
-        contain::core_async(member.ask(Request::ReadBarrier)).await?;
+        let barrier = || contain::core_async(member.ask(Request::ReadBarrier));
+        match barrier().await {
+            Err(why) if *why == error::LEADER_CHANGED => barrier().await?,
+            outcome => outcome?,
+        };
         self.check(member)
     }
 }

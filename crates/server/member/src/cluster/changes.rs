@@ -21,6 +21,7 @@ use state::membership::{
 };
 use transport::url::Url;
 
+use super::administrator::Administrator;
 use super::witnessing::guard;
 use super::{forward, read_replicas, survey};
 use crate::Member;
@@ -41,6 +42,7 @@ const RECHECK: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_m
 /// Adds a learner or a voter. Returns the new member, and then all members.
 pub async fn add(
     member: &Arc<Member>,
+    by: &Administrator,
     peer_urls: &[String],
     is_learner: bool,
 ) -> Result<(ClusterMember, Vec<ClusterMember>), ChangeError> {
@@ -72,7 +74,7 @@ pub async fn add(
     } else {
         (ConfChangeType::ConfChangeAddNode, added.to_json())
     };
-    let all = change(member, kind, added.id, context).await?;
+    let all = change(member, Some(by), kind, added.id, context).await?;
     Ok((added, all))
 }
 
@@ -94,8 +96,13 @@ pub(crate) async fn add_joining(
 }
 
 /// Removes a member. Its id can't be used again.
-pub async fn remove(member: &Arc<Member>, id: u64) -> Result<Vec<ClusterMember>, ChangeError> {
-    change(member, ConfChangeType::ConfChangeRemoveNode, id, Vec::new()).await
+pub async fn remove(
+    member: &Arc<Member>,
+    by: &Administrator,
+    id: u64,
+) -> Result<Vec<ClusterMember>, ChangeError> {
+    let kind = ConfChangeType::ConfChangeRemoveNode;
+    change(member, Some(by), kind, id, Vec::new()).await
 }
 
 /// Removes a member without the strict check. The caller has just confirmed that it does not run.
@@ -123,9 +130,11 @@ pub(super) async fn remove_as_of(
     submit_as_of(member, change, checked_at).await
 }
 
-/// Replaces the peer URLs of a member. Like etcd, doesn't check them.
+/// Replaces the peer URLs of a member. Like etcd, doesn't check them. `by` is `None` for the
+/// member's own request.
 pub async fn update(
     member: &Arc<Member>,
+    by: Option<&Administrator>,
     id: u64,
     peer_urls: Vec<String>,
 ) -> Result<Vec<ClusterMember>, ChangeError> {
@@ -135,7 +144,7 @@ pub async fn update(
         ..ClusterMember::default()
     };
     let kind = ConfChangeType::ConfChangeUpdateNode;
-    change(member, kind, id, context.to_json()).await
+    change(member, by, kind, id, context.to_json()).await
 }
 
 /// Promotes a learner to a voter. Another member than the leader forwards this, with the token of
@@ -200,7 +209,7 @@ pub async fn promote_here(
         is_promote: true,
     };
     let kind = ConfChangeType::ConfChangeAddNode;
-    let outcome = change(member, kind, id, context.to_json()).await;
+    let outcome = change(member, None, kind, id, context.to_json()).await;
     match &outcome {
         Ok(_) => member.metrics.learner_promotions.inc(),
         Err(why) if **why == error::NOT_LEADER || **why == error::NO_LEADER => {}
@@ -231,6 +240,7 @@ fn refusal_in(why: &crate::peer::client::RequestError) -> Option<ChangeError> {
 
 async fn change(
     member: &Arc<Member>,
+    by: Option<&Administrator>,
     kind: ConfChangeType,
     id: u64,
     context: Vec<u8>,
@@ -254,6 +264,12 @@ async fn change(
                 "rejecting a membership change that would put the quorum at risk"
             );
         })?;
+
+        // The entry names no user, and this member may have missed even that authentication was
+        // enabled. This needs a quorum, so it follows the check that refuses at once without one.
+        if let Some(by) = by {
+            by.confirm(member).await?;
+        }
         match submit_as_of(member, change, checked_at).await {
             Err(why) if *why == members::OVERTAKEN => tokio::time::sleep(backoff.pause()).await,
             outcome => return outcome,
