@@ -1,6 +1,7 @@
 //! The join protocol: remove the member that is replaced, and add a learner, which later requests its
 //! own promotion. Each step follows from the member list, so a join can be repeated after any failure.
 
+use serde::{Deserialize, Serialize};
 use state::membership::{Member, WITNESS_FORBIDS_THIRD};
 
 use crate::Applicant;
@@ -52,6 +53,8 @@ pub enum Refusal {
     OtherToken,
     #[error("the cluster requires {0}, but this member does not; copy the TLS options of a member")]
     LessSecure(&'static str),
+    #[error("the cluster requires TLS, but this member listens without it; use https:// in {0}")]
+    PlaintextListener(&'static str),
 }
 
 /// Refuses before the removal if the addition would fail.
@@ -91,6 +94,24 @@ pub enum Credential {
     None,
 }
 
+/// The callers that can reach a listener, from fewest to most.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Exposure {
+    #[default]
+    None,
+    /// A loopback address or a Unix socket.
+    Host,
+    Network,
+}
+
+/// The widest exposure of a member's listeners without TLS, to which no TLS option applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plaintext {
+    pub clients: Exposure,
+    pub peers: Exposure,
+}
+
 /// The settings of the member that admits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
@@ -98,7 +119,9 @@ pub struct Policy {
     /// Any caller on the peer port already has full access to the data.
     pub is_open: bool,
     pub requires_peer_tls: bool,
+    pub requires_peer_certificates: bool,
     pub requires_client_certificates: bool,
+    pub plaintext: Plaintext,
 }
 
 pub fn authorize(
@@ -121,14 +144,35 @@ pub fn authorize(
             .any(|url| url.starts_with("http://"))
     {
         Err(Refusal::LessSecure("TLS between members"))
-    } else if policy.requires_client_certificates
-        && applicant.accepts_any_client
-        && credential != Credential::Root
-    {
-        Err(Refusal::LessSecure("client certificates"))
-    } else {
+    } else if credential == Credential::Root {
         Ok(())
+    } else {
+        check_listeners(policy, applicant)
     }
+}
+
+/// Refuses an applicant through which callers could bypass the TLS of the admitting member.
+fn check_listeners(policy: Policy, applicant: &Applicant) -> Result<(), Refusal> {
+    if policy.requires_client_certificates {
+        if applicant.accepts_any_client {
+            return Err(Refusal::LessSecure("client certificates"));
+        }
+        if applicant.plaintext.clients > policy.plaintext.clients {
+            return Err(Refusal::PlaintextListener(
+                "--listen-client-urls and --listen-client-http-urls",
+            ));
+        }
+    }
+
+    if policy.requires_peer_tls {
+        if policy.requires_peer_certificates && applicant.accepts_any_peer {
+            return Err(Refusal::LessSecure("peer certificates"));
+        }
+        if applicant.plaintext.peers > policy.plaintext.peers {
+            return Err(Refusal::PlaintextListener("--listen-peer-urls"));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -179,12 +223,59 @@ mod tests {
     }
 
     #[test]
+    fn a_plaintext_listener_may_be_as_exposed_as_the_leaders() {
+        for (leader, newcomer, is_admitted) in [
+            (Exposure::None, Exposure::Host, false),
+            (Exposure::Host, Exposure::None, true),
+            (Exposure::Host, Exposure::Host, true),
+            (Exposure::Host, Exposure::Network, false),
+            (Exposure::Network, Exposure::Network, true),
+        ] {
+            let policy = Policy {
+                requires_peer_tls: true,
+                requires_client_certificates: true,
+                plaintext: Plaintext {
+                    clients: leader,
+                    peers: leader,
+                },
+                ..Policy::default()
+            };
+            for (clients, peers) in [(newcomer, leader), (leader, newcomer)] {
+                let applicant = Applicant {
+                    plaintext: Plaintext { clients, peers },
+                    ..Applicant::default()
+                };
+                let outcome = authorize(policy, &applicant, Credential::DeclaredAddress);
+                assert_eq!(outcome.is_ok(), is_admitted, "{leader:?} {applicant:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn peer_certificates_are_required_only_if_the_leader_requires_them() {
+        let applicant = Applicant {
+            accepts_any_peer: true,
+            ..Applicant::default()
+        };
+        for requires_peer_certificates in [false, true] {
+            let policy = Policy {
+                requires_peer_tls: true,
+                requires_peer_certificates,
+                ..Policy::default()
+            };
+            let outcome = authorize(policy, &applicant, Credential::DeclaredAddress);
+            assert_eq!(outcome.is_err(), requires_peer_certificates);
+        }
+    }
+
+    #[test]
     fn a_declared_address_overrides_neither_the_token_nor_tls() {
         let policy = Policy {
             lineage: Some(1),
             is_open: false,
             requires_peer_tls: true,
             requires_client_certificates: true,
+            ..Policy::default()
         };
         for (url, lineage, accepts_any_client, expected) in [
             ("https://a:1", 1, false, Ok(())),

@@ -102,9 +102,14 @@ pub struct Applicant {
     /// See [`crate::identity::lineage`].
     #[serde(default)]
     pub lineage: Option<u64>,
-    /// Whether it would serve clients that have no certificate.
+    /// Whether its TLS options admit clients that have no certificate.
     #[serde(default)]
     pub accepts_any_client: bool,
+    /// Whether its TLS options admit peers that have no certificate.
+    #[serde(default)]
+    pub accepts_any_peer: bool,
+    #[serde(default)]
+    pub plaintext: crate::admission::Plaintext,
 }
 
 /// The status at each peer URL that was asked.

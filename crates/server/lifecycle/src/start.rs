@@ -130,6 +130,7 @@ pub fn start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             roster,
             managed: checked.managed.as_deref(),
             accepts_any_client: !tls.clients.demands_certificate(),
+            accepts_any_peer: !tls.members.demands_certificate(),
             repository: checked.backups.as_ref().map(|backups| &backups.archive),
             metrics_listeners: Sockets::listeners_of(&sockets.clients, true),
             client_listeners: Sockets::listeners_of(&sockets.clients, false),

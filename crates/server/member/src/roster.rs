@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Instant;
 
+use cluster::admission::{Exposure, Plaintext};
 use config::Config;
 use transport::url::Url;
 
@@ -25,7 +26,7 @@ pub struct Roster {
     pub statefulset: Option<StatefulSet>,
     /// The time at which this listed member started while the others had a quorum without it.
     pub redundant_since: OnceLock<Instant>,
-    pub(crate) has_plain_peer_port: bool,
+    pub plaintext: Plaintext,
     /// Authentication is about to be enabled, if it is not yet.
     pub has_root_password: bool,
     /// Held by the leader during an automatic membership change.
@@ -96,7 +97,11 @@ impl Roster {
                 .collect(),
             statefulset: None,
             redundant_since: OnceLock::new(),
-            has_plain_peer_port: !config.urls.listen_peer.iter().all(Url::is_tls),
+            plaintext: Plaintext {
+                clients: plaintext_exposure(&config.urls.listen_client)
+                    .max(plaintext_exposure(&config.urls.listen_client_http)),
+                peers: plaintext_exposure(&config.urls.listen_peer),
+            },
             has_root_password,
             changing: tokio::sync::Mutex::default(),
             stalled_learner: tokio::sync::Mutex::default(),
@@ -116,6 +121,19 @@ impl Roster {
         let pods = self.statefulset.iter().flat_map(StatefulSet::likely_pods);
         pods.chain(&self.listed).flatten().cloned().collect()
     }
+}
+
+fn plaintext_exposure(listeners: &[Url]) -> Exposure {
+    let exposure = |url: &Url| {
+        if url.is_tls() {
+            Exposure::None
+        } else if url.is_socket() || url.is_loopback() {
+            Exposure::Host
+        } else {
+            Exposure::Network
+        }
+    };
+    listeners.iter().map(exposure).max().unwrap_or_default()
 }
 
 fn sorted(urls: &[Url]) -> Vec<String> {

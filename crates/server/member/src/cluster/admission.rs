@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use cluster::admission::{self, Candidate, Capacity, Credential, Policy, Step};
+use cluster::admission::{self, Candidate, Capacity, Credential, Exposure, Policy, Step};
 use cluster::{Applicant, PeerStatus};
 use proto::error::RpcError;
 use replica::Request;
@@ -183,7 +183,8 @@ fn has_peer_urls(member: &ClusterMember, sorted: &[String]) -> bool {
 }
 
 fn policy(member: &Member, roster: &Roster, members: &[ClusterMember]) -> Policy {
-    let has_certificate = !roster.has_plain_peer_port && member.tls.members.demands_certificate();
+    let requires_peer_certificates = member.tls.members.demands_certificate();
+    let has_certificate = requires_peer_certificates && roster.plaintext.peers == Exposure::None;
     let requires_client_certificates = member.tls.clients.demands_certificate();
     let needs_credentials = roster.has_root_password
         || member.view.load().auth().is_enabled()
@@ -195,7 +196,9 @@ fn policy(member: &Member, roster: &Roster, members: &[ClusterMember]) -> Policy
             .iter()
             .flat_map(ClusterMember::peer_urls)
             .all(|url| url.starts_with("https://")),
+        requires_peer_certificates,
         requires_client_certificates,
+        plaintext: roster.plaintext,
     }
 }
 

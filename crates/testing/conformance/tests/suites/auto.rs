@@ -2,6 +2,7 @@
 
 pub(crate) mod api_server;
 pub(crate) mod hosts;
+mod listeners;
 mod neighbors;
 mod repairs;
 mod scaling;

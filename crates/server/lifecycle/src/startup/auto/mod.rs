@@ -29,6 +29,8 @@ pub(crate) struct Auto<'a> {
     pub managed: Option<&'a Managed>,
     /// Whether clients need no certificate.
     pub accepts_any_client: bool,
+    /// Whether peers need no certificate.
+    pub accepts_any_peer: bool,
     pub repository: Option<&'a Archive>,
     pub metrics_listeners: Vec<&'a Listener>,
     pub client_listeners: Vec<&'a Listener>,

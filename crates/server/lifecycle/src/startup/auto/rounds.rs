@@ -72,6 +72,8 @@ impl<'a> Rounds<'a> {
             has_repository: auto.repository.is_some(),
             lineage: crate::settings::lineage(starter.config),
             accepts_any_client: auto.accepts_any_client,
+            accepts_any_peer: auto.accepts_any_peer,
+            plaintext: auto.roster.plaintext,
             ..Applicant::default()
         };
         Rounds {
