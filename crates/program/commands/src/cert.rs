@@ -141,6 +141,10 @@ async fn rotate(call: &Invocation<'_>) -> Result<(), CommandError> {
     if finish {
         let () = send(&session, &Command::FinishRotation { force }).await?;
         say!("All members trust only the current CAs. All join tokens are revoked.");
+        say!(
+            "Give clients that use a password the current `pki/client-ca.crt` of a member. Earlier \
+             copies still trust the old CA."
+        );
         return Ok(());
     }
     // Earlier releases do not know this command.

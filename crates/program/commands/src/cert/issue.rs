@@ -119,6 +119,24 @@ impl Order {
         })
     }
 
+    /// A certificate names only its user, so creating that user again would give it access again.
+    fn check_name_is_unused(&self) -> Result<(), String> {
+        let is_ended = |row: &CertRow| matches!(row.state, CertState::Revoked | CertState::Expired);
+        let Some(row) = self
+            .known
+            .iter()
+            .find(|row| !row.is_proxy && !is_ended(row))
+        else {
+            return Ok(());
+        };
+        Err(format!(
+            "the user {name} no longer exists, but its certificate {serial} is not revoked, and could \
+             gain the new user's access. Run `quorate cert revoke {name}` first, or choose another name",
+            name = self.name,
+            serial = row.serial,
+        ))
+    }
+
     /// Loads or creates the key. The certificate is written last, so an interrupted run can be repeated.
     fn key(&self) -> Result<Key, String> {
         let ClientFiles { key: path, ca, .. } = &self.files;
@@ -232,7 +250,11 @@ async fn issue(call: &Invocation<'_>) -> Result<(), CommandError> {
     if let Some(role) = roles.iter().find(|role| !exists(role)) {
         return Err(format!("the role {role:?} does not exist; see `etcdctl role list`").into());
     }
-    match (users.users.contains(&order.name), permissions.is_empty()) {
+    let is_user = users.users.contains(&order.name);
+    if !is_user {
+        order.check_name_is_unused()?;
+    }
+    match (is_user, permissions.is_empty()) {
         (true, _) => eprintln!("The user {} exists, and keeps its permissions.", order.name),
         (false, true) if roles.is_empty() => {
             return Err(CommandError::bad_args(

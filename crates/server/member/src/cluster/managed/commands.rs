@@ -207,7 +207,8 @@ async fn issue(
     records::add(member, by, &record(managed, issued.not_after, fact)).await?;
     Ok(Signed {
         chain,
-        trusted: authority.client.trusted().concat(),
+        // The client keeps this file after a rotation, and a removed machine may have an old CA's key.
+        trusted: authority.client.certificate.clone(),
     })
 }
 

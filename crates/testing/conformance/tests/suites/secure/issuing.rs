@@ -57,3 +57,37 @@ fn certificates_have_the_names_and_keys_that_clients_need() {
         assert_has(&one.ok(&format!("cert {verb} --help")), "--out DIR");
     }
 }
+
+#[test]
+fn files_renewed_during_a_rotation_do_not_trust_the_old_ca() {
+    let [one] = cluster("");
+    one.ok("cert issue shop --readwrite /shop/ --dir m");
+    one.write("former.pem", read(one.path("m/pki/server.pem")));
+    let trusts_former =
+        || run(&mut one.tool("openssl", "verify -CAfile shop/ca.crt former.pem")).code == 0;
+    assert!(trusts_former());
+
+    one.ok("cert rotate-ca --dir m");
+    one.ok("cert renew shop --dir m");
+    assert!(!trusts_former());
+    one.identity("shop").put(&one, "/shop/during").unwrap();
+
+    one.ok("cert rotate-ca --finish --force --dir m");
+    one.identity("shop").put(&one, "/shop/after").unwrap();
+}
+
+#[test]
+fn a_deleted_users_name_is_not_reused_before_its_certificates_are_revoked() {
+    let [one] = cluster("");
+    one.ok("cert issue bob --role root --dir m");
+    one.ctl("user delete bob");
+
+    let reuse = "cert issue bob --role root --out second --dir m";
+    one.fails(reuse, "`quorate cert revoke bob`");
+    assert!(one.identity("bob").put(&one, "a").is_err());
+
+    one.ok("cert revoke bob --dir m");
+    one.ok(reuse);
+    one.identity("second").put(&one, "a").unwrap();
+    assert!(one.identity("bob").is_locked_out(&one));
+}
