@@ -1,7 +1,11 @@
 //! The routes of the peer port, and who may use each. `server::joining` serves the only route that
 //! needs no managed certificate.
+//!
+//! The `peer_access` suite includes this file to try every route, so it must import nothing.
 
-use super::client::{auto, proof};
+pub(super) const CONFIRM: &str = "/members/proof/";
+pub(super) const JOIN: &str = "/members/join";
+pub(super) const PROMOTE_SELF: &str = "/members/self/promote";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
@@ -40,7 +44,7 @@ pub(super) enum Access {
 }
 
 /// A path that ends with a slash is a prefix.
-const ROUTES: &[(&str, Route, Access)] = &[
+pub(super) const ROUTES: &[(&str, Route, Access)] = &[
     ("/raft", Route::Raft, Access::Cluster),
     ("/raft/", Route::Raft, Access::Cluster),
     ("/members", Route::Members, Access::Any),
@@ -49,11 +53,11 @@ const ROUTES: &[(&str, Route, Access)] = &[
     ("/members/hashkv", Route::HashKv, Access::Cluster),
     ("/leases", Route::LeaseRenew, Access::Cluster),
     ("/leases/internal", Route::LeaseTimeToLive, Access::Cluster),
-    (proof::PATH, Route::Proof, Access::Cluster),
+    (CONFIRM, Route::Proof, Access::Cluster),
     // These two handlers also check the caller's credential.
     ("/members/promote/", Route::Promote, Access::Cluster),
-    (auto::JOIN, Route::Join, Access::Cluster),
-    (auto::PROMOTE_SELF, Route::PromoteSelf, Access::Member),
+    (JOIN, Route::Join, Access::Cluster),
+    (PROMOTE_SELF, Route::PromoteSelf, Access::Member),
     ("/members/witness/", Route::Witness, Access::Member),
     ("/members/report/", Route::Report, Access::Member),
     ("/members/traffic/", Route::Traffic, Access::Member),

@@ -252,7 +252,6 @@ const MEMBER_LAYERS: &[&[&str]] = &[
     &["peer::server"],
     &["peer::repair::serve", "peer::repair::fetch"],
     &["peer::handlers", "peer::rafthttp"],
-    &["peer::routes"],
     &["cluster"],
     &["threads"],
     &[
@@ -282,6 +281,7 @@ const MEMBER_LAYERS: &[&[&str]] = &[
         "peer::repair::protocol",
         "peer::metrics",
         "peer::response",
+        "peer::routes",
     ],
     &["calls", "metrics", "neighbors", "notices", "placement"],
     &["allocator_trim", "error", "intent", "roster"],

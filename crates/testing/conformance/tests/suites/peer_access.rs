@@ -12,29 +12,21 @@ use conformance::server::{HttpReply, http_with, parse_reply};
 use conformance::tls::{Client, World};
 use conformance::{need, wait};
 
+#[path = "../../../../server/member/src/peer/routes.rs"]
+mod routes;
+
 const SUITE: &str = "peer_access";
 const SHARED: &str = "the peer port accepts client certificates";
 
-/// The routes that only Quorate has. `SELF` is the id of the member that is asked.
-const OURS: [&str; 10] = [
-    "POST /members/copy/1",
-    "POST /members/copy/barrier",
-    "POST /members/records/1.0/9.0",
-    "GET /members/report/SELF",
-    "GET /members/traffic/SELF/300",
-    "GET /members/candidacy/SELF",
-    "GET /members/reach/SELF",
-    "GET /members/digest/1",
-    "GET /members/history/1/1",
-    "GET /members/later/route",
-];
-/// etcd's routes, and the one that confirms requests. `OTHER` is the id of another member.
-const OPEN: [&str; 13] = [
+/// The requests that need no proof of membership: etcd's, joining, and the confirmation of a proof.
+/// `OTHER` is the id of another member.
+const OPEN: [&str; 14] = [
     "GET /version",
     "GET /members",
     "GET /members/hashkv",
     "GET /downgrade/enabled",
     "POST /members/promote/1",
+    "POST /members/join",
     "POST /leases",
     "POST /leases/internal",
     "POST /raft",
@@ -44,6 +36,26 @@ const OPEN: [&str; 13] = [
     "GET /raft/stream/msgapp/OTHER",
     "GET /members/proof/OTHER/00000000000000000000000000000000",
 ];
+
+/// Requests for every other row of the server's table, whatever access the row claims, and for a
+/// route of a later release. `SELF` is the id of the member that is asked.
+fn for_members_only() -> Vec<String> {
+    let open = OPEN.map(|request| {
+        let (_, path) = request.split_once(' ').expect("a method");
+        routes::find(path).expect(request).0
+    });
+    let closed = routes::ROUTES
+        .iter()
+        .filter(|(_, route, _)| !open.contains(route));
+    let paths = closed.map(|(path, ..)| *path);
+
+    let mut requests = Vec::new();
+    for path in paths.chain(["/members/copy/barrier", "/members/later/route"]) {
+        let argument = if path.ends_with('/') { "SELF" } else { "" };
+        requests.extend(["GET", "POST"].map(|method| format!("{method} {path}{argument}")));
+    }
+    requests
+}
 
 /// Two members, and the ids that any response header shows to a client.
 struct Scene {
@@ -125,7 +137,7 @@ impl Scene {
     }
 
     fn refuses_our_routes(&self, client: Option<&Client>) {
-        for (route, has_proof) in OURS
+        for (route, has_proof) in for_members_only()
             .iter()
             .flat_map(|route| [(route, false), (route, true)])
         {
@@ -244,7 +256,7 @@ fn the_configurations_of_the_manual_close_every_route() {
             Ok(200)
         );
         let client = Client::trusting(peer_ca).showing(&issued);
-        for route in OURS.iter().chain(&OPEN) {
+        for route in for_members_only().iter().map(String::as_str).chain(OPEN) {
             let reply = scene.forge(Some(&client), route, true);
             assert!(
                 reply.is_err(),

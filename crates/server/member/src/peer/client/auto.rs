@@ -9,9 +9,7 @@ use storage::wal::Identity;
 
 use super::survey::read_cluster;
 use super::{MEMBERS_MAX, PeerClient, RequestError, build};
-
-pub(crate) const JOIN: &str = "/members/join";
-pub(crate) const PROMOTE_SELF: &str = "/members/self/promote";
+use crate::peer::routes::{JOIN, PROMOTE_SELF};
 
 /// Time limit for a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -15,9 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use http::HeaderName;
 use state::membership::id_to_hex;
 
+use crate::peer::routes::CONFIRM;
+
 /// Header with the random number.
 pub(crate) const PROOF: HeaderName = HeaderName::from_static("x-quorate-proof");
-pub(crate) const PATH: &str = "/members/proof/";
 
 /// The paths that confirm the requests in flight, one for each.
 #[derive(Clone, Default)]
@@ -33,7 +34,7 @@ pub(super) struct Proof {
 /// The path at which member `id` confirms `number`. `None` if that is not a number of ours.
 pub(super) fn path(id: u64, number: &str) -> Option<String> {
     let is_valid = number.len() == 32 && number.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_valid.then(|| format!("{PATH}{}/{number}", id_to_hex(id)))
+    is_valid.then(|| format!("{CONFIRM}{}/{number}", id_to_hex(id)))
 }
 
 impl Proofs {

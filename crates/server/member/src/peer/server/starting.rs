@@ -16,8 +16,9 @@ use hyper_util::rt::TokioIo;
 use tokio::runtime::Runtime;
 use transport::listen::{Accepted, Listener, Remote};
 
-use super::{Body, CONNECTIONS_MAX, HEADER, PeerClient, Ports, confirm, proof, refuse};
+use super::{Body, CONNECTIONS_MAX, HEADER, PeerClient, Ports, confirm, refuse};
 use crate::peer::client::starting;
+use crate::peer::routes;
 
 impl Ports {
     /// The runtime on which [`Ports::serve_during`] must run.
@@ -33,7 +34,7 @@ impl Ports {
         work: impl Future<Output = T>,
     ) -> T {
         let respond = |request: &Request<Incoming>, _: &Remote| match request.uri().path() {
-            path if path.starts_with(proof::PATH) => {
+            path if path.starts_with(routes::CONFIRM) => {
                 confirm(client, path).unwrap_or_else(|rejection| *rejection)
             }
             _ => *refuse(StatusCode::SERVICE_UNAVAILABLE, &starting(cluster_id)),
