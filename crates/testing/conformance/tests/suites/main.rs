@@ -22,6 +22,7 @@ mod etcdutl;
 mod failover;
 mod gateway;
 mod grpc_proxy;
+mod guarantees;
 mod hosts;
 mod keep_alive;
 mod machine;
