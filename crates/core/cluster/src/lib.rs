@@ -8,7 +8,6 @@
 #![warn(unreachable_pub)]
 
 pub mod admission;
-mod backoff;
 pub mod conflict;
 pub mod formation;
 pub mod identity;

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use cluster::{Backoff, Voters};
+use backoff::Backoff;
+use cluster::Voters;
 use serde::{Deserialize, Serialize};
 
 const SNAPSHOT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3_600));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster::Backoff;
+use backoff::Backoff;
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use tokio::time::{sleep, timeout};

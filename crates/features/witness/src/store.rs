@@ -12,8 +12,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use archive::{ConditionalObject, Put, Versioned};
+use backoff::Backoff;
 use client::BoxFuture;
-use cluster::Backoff;
 use contain::Boundary;
 use replica::witness::{REFRESH_US, Record, Stored};
 use tokio::time::{Instant, sleep, timeout};

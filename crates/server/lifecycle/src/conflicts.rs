@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backoff::Backoff;
 use cluster::conflict::{self, Neighbor, Stop};
 use cluster::identity::Relation;
-use cluster::{Backoff, RemoteCluster, Survey};
+use cluster::{RemoteCluster, Survey};
 use config::Config;
 use member::Member;
 use member::cluster::addresses::dialable;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::Backoff;
+use backoff::Backoff;
 use member::Member;
 use member::cluster::placement;
 use replica::{Input, MemberId, Request};

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Backoff;
+use backoff::Backoff;
 use config::Config;
 use state::membership::{Member as ClusterMember, id_to_hex};
 use transport::url::{Url, show_list};

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster::{Backoff, Survey};
+use backoff::Backoff;
+use cluster::Survey;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, StatusCode};

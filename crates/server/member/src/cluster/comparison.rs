@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Backoff;
+use backoff::Backoff;
 use config::{Checks, InitialCheck};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use proto::etcdserverpb::alarm_request::AlarmAction;

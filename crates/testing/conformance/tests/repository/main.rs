@@ -14,6 +14,7 @@ use std::path::Path;
 
 /// The crates that each crate may use (normal and build dependencies). Core crates first.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("backoff", &[]),
     ("go", &[]),
     ("machine", &[]),
     ("protobuf-build", &[]),
@@ -26,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("top", &["proto", "state"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
-    ("cluster", &["state"]),
+    ("cluster", &["backoff", "state"]),
     ("replica", &["cluster", "proto", "storage", "state"]),
     ("migrate", &["cluster", "proto", "storage", "state"]),
     ("backup", &["cluster", "proto", "storage", "state"]),
@@ -38,6 +39,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "trial",
         &[
+            "backoff",
             "archive",
             "backup",
             "client",
@@ -166,9 +168,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 const WITNESS: &[&str] = &[
-    "archive", "client", "cluster", "contain", "proto", "replica",
+    "backoff", "archive", "client", "contain", "proto", "replica",
 ];
 const MEMBER: &[&str] = &[
+    "backoff",
     "top",
     "cluster",
     "witness",
@@ -210,6 +213,7 @@ const API: &[&str] = &[
     "transport",
 ];
 const LIFECYCLE: &[&str] = &[
+    "backoff",
     "health",
     "cluster",
     "witness",

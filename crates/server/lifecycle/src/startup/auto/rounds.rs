@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use backoff::Backoff;
 use cluster::conflict::{self, Stop};
 use cluster::formation::{self, Data, Facts, Mode, Plan, Wait};
 use cluster::identity::{Process, Relation};
 use cluster::startup::LISTEN;
-use cluster::{Applicant, Backoff, RemoteCluster, Survey, Voters};
+use cluster::{Applicant, RemoteCluster, Survey, Voters};
 use member::cluster::bootstrap::{self, Bootstrapped};
 use member::intent::Intent;
 use member::notices::Topic;

@@ -6,7 +6,7 @@ pub mod scale_down;
 
 use std::time::Duration;
 
-use cluster::Backoff;
+use backoff::Backoff;
 use tokio::time::sleep;
 
 use crate::Member;

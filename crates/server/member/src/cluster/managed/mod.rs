@@ -9,7 +9,7 @@ pub(crate) mod rotation;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Backoff;
+use backoff::Backoff;
 use http::StatusCode;
 use proto::error::{self, RpcError};
 
