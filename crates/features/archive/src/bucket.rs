@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use backoff::Backoff;
 use backup::{Listed, StoreError, StoreErrorKind};
 use bytes::Bytes;
 use contain::Boundary;
@@ -22,8 +23,8 @@ use crate::{Access, Backend, Visit, lock, validate};
 /// Pages of one listing. Each has up to 1,000 objects.
 const PAGES_MAX: usize = 10_000;
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(3)).doubling();
 
 /// Bounds the retries of a retryable failure.
 #[derive(Clone, Copy)]
@@ -119,7 +120,7 @@ impl Bucket {
                 Err(failure) => failure,
             };
             if retry.allows(&failure, retries, start.elapsed()) {
-                std::thread::sleep(BACKOFF_MAX.min(BACKOFF_FIRST * 2_u32.saturating_pow(retries)));
+                std::thread::sleep(BACKOFF.skip(retries).pause());
                 retries += 1;
                 continue;
             }

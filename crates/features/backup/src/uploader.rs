@@ -30,14 +30,14 @@ use crate::{
     Timeline, Upload, Uploaded, Waypoint,
 };
 use findings::Findings;
-use schedule::Schedule;
+use schedule::{Schedule, backoff_ms};
 use standby::Standby;
 use states::{Leadership, State};
 
 /// Longest delay of the log that a full backup or hashes wait for, whatever the upload interval.
 const EXPEDITED_MS: u64 = 800;
-/// The longest pause after a failure.
-const PAUSE_MS_MAX: u64 = 8_000;
+/// First and longest pause after a failure.
+const BACKOFF_MS: (u64, u64) = (250, 8_000);
 /// A follower keeps uploaded entries, and those of this age, only up to [`Sizes::segment_bytes`].
 const STALE_MS: u64 = 60_000;
 /// A failure that lasts is logged this often, and so is a change that waits this long.
@@ -56,7 +56,7 @@ pub struct Now {
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub cluster_id: u64,
-    /// A random starting value for the IDs of full backups.
+    /// A random starting value for the IDs of full backups. It also seeds the jitter of retries.
     pub salt: u32,
     /// Checksum of the encryption recipients, or 0 without any. A change triggers a full backup.
     pub recipients: u32,
@@ -256,7 +256,7 @@ impl Uploader {
             epoch: 0,
             uploads: Lane::default(),
             tasks: Lane::default(),
-            schedule: Schedule::default(),
+            schedule: Schedule::new(options.salt),
             behind_since: None,
             flush_to: 0,
             reminded: None,
@@ -355,7 +355,7 @@ impl Uploader {
         }
         self.epoch += 1;
         self.state = state;
-        self.schedule = Schedule::default();
+        self.schedule = Schedule::new(self.options.salt);
     }
 
     /// Changes whenever running jobs become pointless.
@@ -492,8 +492,9 @@ impl Uploader {
             }
             return;
         };
+        let seed = self.options.salt;
         let lane = of(self);
-        lane.not_before = now.mono_ms + PAUSE_MS_MAX.min(250 << lane.failures.min(16));
+        lane.not_before = now.mono_ms + backoff_ms(BACKOFF_MS, lane.failures, seed);
         lane.failures += 1;
         lane.last_error = Some(why.clone());
         self.counts.failures += 1;

@@ -9,11 +9,12 @@
 
 use std::time::Duration;
 
+use backoff::Backoff;
 use tokio::time::Instant;
 use transport::url::Url;
 
-/// Number of doublings of the pause between attempts. Source: upstream `maxExponentialRetries`.
-const DOUBLINGS_MAX: u32 = 8;
+/// Pauses between attempts. Source of the limit: upstream `maxExponentialRetries`.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(256)).doubling();
 /// A wait for changes that ends sooner counts as one that the service refuses.
 const WAIT_MIN: Duration = Duration::from_secs(1);
 
@@ -213,8 +214,8 @@ impl Attempts {
             RegistryError::Final(why) => return Err(why),
             RegistryError::Passing(why) => why,
         };
+        let pause = BACKOFF.skip(self.count).pause();
         self.count += 1;
-        let pause = Duration::from_secs(1 << self.count.min(DOUBLINGS_MAX));
         tracing::warn!(
             url = service.shown(),
             reason = step,

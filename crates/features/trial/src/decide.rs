@@ -8,7 +8,8 @@ use backoff::Backoff;
 use cluster::Voters;
 use serde::{Deserialize, Serialize};
 
-const SNAPSHOT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3_600));
+const SNAPSHOT_PAUSE_FIRST: Duration = Duration::from_secs(5);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// The backoff starts over after this time without a snapshot.
 const SNAPSHOT_QUIET_MS: u64 = 2 * 3_600_000;
 /// The copy is current if it was complete at most this long ago.
@@ -146,9 +147,13 @@ impl Snapshots {
 
     /// The time until the next download is allowed. Each one about doubles the pause.
     pub(crate) fn wait(&self, now_ms: u64) -> Duration {
-        let mut backoff = SNAPSHOT_BACKOFF;
-        let pauses = std::iter::repeat_with(|| backoff.pause()).step_by(3);
-        let pause = pauses.take(self.streak.into()).last().unwrap_or_default();
+        let Some(earlier) = self.streak.checked_sub(1) else {
+            return Duration::ZERO;
+        };
+
+        // The seed is stored, so a restart does not change the pause.
+        let backoff = Backoff::seeded(SNAPSHOT_PAUSE_FIRST, SNAPSHOT_PAUSE_MAX, self.last_ms);
+        let pause = backoff.doubling().skip(earlier.into()).pause();
         pause.saturating_sub(Duration::from_millis(now_ms.abs_diff(self.last_ms)))
     }
 }

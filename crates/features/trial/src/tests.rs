@@ -116,7 +116,8 @@ fn a_crash_loop_takes_about_one_snapshot_an_hour() {
     assert!((24..40).contains(&count), "{count}");
     assert!(snapshots.wait(0).is_zero(), "a clock that went back");
     snapshots.began(3 * DAY_MS);
-    assert_eq!(snapshots.wait(3 * DAY_MS), Duration::from_secs(5));
+    let first_pause = Duration::from_secs(4)..=Duration::from_secs(5);
+    assert!(first_pause.contains(&snapshots.wait(3 * DAY_MS)));
 }
 
 #[test]

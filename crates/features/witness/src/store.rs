@@ -23,8 +23,9 @@ use crate::{Access, Location, credentials, etcd, record};
 const TIMEOUT_MIN: Duration = Duration::from_millis(2500);
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(300);
-/// Google Cloud Storage and R2 accept one write of an object per second.
-const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1100), Duration::from_secs(2));
+/// Google Cloud Storage and R2 accept one write of an object per second. The first pause is at
+/// least 1.1 s after jitter.
+const BUSY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1375), Duration::from_secs(2));
 const BUSY_RETRIES: usize = 3;
 /// Not a record, so that a store that ignores the condition cannot grant a vote afterwards.
 const TEST_BODY: &str = "The store ignored the condition of a test write by Quorate.\n";

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use backoff::Backoff;
 use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message;
@@ -24,9 +25,9 @@ use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
 use crate::stream::Stream;
 
-/// Pause after no endpoint could be connected to. It doubles each time, up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses while no endpoint accepts a connection.
+const RECONNECT: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(1)).doubling();
 /// A call without a deadline reports after this time why it has no connection.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// [`HEAD_START`] for a spreading channel's first connection. etcd's client connects to all
@@ -462,7 +463,8 @@ impl Channel {
     /// A connection to some endpoint. Waits until there is one.
     fn connected(&self, deadline: Option<Instant>) -> BoxFuture<'_, Connected> {
         Box::pin(async move {
-            let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
+            let begun = Instant::now();
+            let mut backoff = RECONNECT;
             let mut outage = Outage {
                 report: self.on_unreachable,
                 reason: None,
@@ -478,8 +480,7 @@ impl Channel {
                 if deadline.is_none() && begun.elapsed() >= REPORT_AFTER {
                     outage.report_once();
                 }
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                tokio::time::sleep(backoff.pause()).await;
             }
         })
     }

@@ -29,8 +29,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// The backoff doubles from the first to the second, and starts over after twice the second without a panic.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+use backoff::Backoff;
+
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(500), Duration::from_secs(60)).doubling();
+/// The backoff starts over after this time without a panic.
+const QUIET: Duration = Duration::from_secs(120);
 
 /// Names a directory for [`failpoint`].
 const FAILPOINTS_VARIABLE: &str = "QUORATE_TEST_FAILPOINTS";
@@ -60,8 +64,8 @@ pub struct Boundary(Arc<Shared>);
 struct Shared {
     feature: &'static str,
     panics: AtomicU64,
-    /// Start and length of the last backoff.
-    backoff: Mutex<Option<(Instant, Duration)>>,
+    /// Start and length of the last pause, and the pauses that follow it.
+    backoff: Mutex<Option<(Instant, Duration, Backoff)>>,
 }
 
 /// A panic that was contained.
@@ -119,7 +123,7 @@ impl Boundary {
             return Duration::ZERO;
         }
         let backoff = *self.lock();
-        backoff.map_or(Duration::ZERO, |(since, length)| {
+        backoff.map_or(Duration::ZERO, |(since, length, _)| {
             length.saturating_sub(since.elapsed())
         })
     }
@@ -162,7 +166,7 @@ impl Boundary {
         OWNER.set(Some(self.clone()));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(Instant, Duration)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(Instant, Duration, Backoff)>> {
         (self.0.backoff.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,12 +174,13 @@ impl Boundary {
     fn count(&self) -> bool {
         let mut backoff = self.lock();
         self.0.panics.fetch_add(1, Ordering::Relaxed);
-        let length = match *backoff {
-            Some((since, length)) if since.elapsed() < length => return false,
-            Some((since, length)) if since.elapsed() < 2 * BACKOFF.1 => BACKOFF.1.min(2 * length),
-            _ => BACKOFF.0,
+        let mut pauses = match *backoff {
+            Some((since, length, _)) if since.elapsed() < length => return false,
+            Some((since, _, pauses)) if since.elapsed() < QUIET => pauses,
+            _ => BACKOFF,
         };
-        *backoff = Some((Instant::now(), length));
+        let length = pauses.pause();
+        *backoff = Some((Instant::now(), length, pauses));
         true
     }
 

@@ -35,13 +35,13 @@ fn no_boundary_catches_a_panic_of_the_core() {
 
 #[test]
 fn the_backoff_doubles_up_to_its_limit() {
-    let (boundary, mut lengths) = (Boundary::new("test"), Vec::new());
-    for _ in 0..9 {
+    let boundary = Boundary::new("test");
+    for half_seconds in [1, 2, 4, 8, 16, 32, 64, 120, 120] {
         assert!(boundary.count());
         let mut backoff = boundary.lock();
-        let (since, length) = backoff.as_mut().unwrap();
-        lengths.push(length.as_secs());
+        let (since, length, _) = backoff.as_mut().unwrap();
+        let full = Duration::from_millis(500) * half_seconds;
+        assert!((full * 4 / 5..=full).contains(length), "{length:?}");
         *since -= *length;
     }
-    assert_eq!(lengths, [0, 1, 2, 4, 8, 16, 32, 60, 60]);
 }

@@ -1,7 +1,9 @@
 //! The timers and backoffs of a leader's tasks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use backoff::Backoff;
 use state::ReadView;
 
 use super::Now;
@@ -28,15 +30,18 @@ const FULL_BACKUP_PAUSE_MS_MAX: u64 = 60_000;
 /// A cleanup that deletes this many objects is working off a backlog, even if some were refused.
 const BACKLOG_OBJECTS: u64 = 1_000;
 
-/// Doubles a pause within its bounds, and returns it.
-fn back_off(pause_ms: &mut u64, (first, longest): (u64, u64)) -> u64 {
-    *pause_ms = (2 * *pause_ms).clamp(first, longest);
-    *pause_ms
+/// The pause after a failure that follows `earlier` others.
+pub(super) fn backoff_ms((first, longest): (u64, u64), earlier: u32, seed: u32) -> u64 {
+    let [first, longest] = [first, longest].map(Duration::from_millis);
+    let backoff = Backoff::seeded(first, longest, seed.into()).doubling();
+    backoff.skip(earlier).pause().as_millis() as u64
 }
 
 /// Times are by [`Now::mono_ms`].
 #[derive(Default)]
 pub(super) struct Schedule {
+    /// Seeds the jitter.
+    seed: u32,
     pub(super) scan_at: u64,
     /// The newest restorable point when the running listing began.
     pub(super) expected: Option<Point>,
@@ -47,7 +52,7 @@ pub(super) struct Schedule {
     has_omitted: bool,
     /// The reason why the last listing failed.
     pub(super) unlistable: Option<String>,
-    scan_pause_ms: u64,
+    scan_failures: u32,
     /// Those of the last listing, which have been logged.
     pub(super) conflicts: Vec<(Timeline, Conflict)>,
     pub(super) cleanup: Option<Cleanup>,
@@ -66,10 +71,10 @@ pub(super) struct Schedule {
     pub(super) tidy_failures: u32,
     /// Time of the first failure of a full backup that is still due, and the last error.
     pub(super) overdue: Option<(u64, String)>,
-    pub(super) full_backup_pause_ms: u64,
+    pub(super) wasted_full_backups: u32,
     full_backup_took_ms: u64,
     corrupt_at: Option<u64>,
-    corruption_pause_ms: u64,
+    delayed_repairs: u32,
     /// Start of the running task.
     pub(super) began: u64,
     pub(super) full_backup_not_before: u64,
@@ -95,8 +100,15 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
+    pub(super) fn new(seed: u32) -> Schedule {
+        Schedule {
+            seed,
+            ..Schedule::default()
+        }
+    }
+
     pub(super) fn tidy_soon(&mut self, now: Now) {
-        let pause_ms = HOUR_MS.min(TIDY_AFTER_MS << self.tidy_failures.min(16));
+        let pause_ms = backoff_ms((TIDY_AFTER_MS, HOUR_MS), self.tidy_failures, self.seed);
         self.scan_at = self.scan_at.min(now.mono_ms + pause_ms);
     }
 
@@ -118,7 +130,7 @@ impl Schedule {
         if self.cleanup.is_none() {
             self.undeletable = 0;
         }
-        (self.unlistable, self.scan_pause_ms) = (None, 0);
+        (self.unlistable, self.scan_failures) = (None, 0);
         self.scan_at = now.mono_ms + SCAN_EVERY_MS.1;
         (self.objects, self.has_omitted) = (inventory.count(), inventory.omitted.count > 0);
         let cost_ms = self.objects.saturating_sub(SCAN_COST.0) * SCAN_COST.1;
@@ -128,7 +140,9 @@ impl Schedule {
     /// Lets the other tasks run while only listings fail.
     pub(super) fn scan_failed(&mut self, why: String, now: Now) {
         self.unlistable = Some(why);
-        self.scan_not_before = now.mono_ms + back_off(&mut self.scan_pause_ms, SCAN_BACKOFF_MS);
+        self.scan_not_before =
+            now.mono_ms + backoff_ms(SCAN_BACKOFF_MS, self.scan_failures, self.seed);
+        self.scan_failures += 1;
     }
 
     pub(super) fn tidied(&mut self, cleaned: &Cleaned, now: Now) {
@@ -175,10 +189,9 @@ impl Schedule {
             _ => FULL_BACKUP_PAUSE_MS_MAX,
         };
         if longest_ms > 0 {
-            self.full_backup_not_before += back_off(
-                &mut self.full_backup_pause_ms,
-                (FULL_BACKUP_BACKOFF_MS.0, longest_ms),
-            );
+            let bounds = (FULL_BACKUP_BACKOFF_MS.0, longest_ms);
+            self.full_backup_not_before += backoff_ms(bounds, self.wasted_full_backups, self.seed);
+            self.wasted_full_backups += 1;
         }
         let since = self.overdue.take().map_or(now.mono_ms, |(since, _)| since);
         self.overdue.insert((since, failed.why.text())).1.clone()
@@ -190,9 +203,10 @@ impl Schedule {
         let last = self.corrupt_at.replace(now.mono_ms);
         if last.is_some_and(|last| now.mono_ms < last + HOUR_MS) {
             self.full_backup_not_before =
-                now.mono_ms + back_off(&mut self.corruption_pause_ms, FULL_BACKUP_BACKOFF_MS);
+                now.mono_ms + backoff_ms(FULL_BACKUP_BACKOFF_MS, self.delayed_repairs, self.seed);
+            self.delayed_repairs += 1;
         } else {
-            self.corruption_pause_ms = 0;
+            self.delayed_repairs = 0;
         }
     }
 

@@ -4,6 +4,7 @@
 //! therefore not the one that the leader writes, or the leader's uploads fail. The follower warns,
 //! and leaves a [`Kind::Stale`] marker so that a restore does not take old data for the newest.
 
+use super::schedule::backoff_ms;
 use super::timeline::Choice;
 use super::{Now, REMIND_MS, State, Uploader, UploaderEvent};
 use crate::jobs::Work;
@@ -62,7 +63,8 @@ impl Uploader {
                 .extend(standby.last_error.take().map(|_| UploaderEvent::Recovered));
             return;
         };
-        standby.check_at = now.mono_ms + REMIND_MS.min(DELAY_MS << standby.failures.min(16));
+        standby.check_at =
+            now.mono_ms + backoff_ms((DELAY_MS, REMIND_MS), standby.failures, self.options.salt);
         standby.failures += 1;
         if is_denied || standby.failures >= FAILURES_TO_REPORT {
             standby.last_error = Some(why.clone());

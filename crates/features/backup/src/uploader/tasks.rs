@@ -221,7 +221,7 @@ impl Uploader {
             cursor.written.push(object);
         }
         cursor.full_backup_stored(at);
-        (schedule.overdue, schedule.full_backup_pause_ms) = (None, 0);
+        (schedule.overdue, schedule.wasted_full_backups) = (None, 0);
         cursor.full_backup_recipients = self.options.recipients;
         cursor.corruption.take_if(|_| !self.options.tests_restores);
         (schedule.full_backup_stored, schedule.is_fresh) =

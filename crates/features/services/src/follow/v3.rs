@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use backoff::Backoff;
 use client::{Error, Stream};
 use proto::error::Code;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -21,8 +22,7 @@ use super::{Mirror, Source, is_refusal, read, reason};
 use crate::directory::{Api, Directory, Key};
 use crate::layout::Span;
 
-/// The pause after a failure doubles from the first to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).doubling();
 /// etcd checks permissions only when a watch is created, so they are probed this often.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// New permissions are looked for at every so many probes. In etcd that writes to the log.
@@ -37,7 +37,7 @@ pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
     let mut follower = Follower {
         mirror,
         source,
-        pause: PAUSES.0,
+        backoff: BACKOFF,
         trouble: None,
         read_from: Cell::new(None),
         has_deleted: Cell::new(false),
@@ -47,15 +47,14 @@ pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
             Ok(cause) => tracing::info!(cause, "reloading services"),
             Err(why) => follower.failed(&why).await,
         }
-        sleep(follower.pause).await;
-        follower.pause = (2 * follower.pause).min(PAUSES.1);
+        sleep(follower.backoff.pause()).await;
     }
 }
 
 struct Follower<'a> {
     mirror: &'a Mirror,
     source: &'a Source,
-    pause: Duration,
+    backoff: Backoff,
     /// The last warning, so that it is logged once.
     trouble: Option<&'static str>,
     /// The id of the member that the keys are from.
@@ -88,7 +87,7 @@ impl Follower<'_> {
         if self.trouble.take().is_some() {
             tracing::info!(revision, "services are in sync with the cluster again");
         }
-        self.pause = PAUSES.0;
+        self.backoff = BACKOFF;
         tokio::select! {
             ended = self.apply(stream, revision) => ended,
             ended = self.until_other_access(&spans) => ended,
@@ -138,7 +137,7 @@ impl Follower<'_> {
         };
         // A member starts before its first election, and one break of a connection is no trouble.
         let is_lasting = trouble == REFUSED
-            || self.pause == PAUSES.1
+            || self.backoff.is_at_limit()
             || matches!(why, Error::DeadlineExceeded { .. });
         if is_lasting && self.trouble.replace(trouble) != Some(trouble) {
             tracing::warn!(error = reason(why), "{trouble}");

@@ -11,6 +11,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use backoff::Backoff;
 use client::lease::KeepAlive;
 use client::{Client as _, Error};
 use proto::error;
@@ -25,8 +26,8 @@ use claim::Claim;
 use health::Health;
 pub use registration::{FIELDS, Field, Registration};
 
-/// The pause after a failure doubles from the first to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(1)).doubling();
 /// Until its checks have passed once, an instance is checked this often.
 const STARTING_INTERVAL: Duration = Duration::from_millis(250);
 const STARTING: &str = "it is starting";
@@ -145,13 +146,15 @@ impl<'a> Registrar<'a> {
     }
 
     async fn keep(&self) -> Infallible {
-        let (mut pause, mut has_warned) = (PAUSES.0, false);
+        let mut backoff = BACKOFF;
+        let mut has_warned = false;
         loop {
             let mut changes = self.failing.subscribe();
             let Err(why) = async {
                 self.register().await?;
                 tracing::info!(key = self.key, "the instance is registered");
-                (pause, has_warned) = (PAUSES.0, false);
+                backoff = BACKOFF;
+                has_warned = false;
                 self.hold(&mut changes).await
             }
             .await;
@@ -162,8 +165,7 @@ impl<'a> Registrar<'a> {
             if matches!(why, Error::DeadlineExceeded { .. }) {
                 self.source.channel.leave().await;
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(PAUSES.1);
+            sleep(backoff.pause()).await;
         }
     }
 

@@ -18,7 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("go", &[]),
     ("machine", &[]),
     ("protobuf-build", &[]),
-    ("contain", &[]),
+    ("contain", &["backoff"]),
     ("proto", &[]),
     ("protojson", &["go", "proto"]),
     ("pki", &["go"]),
@@ -30,10 +30,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cluster", &["backoff", "state"]),
     ("replica", &["cluster", "proto", "storage", "state"]),
     ("migrate", &["cluster", "proto", "storage", "state"]),
-    ("backup", &["cluster", "proto", "storage", "state"]),
+    (
+        "backup",
+        &["backoff", "cluster", "proto", "storage", "state"],
+    ),
     (
         "archive",
-        &["backup", "contain", "go", "machine", "transport"],
+        &["backoff", "backup", "contain", "go", "machine", "transport"],
     ),
     ("witness", WITNESS),
     (
@@ -67,10 +70,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "machine",
         ],
     ),
-    ("client", &["go", "proto", "transport"]),
+    ("client", &["backoff", "go", "proto", "transport"]),
     (
         "services",
-        &["go", "client", "contain", "machine", "proto", "transport"],
+        &[
+            "backoff",
+            "go",
+            "client",
+            "contain",
+            "machine",
+            "proto",
+            "transport",
+        ],
     ),
     (
         "console",
@@ -84,7 +95,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("discovery", &["go", "client", "proto", "transport"]),
+    (
+        "discovery",
+        &["backoff", "go", "client", "proto", "transport"],
+    ),
     (
         "proxy",
         &[
@@ -319,6 +333,7 @@ const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
     ("rand::rng", "randomness comes in as an argument"),
     ("rand::random", "randomness comes in as an argument"),
     ("getrandom", "randomness comes in as an argument"),
+    ("Backoff::new", "randomness comes in as an argument"),
     ("OsRng", "randomness comes in as an argument"),
     ("RandomState", "iteration order is behaviour"),
     (

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backoff::Backoff;
 use http::{HeaderMap, StatusCode, header};
 use replica::Input;
 use state::membership::id_to_hex;
@@ -31,6 +32,8 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Longest time between two attempts, reached after several failures. If the peer connects to this
 /// member, the next attempt follows at once.
 const RETRY_MAX: Duration = Duration::from_millis(500);
+/// Starts a quarter above [`RETRY`], which jitter therefore never undercuts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(125), RETRY_MAX);
 /// Most bytes that a stream with TLS takes from its socket at once: a usual batch of large entries.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 /// Longest reason for a refusal that is kept.
@@ -45,10 +48,11 @@ pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
         "remote-peer-id" = remote,
         "started stream reader with remote peer"
     );
-    let mut retry = RETRY;
+    let mut backoff = BACKOFF;
     let mut was_connected = false;
     loop {
         let began = Instant::now();
+        let mut retry = RETRY;
         match dial(&peer, kind).await {
             Err(why) => {
                 if matches!(why, PeerError::Removed) {
@@ -61,10 +65,10 @@ pub(crate) async fn read_for_ever(peer: Rc<Peer>, kind: Kind) {
                     report::gone(&peer.context.member, peer.id);
                 }
                 peer.deactivate(kind.name(), "dial", &why.to_string());
-                retry = (retry + retry / 4).min(RETRY_MAX);
+                retry = backoff.pause();
             }
             Ok(body) => {
-                retry = RETRY;
+                backoff = BACKOFF;
                 was_connected = true;
                 peer.activate();
                 tracing::info!(
