@@ -512,7 +512,7 @@ impl RequestError {
 
     /// Whether the other member belongs to another cluster, or does not list this one.
     pub fn is_unknown_sender(&self) -> bool {
-        self.refused_with(StatusCode::PRECONDITION_FAILED).is_some()
+        self.refused_with(StatusCode::PRECONDITION_FAILED) == Some("cluster ID mismatch")
             || self.refused_with(StatusCode::FORBIDDEN) == Some(UNKNOWN_SENDER)
     }
 

@@ -44,6 +44,7 @@ mod read_replicas;
 mod recover;
 mod reference;
 mod rejoin;
+mod removal;
 mod repair;
 mod rollback;
 mod root_password;

@@ -21,6 +21,8 @@ pub(crate) enum PeerError {
     /// The text is etcd's.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
+    #[error("http status {0} without this cluster's ID; check what listens at the peer URL")]
+    NotMember(u16),
     #[error("{}", .0.text())]
     Refused(PreconditionError),
     #[error("unhandled error {0:?} when precondition failed")]

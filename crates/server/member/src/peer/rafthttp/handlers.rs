@@ -24,6 +24,7 @@ use transport::url::Url;
 use super::body::Body;
 use super::headers::{self, CLUSTER_ID, RAFT_TO, SERVER_VERSION, text_of, version_value};
 use super::membership::STRANGERS_MAX;
+use super::removal;
 use super::running::{Context, Running};
 use super::stream_out::StreamBody;
 use super::{probe, report, snapshot_in};
@@ -242,7 +243,7 @@ impl Handlers {
                 "remote-peer-id-from" = remote,
                 "rejected stream from remote peer because it was removed"
             );
-            return Err(refuse(StatusCode::GONE, "removed member"));
+            return Err(refused(removal::reject_stream(own.cluster_id)));
         }
         if !self.is_member(from) {
             let urls = headers::urls_of(text_of(request.headers(), &headers::PEER_URLS));
@@ -331,7 +332,7 @@ impl Handlers {
                 "removed-member-id" = id_to_hex(from),
                 "rejected Raft message from removed member"
             );
-            return Err(forbid("cannot process message from removed member"));
+            return Err(removal::reject_post(self.context.own.cluster_id));
         }
         if to != local {
             tracing::warn!(
@@ -339,7 +340,7 @@ impl Handlers {
                 "mismatch-member-id" = id_to_hex(to),
                 "rejected Raft message to mismatch member"
             );
-            // Not 403: for the sender, that would mean that it was removed for good.
+            // Not 403: etcd takes that status for its removal.
             return Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, UNPROCESSED));
         }
         Ok(())
@@ -416,11 +417,4 @@ fn kind_named(name: &str) -> Option<Kind> {
 fn with(mut refused: Rejection, name: header::HeaderName, value: HeaderValue) -> Rejection {
     refused.headers_mut().insert(name, value);
     refused
-}
-
-/// The same answer as etcd's `httptypes.HTTPError`, with status 403.
-fn forbid(text: &str) -> Rejection {
-    let mut answer = with_type("application/json", format!("{{\"message\":\"{text}\"}}"));
-    *answer.status_mut() = StatusCode::FORBIDDEN;
-    Box::new(answer)
 }

@@ -23,6 +23,7 @@ mod headers;
 mod membership;
 mod pipeline;
 mod probe;
+pub(super) mod removal;
 mod report;
 pub(super) mod rows;
 mod running;

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::connection::{Connection, read_short};
 use super::error::{PeerError, precondition};
 use super::headers::{PreconditionError, cluster_of};
-use super::report;
 use super::running::Peer;
+use super::{removal, report};
 
 /// Concurrent requests to one peer. Source: upstream `connPerPipeline`.
 pub(crate) const WORKERS: usize = 4;
@@ -38,7 +38,9 @@ pub(crate) async fn post_for_ever(peer: Rc<Peer>) {
                 kept = Some((connection, Instant::now()));
             }
             Err(why) => {
-                if matches!(why, PeerError::Removed) {
+                // A forwarded message keeps its original sender, and the response is about that one.
+                let is_own = message.from() == peer.context.own.member_id;
+                if is_own && matches!(why, PeerError::Removed) {
                     peer.context.report_removed();
                 }
                 peer.request_failed("pipeline", "write", &why.to_string());
@@ -94,12 +96,6 @@ pub(crate) fn request<B>(
     request
 }
 
-/// Whether a refusal means that the message has reached a member that it was not for.
-fn is_for_another(refusal: &[u8]) -> bool {
-    let text = b"to mismatch member";
-    refusal.windows(text.len()).any(|part| part == text)
-}
-
 /// Translates the answer to a POST. Source: upstream
 /// `server/etcdserver/api/rafthttp/util.go`, `checkPostResponse`.
 pub(crate) async fn check(
@@ -109,10 +105,13 @@ pub(crate) async fn check(
 ) -> Result<(), PeerError> {
     let (status, theirs) = (answer.status(), cluster_of(answer.headers()));
     let body = read_short(answer.into_body(), peer.context.timeouts.read).await?;
+    let is_member = theirs == id_to_hex(peer.context.own.cluster_id);
     match status {
+        StatusCode::NO_CONTENT | StatusCode::FORBIDDEN if !is_member => {
+            Err(PeerError::NotMember(status.as_u16()))
+        }
         StatusCode::NO_CONTENT => Ok(()),
-        // Quorate answered 403 to messages for another member, too, when it was new.
-        StatusCode::FORBIDDEN if !is_for_another(&body) => Err(PeerError::Removed),
+        StatusCode::FORBIDDEN if removal::is_reported(status, &body) => Err(PeerError::Removed),
         StatusCode::PRECONDITION_FAILED => {
             let why = precondition(&body);
             let (_, remote) = peer.ids();

@@ -21,8 +21,8 @@ use transport::url::Url;
 use super::error::{NO_ANSWER, PeerError, precondition};
 use super::flow_control::FlowControl;
 use super::headers::{CLUSTER_ID, PreconditionError, RAFT_TO, hex};
-use super::report;
 use super::running::{Peer, reject_unsupported};
+use super::{removal, report};
 use crate::Member;
 use crate::peer::codec::{Decoder, Frame, Kind};
 use crate::peer_versions::OLD_ETCD;
@@ -159,24 +159,42 @@ async fn request(
     let mut headers = HeaderMap::from_iter([(header::HOST, host), (RAFT_TO, hex(peer.id))]);
     peer.introduce(&mut headers);
     let path = format!("/raft/stream/{}/{local}", kind.path());
-    let (head, mut body) = http_stream::get(socket, &path, &headers).await?;
+    let (head, body) = http_stream::get(socket, &path, &headers).await?;
+
+    let theirs = head.headers.first(CLUSTER_ID.as_str()).unwrap_or_default();
+    let theirs = String::from_utf8_lossy(theirs);
+    // With managed certificates, earlier releases report a removal without the cluster ID. There
+    // the handshake has identified the peer.
+    let is_certified = url.is_tls() && peer.context.member.settings().managed.is_some();
+    let is_member =
+        theirs == id_to_hex(peer.context.own.cluster_id) || theirs.is_empty() && is_certified;
+
     match StatusCode::from_u16(head.status) {
+        Ok(StatusCode::OK | StatusCode::GONE) if !is_member => {
+            Err(PeerError::NotMember(head.status))
+        }
         Ok(StatusCode::OK) => Ok(body),
-        Ok(StatusCode::GONE) => Err(PeerError::Removed),
+        Ok(status @ StatusCode::GONE) => {
+            if removal::is_reported(status, &read_reason(body).await?) {
+                return Err(PeerError::Removed);
+            }
+            Err(PeerError::StreamStatus(head.status))
+        }
         Ok(StatusCode::NOT_FOUND) => Err(PeerError::Unknown(remote, local)),
         Ok(StatusCode::PRECONDITION_FAILED) => {
-            let mut text = Vec::new();
-            while text.len() < REASON_BYTES_MAX
-                && body.read(|more| text.extend_from_slice(more)).await?
-            {}
-            text.truncate(REASON_BYTES_MAX);
-            let theirs = head.headers.first(CLUSTER_ID.as_str()).unwrap_or_default();
-            let why = precondition(&text);
-            log_refused(peer, &why, &String::from_utf8_lossy(theirs));
+            let why = precondition(&read_reason(body).await?);
+            log_refused(peer, &why, &theirs);
             Err(why)
         }
         _ => Err(PeerError::StreamStatus(head.status)),
     }
+}
+
+async fn read_reason(mut body: BodyReader) -> Result<Vec<u8>, PeerError> {
+    let mut text = Vec::new();
+    while text.len() < REASON_BYTES_MAX && body.read(|more| text.extend_from_slice(more)).await? {}
+    text.truncate(REASON_BYTES_MAX);
+    Ok(text)
 }
 
 fn log_refused(peer: &Peer, why: &PeerError, theirs: &str) {

@@ -6,6 +6,7 @@ use state::membership::id_from_hex;
 
 use super::{CLUSTER_ID, Rejection, SERVER_FROM, UNKNOWN_SENDER, refuse};
 use crate::Member;
+use crate::peer::rafthttp::removal;
 use crate::peer::routes::{self, Access, Route};
 
 /// Checks each request, because a member may be removed while its connection is open.
@@ -42,10 +43,10 @@ pub(super) fn check<B>(
         .removed
         .contains(&certified.member_id)
     {
-        // From these two statuses a member learns of its removal, so no other case may use them.
-        return Err(match stream {
-            Some(_) => refuse(StatusCode::GONE, "removed member"),
-            None => refuse(StatusCode::FORBIDDEN, UNKNOWN_SENDER),
+        return Err(match path {
+            _ if stream.is_some() => removal::reject_stream(member.cluster_id),
+            "/raft" | "/raft/snapshot" => removal::reject_post(member.cluster_id),
+            _ => refuse(StatusCode::FORBIDDEN, UNKNOWN_SENDER),
         });
     }
     let mut claimed = header(SERVER_FROM).chain(stream.and_then(|rest| rest.rsplit('/').next()));
