@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bypass;
 pub mod gateway;
 pub mod grpc;
 mod srv;

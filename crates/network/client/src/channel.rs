@@ -2,8 +2,11 @@
 //!
 //! As in etcd's client: a call waits until an endpoint is connected, for as long as its time limit
 //! allows. A call that only reads is repeated at another endpoint when the connection breaks; a
-//! call that writes is not, because the server may have carried it out.
+//! call that writes is not, because the server may have carried it out. A member that stays
+//! connected without serving is left as [`crate::failover`] describes.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use backoff::Backoff;
@@ -23,6 +26,8 @@ use transport::tls::ToolOptions;
 use crate::connection::{Connected, HEAD_START, dial};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
+use crate::failover::Monitor;
+use crate::link::{self, Cluster, Link};
 use crate::stream::Stream;
 
 /// Pauses while no endpoint accepts a connection.
@@ -109,6 +114,7 @@ impl Options {
 pub struct Channel {
     options: Options,
     connections: Connections,
+    monitor: Arc<Monitor<Cluster>>,
     state: Mutex<State>,
     on_unreachable: Option<fn(&str)>,
 }
@@ -137,11 +143,22 @@ impl Drop for Outage {
 
 #[derive(Debug, Default)]
 struct State {
-    connected: Option<Connected>,
+    connected: Option<(Connected, Arc<Link>)>,
+    has_left: bool,
     /// The endpoint to begin with, counted up after each connection that broke.
     next: usize,
     token: Option<HeaderValue>,
     unreachable: Option<String>,
+}
+
+impl State {
+    /// Drops the connection if a call or a check has left its member.
+    fn advance(&mut self) {
+        if let Some((_, link)) = self.connected.take_if(|(_, link)| link.is_left()) {
+            self.next = link.successor().unwrap_or(self.next + 1);
+            self.has_left = true;
+        }
+    }
 }
 
 impl Channel {
@@ -164,6 +181,7 @@ impl Channel {
             _ => None,
         };
         Ok(Channel {
+            monitor: Cluster::monitor(&connections, &options),
             options,
             connections,
             on_unreachable: None,
@@ -210,7 +228,9 @@ impl Channel {
     /// The endpoint of the present connection, or the one that is tried next.
     pub async fn endpoint(&self) -> Endpoint {
         let endpoints = &self.options.endpoints;
-        endpoints[self.state.lock().await.next % endpoints.len()].clone()
+        let mut state = self.state.lock().await;
+        state.advance();
+        endpoints[state.next % endpoints.len()].clone()
     }
 
     /// Gets a token for the user, if one is given. Later calls use it, and renew it when it has
@@ -309,7 +329,7 @@ impl Channel {
         let framed = self.encode(request)?;
         let answer = async {
             let connected = self.try_connect().await;
-            let connected = connected.map_err(|why| Status::new(Code::Unavailable, why))?;
+            let (connected, _) = connected.map_err(|why| Status::new(Code::Unavailable, why))?;
             let mut call = self.send(&connected, path, framed, false, deadline).await?;
             call.only_message().await
         };
@@ -326,23 +346,56 @@ impl Channel {
     /// # Errors
     /// As [`Channel::unary`].
     pub async fn stream<Q: Message>(&self, method: Method, first: &Q) -> Result<Stream, Error> {
-        let (info, first) = (method.info(), frame::encode(first));
-        let connected = self.connected(None).await;
-        self.send(
-            &connected,
-            info.path,
-            first,
-            info.kind.client_streams(),
-            None,
-        )
-        .await
+        self.open(method, frame::encode(first))
+            .await
+            .map_err(|(why, _)| why)
     }
 
-    /// Gives up the present connection: the next call uses the next endpoint.
+    /// Like [`Channel::stream`], but leaves a member that does not open the stream.
+    pub(crate) async fn stream_or_leave(
+        &self,
+        method: Method,
+        first: &impl Message,
+    ) -> Result<Stream, Error> {
+        let opened = self.open(method, frame::encode(first)).await;
+        opened.map_err(|(why, link)| {
+            link.leave();
+            why
+        })
+    }
+
+    fn open(
+        &self,
+        method: Method,
+        first: Bytes,
+    ) -> BoxFuture<'_, Result<Stream, (Error, Arc<Link>)>> {
+        Box::pin(async move {
+            let info = method.info();
+            let may_move = link::may_move(method);
+            let (connected, link) = self.connected(None).await;
+
+            let call = self.send(
+                &connected,
+                info.path,
+                first,
+                info.kind.client_streams(),
+                None,
+            );
+            let opened = link.call(may_move, call).await;
+            let mut stream = opened.map_err(|why| (why, link.clone()))?;
+            stream.link = may_move.then_some(link);
+            Ok(stream)
+        })
+    }
+
+    /// Gives up the present connection: the next call uses another endpoint.
     pub async fn leave(&self) {
         let mut state = self.state.lock().await;
-        state.connected = None;
-        state.next += 1;
+        match &state.connected {
+            Some((_, link)) => link.leave(),
+            None => state.next += 1,
+        }
+        state.advance();
     }
 
     /// Gets a new token before a stream is opened again: the server may have forgotten the old one,
@@ -405,27 +458,36 @@ impl Channel {
         deadline: Option<Instant>,
     ) -> Result<Bytes, Error> {
         let mut repeats = 0;
+        let mut may_move = link::may_move(method);
         loop {
-            let connected = self.connected(deadline).await;
-            let path = method.info().path;
-            let call = self.send(&connected, path, framed.clone(), false, deadline);
-            let answer = match call.await {
-                Ok(mut call) => call.only_message().await,
-                Err(why) => Err(why),
-            };
+            let (connected, link) = self.connected(deadline).await;
+            let call = pin!(async {
+                let path = method.info().path;
+                let call = self.send(&connected, path, framed.clone(), false, deadline);
+                call.await?.only_message().await
+            });
+            let answer = link.call(may_move, call).await;
+
             // A learner has not carried the call out, so writes may go to a voter, too.
             let needs_voter = answer.as_ref().is_err_and(|why| {
                 why.is(&error::NOT_SUPPORTED_FOR_LEARNER) && self.options.endpoints.len() > 1
             });
             match answer {
                 Err(why) if why.is_unavailable() || needs_voter => {
-                    self.leave().await;
+                    link.leave();
+                    // The call itself may be what overloads a member, so it moves only once.
+                    may_move &= !why.has_moved();
                     let was_refused = needs_voter || why.is(&error::OUT_OF_SERVICE);
                     if !(may_repeat(method) || was_refused) || repeats == REPEATS_MAX {
                         return Err(why);
                     }
                     repeats += 1;
                     tokio::time::sleep(REPEAT_PAUSE).await;
+                }
+                // The member noticed the deadline before we did.
+                Err(why) if why.is(&error::CONTEXT_DEADLINE_EXCEEDED) => {
+                    link.suspect();
+                    return Err(why);
                 }
                 answer => return answer,
             }
@@ -461,7 +523,7 @@ impl Channel {
     }
 
     /// A connection to some endpoint. Waits until there is one.
-    fn connected(&self, deadline: Option<Instant>) -> BoxFuture<'_, Connected> {
+    fn connected(&self, deadline: Option<Instant>) -> BoxFuture<'_, (Connected, Arc<Link>)> {
         Box::pin(async move {
             let begun = Instant::now();
             let mut backoff = RECONNECT;
@@ -486,17 +548,18 @@ impl Channel {
     }
 
     /// The present connection, or a new one. Tries each endpoint once.
-    fn try_connect(&self) -> BoxFuture<'_, Result<Connected, String>> {
+    fn try_connect(&self) -> BoxFuture<'_, Result<(Connected, Arc<Link>), String>> {
         Box::pin(async move {
             // Held while connecting, so that calls made at the same time share one connection.
             let mut state = self.state.lock().await;
-            if let Some(connected) = &state.connected
+            state.advance();
+            if let Some((connected, link)) = &state.connected
                 && !connected.is_closed()
             {
-                return Ok(connected.clone());
+                return Ok((connected.clone(), link.clone()));
             }
             // After a failure the next endpoint gets its time: the one that failed may be faster.
-            let head_start = if self.options.spreads && state.next == 0 {
+            let head_start = if self.options.spreads && state.next == 0 && !state.has_left {
                 HEAD_START_SPREADING
             } else {
                 HEAD_START
@@ -506,8 +569,8 @@ impl Channel {
                 Ok((index, connected)) => {
                     state.next = index;
                     state.unreachable = None;
-                    state.connected = Some(connected.clone());
-                    Ok(connected)
+                    let link = Link::new(&self.monitor, self.options.endpoints[index].clone());
+                    Ok(state.connected.insert((connected, link)).clone())
                 }
                 Err(why) => {
                     // An endpoint may accept connections and speak something else.

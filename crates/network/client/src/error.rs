@@ -33,6 +33,11 @@ impl Error {
             || matches!(self, Error::Status(status) if is_of_grpc(status))
     }
 
+    /// Whether the channel ended the call because it has already moved to a better member.
+    pub fn has_moved(&self) -> bool {
+        matches!(self, Error::Status(status) if *status == crate::link::moved())
+    }
+
     /// A call that was not made, because the options can't be used.
     pub fn of_options(why: String) -> Error {
         Status::new(Code::InvalidArgument, why).into()

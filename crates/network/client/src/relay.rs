@@ -4,8 +4,9 @@
 //! allows on it, and then get additional connections, so that no call waits for them.
 //!
 //! After the status `Unavailable`, or a learner's refusal, new calls go to the next endpoint.
+//! A member that does not respond is left as [`crate::failover`] describes.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use transport::grpc::status::Status;
 use crate::channel::{Options, may_repeat};
 use crate::connection::{Connected, HEAD_START, dial, lock};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
+use crate::failover::{Members as _, Monitor};
+use crate::link::{self, Cluster, Link};
 use crate::stream::{Sender, Stream};
 
 /// Shortest time between two attempts to connect, however many calls wait.
@@ -38,7 +41,7 @@ pub struct Relay {
     options: Options,
     pings_when_idle: bool,
     connections: Connections,
-    endpoints: std::sync::Mutex<Vec<Endpoint>>,
+    monitor: Arc<Monitor<Cluster>>,
     /// Held while connecting, so that calls share one connection.
     state: Mutex<State>,
     /// Why the last attempt to connect failed.
@@ -47,13 +50,12 @@ pub struct Relay {
 
 #[derive(Debug)]
 struct State {
-    link: Option<Link>,
+    pool: Option<Arc<Pool>>,
     /// The endpoint to begin with.
     next: usize,
     dialed: Instant,
 }
 
-type Link = Arc<Pool>;
 /// A connection. Each long-lived call holds one reference, so the count is the streams they use.
 type Slot = Arc<Connected>;
 
@@ -64,14 +66,14 @@ struct Pool {
     connected: Slot,
     /// For long-lived calls only. Each closes with its last call. Locked while one is opened.
     extra: Mutex<Vec<Weak<Connected>>>,
-    has_failed: AtomicBool,
+    link: Arc<Link>,
 }
 
 impl Pool {
     fn note(&self, why: impl Into<Status>) -> Status {
         let why = why.into();
         if why.code == Code::Unavailable || is_of_learner(&why) {
-            self.has_failed.store(true, Ordering::Relaxed);
+            self.link.leave();
         }
         why
     }
@@ -80,7 +82,7 @@ impl Pool {
 /// A call of a [`Relay`] in progress. Unread answers fill the window of its connection.
 pub struct Relayed {
     stream: Stream,
-    link: Link,
+    pool: Arc<Pool>,
     _slot: Option<Slot>,
 }
 
@@ -91,7 +93,7 @@ impl Relayed {
     /// The call has failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let next = self.stream.next_bytes().await;
-        next.map_err(|why| self.link.note(why))
+        next.map_err(|why| self.pool.note(why))
     }
 
     /// A way to send more messages.
@@ -109,12 +111,13 @@ impl Relay {
     pub fn new(mut options: Options, pings_when_idle: bool) -> Result<Self, String> {
         assert!(!options.endpoints.is_empty(), "there is an endpoint");
         Endpoint::follow_first(&mut options.endpoints);
+        let connections = Connections::new(options.tls.as_ref(), &[b"h2"], None)?;
         let relay = Relay {
             pings_when_idle,
-            connections: Connections::new(options.tls.as_ref(), &[b"h2"], None)?,
-            endpoints: std::sync::Mutex::default(),
+            monitor: Cluster::monitor(&connections, &options),
+            connections,
             state: Mutex::new(State {
-                link: None,
+                pool: None,
                 next: 0,
                 dialed: Instant::now() - DIAL_GAP,
             }),
@@ -127,7 +130,7 @@ impl Relay {
 
     /// The present endpoints.
     pub fn endpoints(&self) -> Vec<Endpoint> {
-        lock(&self.endpoints).clone()
+        self.monitor.members.addresses()
     }
 
     /// Sets the endpoints of later connections. If the first of all had TLS, these have it too.
@@ -139,7 +142,7 @@ impl Relay {
         if self.options.spreads {
             shuffle(&mut endpoints);
         }
-        *lock(&self.endpoints) = endpoints;
+        *lock(&self.monitor.members.endpoints) = endpoints;
     }
 
     /// Sends one message and waits for one. A call that may be made twice is tried at each endpoint.
@@ -159,16 +162,24 @@ impl Relay {
                 && (is_harmless || why.message == proto::error::OUT_OF_SERVICE.text)
                 || is_of_learner(why)
         };
-        let mut repeats = lock(&self.endpoints).len();
+        let mut repeats = lock(&self.monitor.members.endpoints).len();
+        let mut may_move = link::may_move(method);
         loop {
-            let link = self.link().await?;
+            let pool = self.pool().await?;
             let answer = async {
-                let mut call = self.send(link, method, metadata, &framed, false).await?;
-                let response = call.stream.only_message().await;
-                response.map_err(|why| call.link.note(why))
+                let mut call = self
+                    .send(pool, method, metadata, &framed, false, may_move)
+                    .await?;
+                let response = pin!(call.stream.only_message());
+                let response = call.pool.link.call(may_move, response).await;
+                response.map_err(|why| call.pool.note(why))
             };
             match answer.await {
-                Err(why) if goes_on(&why) && repeats > 0 => repeats -= 1,
+                Err(why) if goes_on(&why) && repeats > 0 => {
+                    repeats -= 1;
+                    // The call itself may be what overloads a member, so it moves only once.
+                    may_move &= why != link::moved();
+                }
                 answer => return answer,
             }
         }
@@ -187,8 +198,28 @@ impl Relay {
     ) -> Result<Relayed, Status> {
         let first = self.framed(first)?;
         let stays_open = method.info().kind.client_streams();
-        self.send(self.link().await?, method, metadata, &first, stays_open)
-            .await
+        let may_move = link::may_move(method);
+
+        let pool = self.pool().await?;
+        let mut call = self
+            .send(pool, method, metadata, &first, stays_open, may_move)
+            .await?;
+        call.stream.link = may_move.then(|| call.pool.link.clone());
+        Ok(call)
+    }
+
+    /// Awaits a response that the current member owes on an open stream.
+    pub async fn observe<T>(&self, response: impl Future<Output = T>) -> T {
+        // While the lock is held for connecting, there is no current member.
+        let link = self
+            .state
+            .try_lock()
+            .ok()
+            .and_then(|state| Some(state.pool.as_ref()?.link.clone()));
+        match link {
+            Some(link) => link.observe(response).await,
+            None => response.await,
+        }
     }
 
     fn framed(&self, message: &[u8]) -> Result<Bytes, Status> {
@@ -199,22 +230,23 @@ impl Relay {
     /// Starts a call. `stays_open`: more messages may follow `first`.
     async fn send(
         &self,
-        mut link: Link,
+        mut pool: Arc<Pool>,
         method: Method,
         metadata: &Metadata,
         first: &Bytes,
         stays_open: bool,
+        may_move: bool,
     ) -> Result<Relayed, Status> {
         let mut resends = 0;
         loop {
             let slot = match method {
-                Method::Snapshot => Some(Arc::new(self.dial_beside(&link).await?)),
+                Method::Snapshot => Some(Arc::new(self.dial_beside(&pool).await?)),
                 Method::Watch | Method::Observe | Method::Lock | Method::Campaign => {
-                    Some(self.reserve(&link).await?)
+                    Some(self.reserve(&pool).await?)
                 }
                 _ => None,
             };
-            let connected = slot.as_ref().unwrap_or(&link.connected);
+            let connected = slot.as_ref().unwrap_or(&pool.connected);
             let mut request = connected.request(method.info().path);
             if metadata.wants_leader {
                 request = request.header("hasleader", "true");
@@ -222,22 +254,26 @@ impl Relay {
             if let Some(token) = &metadata.token {
                 request = request.header("token", token);
             }
-            let why = match connected.send(request, first.clone(), stays_open).await {
+            let sent = {
+                let call = pin!(connected.send(request, first.clone(), stays_open));
+                pool.link.call(may_move, call).await
+            };
+            let why = match sent {
                 Ok(stream) => {
                     return Ok(Relayed {
                         stream,
-                        link,
+                        pool,
                         _slot: slot,
                     });
                 }
                 Err(why) => why,
             };
-            let status = link.note(why.status);
+            let status = pool.note(why.status);
             if !why.is_unprocessed || resends == RESENDS_MAX {
                 return Err(status);
             }
             resends += 1;
-            link = self.link().await?;
+            pool = self.pool().await?;
         }
     }
 
@@ -282,30 +318,32 @@ impl Relay {
     }
 
     /// The shared connection.
-    async fn link(&self) -> Result<Link, Status> {
+    async fn pool(&self) -> Result<Arc<Pool>, Status> {
         let connect = async {
             let mut state = self.state.lock().await;
-            if let Some(link) = &state.link
-                && !link.has_failed.load(Ordering::Relaxed)
-                && !link.connected.is_closed()
+            if let Some(pool) = &state.pool
+                && !pool.link.is_left()
+                && !pool.connected.is_closed()
             {
-                return link.clone();
+                return pool.clone();
             }
-            state.next += usize::from(state.link.take().is_some());
+            if let Some(left) = state.pool.take() {
+                state.next = left.link.successor().unwrap_or(state.next + 1);
+            }
             sleep_until(state.dialed + DIAL_GAP).await;
             loop {
                 state.dialed = Instant::now();
                 match self.dial(state.next).await {
-                    Ok((index, connected)) => {
-                        let link = Arc::new(Pool {
+                    Ok((index, connected, endpoint)) => {
+                        let pool = Arc::new(Pool {
                             endpoint: index,
                             connected: Arc::new(connected),
                             extra: Mutex::default(),
-                            has_failed: AtomicBool::new(false),
+                            link: Link::new(&self.monitor, endpoint),
                         });
                         *lock(&self.unreachable) = None;
                         state.next = index;
-                        return state.link.insert(link).clone();
+                        return state.pool.insert(pool).clone();
                     }
                     Err(why) => {
                         if lock(&self.unreachable).replace(why.clone()).is_none() {
@@ -319,17 +357,19 @@ impl Relay {
                 sleep(DIAL_GAP).await;
             }
         };
-        let link = timeout(self.options.dial_timeout, connect).await;
-        link.map_err(|_| {
+        let pool = timeout(self.options.dial_timeout, connect).await;
+        pool.map_err(|_| {
             let why = lock(&self.unreachable).clone();
             unavailable(why.unwrap_or_else(|| "i/o timeout".to_owned()))
         })
     }
 
-    fn dial(&self, first: usize) -> BoxFuture<'_, Result<(usize, Connected), String>> {
+    fn dial(&self, first: usize) -> BoxFuture<'_, Result<(usize, Connected, Endpoint), String>> {
         Box::pin(async move {
             let open = |to| dial(&self.connections, to, &self.options, self.pings_when_idle);
-            first_open(&self.endpoints(), first, HEAD_START, open).await
+            let mut endpoints = self.endpoints();
+            let (index, connected) = first_open(&endpoints, first, HEAD_START, open).await?;
+            Ok((index, connected, endpoints.swap_remove(index)))
         })
     }
 }

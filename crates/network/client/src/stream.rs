@@ -1,5 +1,7 @@
 //! A call in progress.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Incoming;
@@ -12,11 +14,14 @@ use transport::grpc::status::Status;
 
 use crate::connection::broken;
 use crate::error::Error;
+use crate::link::Link;
 
 /// Messages of the server, and a way to send more.
 pub struct Stream {
     messages: Messages<Incoming>,
     sender: mpsc::Sender<Bytes>,
+    /// Set for a resumable stream, which ends when its member is replaced.
+    pub(crate) link: Option<Arc<Link>>,
 }
 
 /// Sends messages on an open stream.
@@ -30,7 +35,26 @@ impl Stream {
         sender: mpsc::Sender<Bytes>,
     ) -> Self {
         let messages = Messages::answers(answer.into_body(), bytes_max, Encoding::Identity, broken);
-        Stream { messages, sender }
+        Stream {
+            messages,
+            sender,
+            link: None,
+        }
+    }
+
+    /// Ends a resumable stream that has failed, and directs new calls to another member.
+    pub(crate) fn leave(self) {
+        if let Some(link) = self.link {
+            link.leave();
+        }
+    }
+
+    /// Like [`Stream::next`], for a message that the member owes now.
+    pub(crate) async fn response<R: Message + Default>(&mut self) -> Result<Option<R>, Error> {
+        match self.link.clone() {
+            Some(link) => link.observe(self.next()).await,
+            None => self.next().await,
+        }
     }
 
     /// A way to send while waiting for messages. The server sees the end of the client's messages
@@ -58,7 +82,15 @@ impl Stream {
 
     /// Like [`Stream::next`], without decoding the message.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
-        if let Some(message) = self.messages.next().await? {
+        let next = match &self.link {
+            Some(link) => tokio::select! {
+                biased;
+                next = self.messages.next() => next,
+                moved = link.replaced() => Err(moved),
+            },
+            None => self.messages.next().await,
+        };
+        if let Some(message) = next? {
             return Ok(Some(message));
         }
         match self.messages.trailers().and_then(Status::read) {

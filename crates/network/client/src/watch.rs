@@ -72,8 +72,9 @@ impl<'a> Watch<'a> {
                     return Ok(is_news.then_some(answer));
                 }
                 Err(why) if may_resume(&why) => {
-                    self.stream = None;
-                    self.channel.leave().await;
+                    if let Some(stream) = self.stream.take() {
+                        stream.leave();
+                    }
                     tokio::time::sleep(PAUSE).await;
                     self.channel.renew_token().await;
                 }
@@ -94,7 +95,10 @@ impl<'a> Watch<'a> {
             let request = WatchRequest {
                 request_union: Some(create),
             };
-            let opened = self.channel.stream(Method::Watch, &request).await?;
+            let opened = self
+                .channel
+                .stream_or_leave(Method::Watch, &request)
+                .await?;
             self.stream = Some(opened);
         }
         let stream = self.stream.as_mut().expect("opened above");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use client::watch::Watch;
-use client::{Channel, Credentials, Endpoint, Error, Options};
+use client::{Channel, Credentials, Endpoint, Error, Options, Relay};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -27,6 +27,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 use transport::grpc::compression::Encoding;
 use transport::grpc::frame::{self, Messages};
+use transport::grpc::metadata::Metadata;
 use transport::grpc::status::{self, Status};
 
 /// One answer: messages, then the outcome.
@@ -139,6 +140,52 @@ async fn a_read_moves_to_the_next_endpoint_and_a_write_does_not() {
     let why = write.await.expect_err("the first endpoint's answer");
     assert!(why.is(&error::NO_LEADER), "{why}");
     assert_eq!((lost.calls().len(), good.calls().len()), (2, 1));
+}
+
+/// A server that never responds, and one that denies a probe and then serves one read.
+async fn silent_and_serving() -> (Server, Server) {
+    let answers = vec![
+        (vec![], Err(&error::USER_EMPTY)),
+        answer(&range_with_count(7)),
+    ];
+    (Server::start(vec![]).await, Server::start(answers).await)
+}
+
+#[tokio::test]
+async fn a_channel_moves_a_waiting_read_but_not_a_waiting_write() {
+    let (silent, serving) = silent_and_serving().await;
+    let channel = channel(&[&silent, &serving]);
+    let put = PutRequest::default();
+    tokio::select! {
+        read = read(&channel, soon()) => assert_eq!(read.expect("a response").count, 7),
+        put = channel.call_until(&put, None) => panic!("{put:?}"),
+    }
+    assert!(
+        serving
+            .calls()
+            .iter()
+            .all(|call| call.0.ends_with("/Range"))
+    );
+}
+
+#[tokio::test]
+async fn a_relay_moves_a_waiting_read_but_not_a_waiting_write() {
+    let (silent, serving) = silent_and_serving().await;
+    let options = Options::to(vec![silent.endpoint, serving.endpoint.clone()]);
+    let relay = Relay::new(options, false).expect("no files");
+    let metadata = Metadata::default();
+    tokio::select! {
+        read = relay.unary(Method::Range, &metadata, &[]) => assert!(read.is_ok(), "{read:?}"),
+        put = relay.unary(Method::Put, &metadata, &[]) => panic!("{put:?}"),
+        grant = relay.unary(Method::LeaseGrant, &metadata, &[]) => panic!("{grant:?}"),
+        () = tokio::time::sleep(Duration::from_secs(20)) => panic!("the read did not move"),
+    }
+    assert!(
+        serving
+            .calls()
+            .iter()
+            .all(|call| call.0.ends_with("/Range"))
+    );
 }
 
 /// Writes with this endpoint first, and one behind it that answers.

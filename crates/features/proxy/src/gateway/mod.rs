@@ -4,6 +4,7 @@
 //! goes to one server, chosen by [`servers::Servers`]. Source: upstream
 //! `server/etcdmain/gateway.go`, `server/proxy/tcpproxy/userspace.go`.
 
+mod health;
 mod servers;
 
 use std::convert::Infallible;
@@ -150,16 +151,15 @@ impl Gateway {
 }
 
 /// Connects a client to a server, and copies until both have said all they have.
-async fn carry(mut client: listen::Stream, servers: &Servers) {
+async fn carry(client: listen::Stream, servers: &Servers) {
     if let listen::Stream::Tcp(stream) = &client {
         let _ = prepare(stream);
     }
     for server in servers.turn() {
         match connect(&server.address).await {
-            Ok(mut stream) => {
+            Ok(stream) => {
                 servers.succeeded(server);
-                // An error ends both connections, and each side sees its own end.
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
+                health::copy(client, stream, || servers.suspect(server)).await;
                 return;
             }
             Err(why) => servers.failed(server, &why),

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use transport::dns::Srv;
 
+use super::health::Health;
+use crate::bypass::Bypass;
+
 /// A server without a weight is chosen once in so many times while others have one. Source: RFC
 /// 2782: "a very small chance"; upstream `pick`.
 const UNWEIGHTED_ONE_IN: u64 = 100;
@@ -58,8 +61,8 @@ impl Server {
 }
 
 /// All servers.
-#[derive(Debug)]
 pub struct Servers {
+    bypass: Bypass<Health>,
     servers: Vec<Server>,
     retry_delay: Duration,
     turn: AtomicUsize,
@@ -68,7 +71,9 @@ pub struct Servers {
 impl Servers {
     /// A server that failed rests for `retry_delay`.
     pub fn new(servers: Vec<Server>, retry_delay: Duration) -> Self {
+        let addresses = servers.iter().map(|server| server.address.clone());
         Servers {
+            bypass: Bypass::new(Health(addresses.collect())),
             servers,
             retry_delay,
             turn: AtomicUsize::new(0),
@@ -78,10 +83,16 @@ impl Servers {
     /// The servers in the order in which one connection should try them.
     pub fn turn(&self) -> impl Iterator<Item = &Server> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.order(turn, Instant::now(), &mut || {
+        let mut order = self.order(turn, Instant::now(), &mut || {
             RandomState::new().build_hasher().finish()
-        })
-        .into_iter()
+        });
+        order.sort_by_cached_key(|server| self.bypass.contains(&server.address));
+        order.into_iter()
+    }
+
+    /// Checks in the background whether new connections should bypass a server.
+    pub fn suspect(&self, server: &Server) {
+        self.bypass.suspect(&server.address);
     }
 
     fn order(&self, turn: usize, now: Instant, draw: &mut dyn FnMut() -> u64) -> Vec<&Server> {

@@ -27,6 +27,11 @@ impl Endpoints {
         }
     }
 
+    /// All endpoints, including those that have failed.
+    pub fn all(&self) -> Vec<Url> {
+        self.lock().iter().map(|known| known.url.clone()).collect()
+    }
+
     /// Endpoints to try, in this order.
     pub fn available(&self, now: Instant) -> Vec<Url> {
         let mut known = self.lock();

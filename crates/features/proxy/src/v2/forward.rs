@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::failover::observe;
 use go::read_bool;
 use percent_encoding::percent_decode_str;
 use tokio::time::sleep;
@@ -19,10 +20,12 @@ use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};
 use transport::url::Url;
 
 use super::endpoints::Endpoints;
+use super::health::Health;
 use super::local_response::LocalResponse;
 use super::metrics::{Dropped, Metrics};
-use super::upstream::{Upstream, UpstreamResponse};
+use super::upstream::{Upstream, UpstreamError, UpstreamResponse};
 use super::wire::Wire;
+use crate::bypass::Bypass;
 use transport::http_message::{Chunks, Framing, Headers, Request};
 
 /// Largest body of a request. Source: Go `net/http`, `parsePostForm`, which members read it with.
@@ -55,6 +58,7 @@ const PROXY_LOOP: &str = "proxy loop detected: a member advertises a client URL 
 pub struct Forwarder {
     pub upstream: Upstream,
     pub endpoints: Arc<Endpoints>,
+    pub bypass: Bypass<Health>,
     pub metrics: Metrics,
     pub readonly: bool,
     pub host_whitelist: Vec<String>,
@@ -68,6 +72,8 @@ struct RequestContext {
     keeps_alive: bool,
     /// It waits for a change of a key.
     is_watch: bool,
+    /// It changes nothing, so it may reach several members.
+    is_read: bool,
     access: Access,
 }
 
@@ -106,15 +112,16 @@ impl Forwarder {
         remote: &Remote,
     ) -> Result<(), Ended> {
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+        // It makes a list of members.
+        let is_new = percent_decode_str(path).eq(*b"/new");
         let asked = RequestContext {
+            is_read: matches!(request.method.as_str(), "GET" | "HEAD" | "OPTIONS") && !is_new,
             is_watch: path.starts_with("/v2/keys") && query.split('&').any(waits),
             keeps_alive: request.keeps_alive(),
             is_http_1_1: request.is_http_1_1,
             method: request.method.clone(),
             access: self.access(&request, remote),
         };
-        // It makes a list of members.
-        let is_new = percent_decode_str(path).eq(*b"/new");
         let mut own = match (asked.access.refusal(is_new), path, asked.method.as_str()) {
             (Some(refusal), ..) => LocalResponse::no_access(refusal),
             // A member with another list would allow the request that follows.
@@ -174,7 +181,8 @@ impl Forwarder {
     ) -> Result<Result<(), LocalResponse>, Ended> {
         let (begun, method) = (Instant::now(), asked.method.as_str());
         self.metrics.incoming(method);
-        let endpoints = self.endpoints.available(begun);
+        let mut endpoints = self.endpoints.available(begun);
+        endpoints.sort_by_cached_key(|url| self.bypass.contains(url));
         if endpoints.is_empty() {
             self.metrics.dropped(method, Dropped::ZeroEndpoints);
             return Ok(Err(LocalResponse::error(
@@ -185,15 +193,26 @@ impl Forwarder {
         let mut tried = 0;
         for url in &endpoints {
             tried += 1;
+            let has_next = tried < endpoints.len();
+            let may_move = asked.is_read && has_next && !self.bypass.contains(url);
+            // On the heap, so that a long poll does not keep this memory.
+            let exchange = Box::pin(async {
+                let mut answer = self.upstream.send(url, method, request).await?;
+                let is_refused = has_next && answer.is_out_of_service(method).await;
+                Ok::<_, UpstreamError>((!is_refused).then_some(answer))
+            });
             let answer = tokio::select! {
-                answer = self.upstream.send(url, method, request) => answer,
+                answer = observe(exchange, || self.bypass.suspect(url)) => answer,
+                () = self.bypass.wait_for(url), if may_move => continue,
                 () = has_left(client) => return Err(Ended),
             };
+
+            if !matches!(&answer, Ok(Some(answer)) if answer.head.status < 500) {
+                self.bypass.suspect(url);
+            }
             match answer {
-                Ok(answer) if answer.is_out_of_service() && tried < endpoints.len() => {
-                    self.endpoints.failed(url, Instant::now())
-                }
-                Ok(answer) => {
+                Ok(None) => self.endpoints.failed(url, Instant::now()),
+                Ok(Some(answer)) => {
                     self.metrics
                         .handled(method, answer.head.status, begun.elapsed());
                     return self.pass_on(client, asked, url, answer).await.map(Ok);
@@ -202,7 +221,7 @@ impl Forwarder {
                     self.metrics.dropped(method, Dropped::FailedSending);
                     tracing::warn!(error = failure.why, "failed to direct request to {url}");
                     self.endpoints.failed(url, Instant::now());
-                    if failure.was_sent && !matches!(method, "GET" | "HEAD" | "OPTIONS") {
+                    if failure.was_sent && !asked.is_read {
                         break;
                     }
                 }
@@ -250,7 +269,11 @@ impl Forwarder {
             }
             let more = tokio::select! {
                 more = answer.connection.more() => Some(more),
-                () = has_left(client) => return Err(Ended),
+                () = has_left(client) => {
+                    // An isolated member accepts a long poll, but never has an event for it.
+                    self.bypass.suspect(url);
+                    return Err(Ended);
+                }
                 () = sleep(QUIET_MAX), if needs_filler && is_between_lines => None,
             };
             let Some(more) = more else {

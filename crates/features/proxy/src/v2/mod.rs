@@ -6,6 +6,7 @@
 
 mod endpoints;
 mod forward;
+mod health;
 mod local_response;
 mod members;
 mod metrics;
@@ -23,8 +24,10 @@ use transport::listen::{Listener, Security, SocketOptions};
 use transport::tls::{Acceptor, Address, Connector, Setup, TlsIdentities};
 use transport::url::Url;
 
+use crate::bypass::Bypass;
 use endpoints::Endpoints;
 use forward::Forwarder;
+use health::Health;
 use members::Members;
 use metrics::Metrics;
 use upstream::Upstream;
@@ -117,9 +120,14 @@ async fn serve(options: &Options) -> Result<i32, String> {
         let dial = timing.dial.unwrap_or(Duration::MAX);
         Upstream::new(Dialer::new(dial, None, Connector::new(identity)), timing)
     };
-    let forwarder = Arc::new(Forwarder {
+    let health = Health {
         upstream: upstream(clients.members.clone()),
         endpoints: Arc::new(Endpoints::new(timing.failure_wait)),
+    };
+    let forwarder = Arc::new(Forwarder {
+        upstream: health.upstream.clone(),
+        endpoints: health.endpoints.clone(),
+        bypass: Bypass::new(health),
         metrics: Metrics::default(),
         readonly: options.readonly,
         host_whitelist: options.host_whitelist.clone(),

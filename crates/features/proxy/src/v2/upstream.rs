@@ -20,6 +20,8 @@ use transport::http_message::{Framing, Response};
 const IDLE_MAX: usize = 128;
 /// Largest head of an answer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a 503 response that are searched for its reason.
+const REASON_BYTES_MAX: usize = 4 << 10;
 /// What counts as no limit for a write.
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -51,11 +53,28 @@ pub struct UpstreamResponse {
 }
 
 impl UpstreamResponse {
-    /// Whether the member has refused the request without carrying it out.
-    pub fn is_out_of_service(&self) -> bool {
-        self.head.status == 503
-            && String::from_utf8_lossy(self.connection.data())
-                .contains(proto::error::OUT_OF_SERVICE.text)
+    /// Whether the member has refused the request without carrying it out. Waits for the body of a
+    /// 503, which may arrive after the head, and does not consume it.
+    pub async fn is_out_of_service(&mut self, method: &str) -> bool {
+        if self.head.status != 503 {
+            return false;
+        }
+        loop {
+            let Ok(mut framing) = self.head.framing(method) else {
+                return false;
+            };
+            let mut reason = Vec::new();
+            let data = self.connection.data();
+            let parsed = framing.follow(data, |part: &[u8]| reason.extend_from_slice(part));
+            if String::from_utf8_lossy(&reason).contains(proto::error::OUT_OF_SERVICE.text) {
+                return true;
+            }
+
+            let is_complete = parsed.is_err() || framing.is_end() || data.len() > REASON_BYTES_MAX;
+            if is_complete || self.connection.more().await.is_err() {
+                return false;
+            }
+        }
     }
 }
 
@@ -190,4 +209,31 @@ async fn exchange(
 
 fn malformed() -> String {
     "malformed HTTP response".to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refusal_with_a_late_body_is_recognized_and_kept() {
+        for (text, is_refusal) in [(proto::error::OUT_OF_SERVICE.text, true), ("other", false)] {
+            let (stream, mut member) = tokio::net::UnixStream::pair().expect("sockets");
+            let head = b"HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n";
+            member.write_all(head).await.expect("sent");
+            let stream: Stream = Box::new(stream);
+            let connection = Wire::new(Timed::new(stream, None, FOR_EVER));
+            let mut response = exchange(connection, "PUT", b"").await.expect("a head");
+            assert_eq!(response.is_out_of_service("PUT").now_or_never(), None);
+
+            let (start, rest) = text.split_at(3);
+            let body = format!("3\r\n{start}\r\n{:x}\r\n{rest}\r\n0\r\n\r\n", rest.len());
+            member.write_all(body.as_bytes()).await.expect("sent");
+            assert_eq!(response.is_out_of_service("PUT").await, is_refusal);
+            assert_eq!(response.connection.data(), body.as_bytes());
+        }
+    }
 }

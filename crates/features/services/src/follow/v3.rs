@@ -129,7 +129,9 @@ impl Follower<'_> {
             mirror.set_known(Api::V2);
             REFUSED
         } else {
-            self.source.channel.leave().await;
+            if !why.has_moved() {
+                self.source.channel.leave().await;
+            }
             match mirror.known() {
                 Some(_) => "services are out of sync with the cluster; serving cached data",
                 None => "cannot read services, and there is no cached data to serve",

@@ -102,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "proxy",
         &[
+            "backoff",
             "go",
             "client",
             "discovery",

@@ -9,6 +9,7 @@ mod backups;
 mod bad_requests;
 mod bitnami;
 mod bootstrap;
+mod client_failover;
 mod cluster;
 mod command_line;
 mod compression;

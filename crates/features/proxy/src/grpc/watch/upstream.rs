@@ -97,7 +97,8 @@ impl Watch {
             id,
             responses,
         };
-        let Ok(first) = timeout(CREATE_TIMEOUT, watch.next()).await else {
+        let created = Box::pin(proxy.relay.observe(watch.next()));
+        let Ok(first) = timeout(CREATE_TIMEOUT, created).await else {
             // The next attempt must not use a stream that hangs.
             watch.stream.state.request_bytes.set(REQUEST_BYTES_MAX);
             return Err(Failure {
