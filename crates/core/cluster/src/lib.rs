@@ -19,7 +19,6 @@ pub mod startup;
 mod survey;
 mod voters;
 
-pub use backoff::Backoff;
 pub use report::{LogReport, Position};
 pub use survey::{Applicant, PeerStatus, RemoteCluster, Survey};
 pub use voters::Voters;

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use cluster::Backoff;
+use backoff::Backoff;
 use config::{Config, Console};
 use lifecycle::{End, StartError, pod};
 use machine::service_manager;

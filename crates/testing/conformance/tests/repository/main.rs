@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("top", &["proto", "state"]),
     ("storage", &["proto"]),
     ("state", &["go", "proto", "storage"]),
-    ("cluster", &["backoff", "state"]),
+    ("cluster", &["state"]),
     ("replica", &["cluster", "proto", "storage", "state"]),
     ("migrate", &["cluster", "proto", "storage", "state"]),
     (
@@ -140,6 +140,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
+            "backoff",
             "top",
             "cluster",
             "witness",
