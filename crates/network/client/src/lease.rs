@@ -76,9 +76,12 @@ impl<'a> KeepAlive<'a> {
                     return Ok(Some(answer));
                 }
                 Err(why) if why.is_unavailable() || self.channel.can_renew(&why) => {
-                    self.stream = None;
-                    self.channel.leave().await;
-                    tokio::time::sleep(PAUSE).await;
+                    if let Some(stream) = self.stream.take() {
+                        stream.leave();
+                    }
+                    if !why.has_moved() {
+                        tokio::time::sleep(PAUSE).await;
+                    }
                     self.channel.renew_token().await;
                 }
                 Err(why) => return Err(why),
@@ -96,12 +99,12 @@ impl<'a> KeepAlive<'a> {
             None => {
                 let opened = self
                     .channel
-                    .stream(Method::LeaseKeepAlive, &request)
+                    .stream_or_leave(Method::LeaseKeepAlive, &request)
                     .await?;
                 self.stream.insert(opened)
             }
         };
-        stream.next().await?.ok_or_else(Error::closed)
+        stream.response().await?.ok_or_else(Error::closed)
     }
 }
 
