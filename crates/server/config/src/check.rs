@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use super::env_file::{EnvFile, PATH, PLACES};
 use super::finding::Report;
 use super::given::{self, Flags, Given};
-use super::{Config, Env, Exit, Level, LogRecord, Outcome, load, read, table, yaml};
+use super::{Config, Env, Exit, Level, LogRecord, Outcome, comments, load, read, table, yaml};
 
 /// The settings of `etcd.service` that bear on a member's options. Without the service it is empty.
 #[derive(Debug, Default)]
@@ -34,11 +34,27 @@ pub fn check(
     preflight: &dyn Fn(&str, &Config, &mut Report),
 ) -> Exit {
     let path = file.unwrap_or_else(|| usual_file(process, unit));
-    let mut report = Report::default();
+    let mut report = Report {
+        is_exhaustive: true,
+        ..Report::default()
+    };
     match read_file(path, process, unit, &mut report) {
         Ok(Some(config)) => preflight(path, &config, &mut report),
         Ok(None) => {}
         Err(exit) => return exit,
+    }
+
+    // A member finds the comments by reading the file. `preflight` has switched to its user.
+    if report.ignores_comments {
+        if !PLACES.contains(&path) {
+            report.warn(format!(
+                "a service ignores these comments only if {PATH} names this file"
+            ));
+        } else if let Err(why) = (process.read_file)(path) {
+            report.stop(format!(
+                "the member cannot read {path} to find the comments: {why}; remove them"
+            ));
+        }
     }
     verdict(path, &report)
 }
@@ -89,10 +105,15 @@ pub fn warnings_of(path: &str) -> Vec<LogRecord> {
     report.notes
 }
 
-/// The variables of an environment file, as systemd reads them. An unreadable file has none.
+/// The variables of an environment file, as a member uses them. An unreadable file has none.
 pub fn variables_of(path: &str) -> Vec<(String, String)> {
     let bytes = machine::text_file::read(path).unwrap_or_default();
-    EnvFile::new(path, &bytes).environment()
+    let file = EnvFile::new(path, &bytes);
+    let env = Env {
+        env: file.environment(),
+        ..Env::without_variables()
+    };
+    comments::strip(&[], &env, &file).map_or(env.env, |stripped| stripped.file.environment())
 }
 
 impl Service {
@@ -156,7 +177,18 @@ fn read_file(
     }
     let flags = service.variable(FLAGS);
     let flags = flags.filter(|_| unit.takes_flags && is_read);
-    let flags = read_flags(flags.unwrap_or_default(), report);
+    let words = flags.unwrap_or_default().split_whitespace();
+    let words: Vec<_> = words.map(|word| word.replace(['"', '\''], "")).collect();
+
+    let (words, service, file) = match comments::strip(&words, &service, &file) {
+        Some(stripped) => {
+            report.warn(stripped.warning);
+            report.ignores_comments = true;
+            (stripped.args, stripped.env, stripped.file)
+        }
+        None => (words, service, file),
+    };
+    let flags = read_flags(&words, report);
     let config = load(flags, &service, &file, report);
     for line in config.iter().flat_map(Config::not_yet) {
         report.warn(line);
@@ -164,10 +196,8 @@ fn read_file(
     Ok(config)
 }
 
-fn read_flags(text: &str, report: &mut Report) -> Given {
-    let words = text.split_whitespace();
-    let words: Vec<_> = words.map(|word| word.replace(['"', '\''], "")).collect();
-    let mistakes = match given::read_flags(&words) {
+fn read_flags(words: &[String], report: &mut Report) -> Given {
+    let mistakes = match given::read_flags(words) {
         Ok((Flags::Start(given), rest)) if rest.is_empty() => return given,
         Ok(_) => vec!["has an argument that is not a server option".to_owned()],
         Err(mistakes) => mistakes,
@@ -189,21 +219,34 @@ fn is_yaml(path: &str, bytes: &[u8]) -> bool {
     }
 }
 
+/// The line of `path` that a message cites, in the form of `Position::in_file`.
+fn cited_line(message: &str, path: &str) -> Option<usize> {
+    let (before, _) = message.split_once(&format!(" of {path}, character "))?;
+    before.rsplit(' ').next()?.parse().ok()
+}
+
 fn verdict(path: &str, report: &Report) -> Exit {
-    let mut stdout = String::new();
+    // General warnings come first, then the findings in line order, then general errors.
+    let mut findings = Vec::new();
     for note in report.notes.iter().filter(|note| note.level != Level::Info) {
-        stdout.push_str(&note.message);
+        let mut message = note.message.clone();
         for (name, value) in &note.fields {
             let text = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
-            let _ = write!(stdout, "; {name}: {text}");
+            let _ = write!(message, "; {name}: {text}");
         }
-        stdout.push('\n');
+        findings.push((cited_line(&message, path).unwrap_or(0), message));
     }
     for mistake in &report.mistakes {
-        let _ = writeln!(stdout, "{mistake}");
+        findings.push((
+            cited_line(mistake, path).unwrap_or(usize::MAX),
+            mistake.clone(),
+        ));
     }
+    findings.sort_by_key(|(line, _)| *line);
+
+    let mut stdout: String = findings.into_iter().map(|(_, text)| text + "\n").collect();
     let (code, verdict) = match (report.mistakes.is_empty(), report.has_lints) {
         (false, _) => (1, "no member would start with it"),
         (true, true) => (1, "a member would start with it, but not as meant"),

@@ -2,7 +2,7 @@
 //!
 //! systemd reads `/etc/etcd/etcd.conf` and starts the member with the variables in it. A mistake in
 //! the file then shows only as a strange or missing value. So a member compares its variables with
-//! the file. It never takes a value from there.
+//! the file. It never takes a value from there, but learns where a comment begins.
 //!
 //! Start with [`EnvFile::find`].
 
@@ -21,7 +21,7 @@ pub(super) const PLACES: [&str; 2] = ["/etc/etcd/etcd.conf", "/etc/default/etcd"
 const STATEMENTS_MAX: usize = 2000;
 
 /// A file of variables. Without one it is empty.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct EnvFile {
     /// The variables that the service gets, in the order of the file.
     pub variables: Vec<Variable>,
@@ -31,9 +31,11 @@ pub(super) struct EnvFile {
 }
 
 /// `NAME=value` in the file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Variable {
     pub source: Source,
+    /// Set if a comment follows the value.
+    pub without_comment: Option<Source>,
     /// Position of the name.
     pub place: Position,
     /// Whether the value took the lines of other variables.
@@ -41,7 +43,7 @@ pub(super) struct Variable {
 }
 
 /// A line that was meant to set an option, but has no effect.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct IgnoredLine {
     /// `line 3 of FILE, character 1: CAUSE`. The line itself may have a password.
     pub message: String,
@@ -148,20 +150,32 @@ impl<'a> Text<'a> {
 
     fn variable(&self, statement: &Statement) -> Option<Variable> {
         let name = statement.variable()?;
-        let is_secret = table::find_variable(name).is_some_and(|row| row.secret);
-        let lint = env_file_lints::of_value(self.bytes, statement, is_secret);
-        let letters = statement.value.iter();
+        let row = table::find_variable(name);
+        let is_secret = row.is_some_and(|row| row.secret);
+        let lint =
+            |statement: &Statement| env_file_lints::of_value(self.bytes, statement, is_secret);
+        let source = |statement: &Statement| Source {
+            path: self.path.to_owned(),
+            name: name.to_owned(),
+            text: String::from_utf8_lossy(&statement.bytes()).into_owned(),
+            start: self.places[statement.value_start],
+            places: statement
+                .value
+                .iter()
+                .map(|letter| self.places[letter.offset])
+                .collect(),
+            lint: lint(statement).map(|(offset, lint)| (self.places[offset], lint.text())),
+        };
+
+        let takes_lines = lint(statement).is_some_and(|(_, lint)| lint.takes_lines());
+        // An unknown variable may hold a bucket's credentials.
+        let bare =
+            env_file_lints::without_comment(self.bytes, statement, is_secret || row.is_none());
         Some(Variable {
             place: self.places[statement.span.start],
-            takes_lines: lint.as_ref().is_some_and(|(_, lint)| lint.takes_lines()),
-            source: Source {
-                path: self.path.to_owned(),
-                name: name.to_owned(),
-                text: String::from_utf8_lossy(&statement.bytes()).into_owned(),
-                start: self.places[statement.value_start],
-                places: letters.map(|letter| self.places[letter.offset]).collect(),
-                lint: lint.map(|(offset, lint)| (self.places[offset], lint.text())),
-            },
+            takes_lines,
+            source: source(statement),
+            without_comment: bare.as_ref().filter(|_| !takes_lines).map(source),
         })
     }
 

@@ -115,6 +115,42 @@ pub(super) fn of_value(file: &[u8], found: &Statement, is_secret: bool) -> Optio
         .or_else(of_letters)
 }
 
+/// The statement up to a comment that follows a closing quote or a space. In a secret without
+/// quotes, `#` may be part of the value.
+pub(super) fn without_comment(
+    file: &[u8],
+    found: &Statement,
+    is_secret: bool,
+) -> Option<Statement> {
+    let is_quoted = !found.quotes.is_empty();
+    if is_secret && !is_quoted {
+        return None;
+    }
+
+    // Text from a web page may have full-width or no-break spaces.
+    let is_space = |c: char| c.is_whitespace() || value_diagnostics::is_invisible(c);
+    let plain = found.value.iter().find(|it| it.quoting == Quoting::Plain)?;
+    let start = if is_quoted {
+        plain.offset
+    } else {
+        found.value_start
+    };
+    let rest = std::str::from_utf8(&file[start..found.span.end]).ok()?;
+    let (at, _) = rest
+        .match_indices(['#', '＃'])
+        .find(|(at, _)| is_quoted && *at == 0 || rest[..*at].ends_with(is_space))?;
+    // After a backslash, the comment has swallowed the next line.
+    if rest[at..].contains('\n') {
+        return None;
+    }
+
+    let end = start + rest[..at].trim_end_matches(is_space).len();
+    let mut bare = found.clone();
+    bare.value.retain(|letter| letter.offset < end);
+    bare.span.end = end;
+    Some(bare)
+}
+
 /// Whether a line sets one of etcd's variables.
 pub(super) fn is_assignment(line: &[u8]) -> bool {
     let line = line.trim_ascii_start();

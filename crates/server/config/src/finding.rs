@@ -125,6 +125,12 @@ pub struct Report {
     pub(super) mistakes: Vec<String>,
     /// Whether one of the notes says that a member would not run as meant.
     pub(super) has_lints: bool,
+    /// Whether to check the remaining options after an invalid variable.
+    pub(super) is_exhaustive: bool,
+    /// The options whose variables are invalid.
+    pub(super) rejected: Vec<&'static str>,
+    /// Whether the values were read without the comments after them.
+    pub(super) ignores_comments: bool,
 }
 
 impl Report {

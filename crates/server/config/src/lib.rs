@@ -16,6 +16,7 @@ mod backups;
 mod bitnami;
 mod check;
 mod cluster;
+mod comments;
 mod discovery;
 mod effective;
 mod embedded;
@@ -157,6 +158,18 @@ impl Exit {
 /// option whose flag is not given.
 /// Source: upstream `server/etcdmain/config.go`, `parse`.
 pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
+    let file = EnvFile::find(env);
+    let mut report = Report::default();
+    match comments::strip(args, env, &file) {
+        Some(stripped) => {
+            report.warn(stripped.warning);
+            read_from(&stripped.args, &stripped.env, &stripped.file, report)
+        }
+        None => read_from(args, env, &file, report),
+    }
+}
+
+fn read_from(args: &[String], env: &Env<'_>, file: &EnvFile, mut report: Report) -> Outcome {
     let (flags, positional) = match given::read_flags(args) {
         Ok((Flags::Start(given), positional)) => (given, positional),
         Ok((Flags::Help, _)) => {
@@ -198,10 +211,9 @@ pub fn read(args: &[String], env: &Env<'_>) -> Outcome {
     }
     let mut command_line = vec![env.program.clone()];
     command_line.extend(shown(args));
-    let mut report = Report::default();
     let running = LogRecord::new(Level::Info, "Running: ").with("args", command_line.clone());
     report.notes.push(running.routine());
-    match load(flags, env, &EnvFile::find(env), &mut report) {
+    match load(flags, env, file, &mut report) {
         Some(mut config) => {
             config.command_line = command_line;
             Outcome::Run(Box::new(config), report.notes)
@@ -243,6 +255,12 @@ fn gather(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> O
         None => {
             let mut given = flags;
             variables::read(&mut given, &env.env, file, report);
+            // If a value has swallowed other lines, their options would be reported as missing.
+            let is_complete = file.variables.iter().all(|line| !line.takes_lines);
+            if report.is_exhaustive && is_complete && !report.mistakes.is_empty() {
+                given.translate_old_names(&mut report.notes);
+                validate::check(&given, report);
+            }
             given
         }
     };

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 /// A line that is not blank and no remark, with the lines that continue it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Statement {
     /// Offsets in the file, without the last line break.
     pub span: Range<usize>,

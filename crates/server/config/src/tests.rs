@@ -1,6 +1,7 @@
 //! Tests whole configurations by example.
 
 mod access_options;
+mod comments;
 mod derived;
 mod env_file;
 mod file;

@@ -48,7 +48,13 @@ pub(super) fn check(given: &Given, report: &mut Report) -> Option<Checked> {
     let mistakes = checked.as_ref().err().map_or(&[][..], Vec::as_slice);
     note_lints(given, mistakes, report);
     for finding in mistakes {
-        report.stop(given.explain(finding));
+        // A rejected option has its default here, so a rule that involves it proves nothing.
+        let text = given.explain(finding);
+        let involves =
+            |name: &&str| text.contains(name) || finding.options.iter().any(|it| it == name);
+        if !report.rejected.iter().any(involves) {
+            report.stop(text);
+        }
     }
     checked.ok()
 }
@@ -83,7 +89,7 @@ fn note_lints(given: &Given, mistakes: &[Finding], report: &mut Report) {
 fn check_all(given: &Given, notes: &mut Vec<LogRecord>) -> Result<Checked, Vec<Finding>> {
     let mut mistakes = Vec::new();
     let log = take(log_config(given, notes), &mut mistakes);
-    check_urls(given, notes, &mut mistakes);
+    check_urls(given, &mut mistakes);
     check_bootstrap(given, &mut mistakes);
     check_timing(given, &mut mistakes);
     if !given.is_from_file()
@@ -277,7 +283,7 @@ fn rotation(given: &Given, outputs: &[Output], mistakes: &mut Vec<Finding>) -> O
     None
 }
 
-fn check_urls(given: &Given, notes: &mut Vec<LogRecord>, mistakes: &mut Vec<Finding>) {
+fn check_urls(given: &Given, mistakes: &mut Vec<Finding>) {
     for name in [
         "listen-peer-urls",
         "listen-client-urls",
@@ -289,12 +295,6 @@ fn check_urls(given: &Given, notes: &mut Vec<LogRecord>, mistakes: &mut Vec<Find
         }
     }
     mistakes.extend(addresses::clashes(given));
-    let http = given.urls("listen-client-http-urls");
-    if http.is_empty() {
-        let text =
-            "Running http and grpc server on single port. This is not recommended for production.";
-        notes.push(LogRecord::new(Level::Warn, text).routine());
-    }
     let peer = given.urls("initial-advertise-peer-urls");
     if let Some(why) = host_mistake(&peer) {
         let urls = quote(show_list(&peer));
@@ -311,6 +311,7 @@ fn check_urls(given: &Given, notes: &mut Vec<LogRecord>, mistakes: &mut Vec<Find
         )));
     }
     let listen = given.urls("listen-client-urls");
+    let http = given.urls("listen-client-http-urls");
     for url in http
         .iter()
         .filter(|url| listen.iter().any(|other| other.names_place_of(url)))

@@ -146,6 +146,7 @@ fn read_one(given: &mut Given, row: &'static Row, text: &str, file: &EnvFile, re
             let finding =
                 Finding::new(row.name, words).caused_by(value_diagnostics::of_refusal(row, text));
             report.stop(finding.explain(source));
+            report.rejected.push(row.name);
         }
     }
 }

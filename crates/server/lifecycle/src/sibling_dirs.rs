@@ -52,6 +52,16 @@ fn old_member(own: &Path, home: &Path) -> Option<PathBuf> {
     };
     let mut places = vec![parent.join(&twin), parent.to_owned()];
     places.extend(entries(own, |name| name == NAME || name.ends_with(SUFFIX)));
+
+    // systemd appends a comment after ETCD_DATA_DIR or ETCD_NAME to the value.
+    let is_comment = |rest: &str| rest.trim_start().starts_with(['#', '＃']);
+    places.extend(entries(own, is_comment));
+    for stem in [&*name, &twin] {
+        places.extend(entries(parent, |other| {
+            other.strip_prefix(stem).is_some_and(is_comment)
+        }));
+    }
+
     let is_of_package = own == home || parent == home && (name == NAME || twin == NAME);
     if is_of_package {
         // `default.etcd.old` and the like were put aside on purpose.
@@ -89,6 +99,10 @@ mod tests {
             ("home", "home/node1", true),
             ("data/a.etcd", "data/a", true),
             ("data/a", "data", true),
+            ("home/default.etcd", "home/default.etcd##修改", true),
+            ("data/a.etcd", "data/a # first.etcd", true),
+            ("data", "data/# first", true),
+            ("data/a", "data/ab#", false),
             ("data", "data/a.etcd", true),
             ("home/default.etcd", "home/default.etcd.old", false),
             ("home/b", "home/a", false),

@@ -34,7 +34,7 @@ fn read_unit(file: &str) -> Outcome {
 }
 
 /// Exit code and output of `check-config`, for a member without data.
-fn checked(file: impl AsRef<[u8]>) -> (u8, String) {
+pub(super) fn checked(file: impl AsRef<[u8]>) -> (u8, String) {
     let exit = beside(Vec::new(), file.as_ref(), |env| {
         check(
             None,
@@ -67,7 +67,7 @@ fn the_line_of_a_mistake_is_named() {
             "check the value of ETCD_NAME (line 2 of /etc/etcd/etcd.conf, character 19: the text after the value became part of it",
         ),
         (
-            "ETCD_LISTEN_PEER_URLS=http://h:2380 # peers\n",
+            "ETCD_LISTEN_PEER_URLS=http://h:2380 // peers\n",
             false,
             "(line 1 of /etc/etcd/etcd.conf, character 37: the text after",
         ),
