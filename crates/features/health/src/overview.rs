@@ -77,6 +77,9 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
+    /// The addresses at which clients reach `client_urls`, which may contain `0.0.0.0`.
+    #[serde(default, rename = "dialURLs", skip_serializing_if = "Vec::is_empty")]
+    pub dial_urls: Vec<String>,
     pub is_learner: bool,
     /// `None` if the member is unreachable.
     pub report: Option<Report>,

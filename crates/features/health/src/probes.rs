@@ -166,6 +166,7 @@ impl Probe {
                 && member
                     .client_urls
                     .iter()
+                    .chain(&member.dial_urls)
                     .any(|url| url.ends_with(&self.endpoint))
             || self
                 .local

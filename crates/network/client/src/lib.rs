@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod advertised;
 mod body;
 mod channel;
 pub mod concurrency;
@@ -26,6 +27,7 @@ mod stream;
 mod typed;
 pub mod watch;
 
+pub use advertised::{Vantage, dialable};
 pub use channel::{Channel, Credentials, Options};
 pub use endpoint::{Connections, Endpoint, shuffle};
 pub use error::Error;

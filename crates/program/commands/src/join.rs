@@ -228,7 +228,11 @@ async fn enroll(
                 .iter()
                 .map(|url| format!("{:x}={url}", member.id)),
         );
-        state.endpoints.extend(member.client_urls);
+        state.endpoints.extend(client::dialable(
+            &member.client_urls,
+            &member.peer_urls,
+            client::Vantage::Peer,
+        ));
     }
     draft.lifetime = admitted.lifetime;
     let is_voter = !draft.config(installation)?.raft.read_replica;

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
+use client::{Vantage, dialable};
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
-use member::cluster::addresses::dialable;
 use member::intent::Intent;
 use member::peer::client::survey::urls_of;
 
@@ -112,7 +112,7 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
         endpoints.extend(
             others
                 .iter()
-                .flat_map(|m| dialable(&m.client_urls, m.peer_urls())),
+                .flat_map(|m| dialable(&m.client_urls, m.peer_urls(), Vantage::Peer)),
         );
         endpoints.sort();
         endpoints.dedup();

@@ -28,10 +28,10 @@ use ::cluster::admission::Capacity;
 use ::cluster::identity::Process;
 use cli::{CommandError, say};
 use client::{TlsOptions, Url};
+use client::{Vantage, dialable};
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
-use member::cluster::addresses::dialable;
 use member::intent::Intent;
 use proto::etcdserverpb::Member;
 
@@ -222,8 +222,11 @@ pub(crate) fn connect(
     if endpoints.is_empty() {
         let voters = known.iter().flat_map(|cluster| &cluster.members);
         let voters = voters.filter(|member| !member.is_learner && member.peer_urls() != texts(own));
-        endpoints
-            .extend(voters.flat_map(|member| dialable(&member.client_urls, member.peer_urls())));
+        endpoints.extend(
+            voters.flat_map(|member| {
+                dialable(&member.client_urls, member.peer_urls(), Vantage::Peer)
+            }),
+        );
         endpoints.sort();
         endpoints.dedup();
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backoff::Backoff;
+use client::{Vantage, dialable};
 use cluster::conflict::{self, Neighbor, Stop};
 use cluster::identity::Relation;
 use cluster::{RemoteCluster, Survey};
 use config::Config;
 use member::Member;
-use member::cluster::addresses::dialable;
 use member::cluster::survey::own_status;
 use member::notices::Topic;
 use member::peer::client::survey::{Query, urls_of};
@@ -58,7 +58,7 @@ pub(crate) fn enforce(
     let endpoints: Vec<_> = cluster
         .members
         .iter()
-        .flat_map(|member| dialable(&member.client_urls, member.peer_urls()))
+        .flat_map(|member| dialable(&member.client_urls, member.peer_urls(), Vantage::Peer))
         .collect();
     let remedy = match &config.managed_dir {
         Some(_) => crate::installation::with_dir(config, "`quorate join --set-aside`"),

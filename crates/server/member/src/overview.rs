@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use client::{Vantage, dialable};
 use cluster::PeerStatus;
 use cluster::identity::{Ancestry, Process, relate};
 use futures_util::future::join_all;
@@ -190,6 +191,7 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
         name: other.name.clone(),
         peer_urls: urls.to_vec(),
         client_urls: other.client_urls.clone(),
+        dial_urls: dialable(&other.client_urls, urls, Vantage::AnyHost),
         is_learner: other.is_learner,
         ..health::Member::default()
     };

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use client::{Client as _, Endpoint, Options, Relay};
+use client::{Client as _, Endpoint, Options, Relay, Vantage, dialable};
 use futures_util::future::join_all;
 use health::{Alarm, Member, Overview, Report};
 use proto::error::{self, Code};
@@ -66,8 +66,14 @@ pub(super) async fn move_leader(visitor: &Visitor, request: &[u8]) -> Result<Byt
     Err(Status::from(&error::NO_LEADER))
 }
 
+/// The members, with the addresses to dial as their client URLs.
 async fn members(visitor: &Visitor) -> Result<Vec<pb::Member>, Status> {
-    let list = visitor.call(&pb::MemberListRequest::default()).await?;
+    let mut list = visitor.call(&pb::MemberListRequest::default()).await?;
+    let from = Vantage::of_client(&visitor.cluster.options.endpoints, list.members.len());
+    for member in &mut list.members {
+        member.client_ur_ls = dialable(&member.client_ur_ls, &member.peer_ur_ls, from);
+    }
+
     let is_listed = |urls: &Vec<String>| {
         list.members
             .iter()

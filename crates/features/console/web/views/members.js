@@ -31,7 +31,7 @@ function remove(member, overview) {
 function lead(member, leader, { self }) {
   const title = t('Make {0} the leader', nameOf(member));
   if (!session.isStandalone && self !== leader.id) {
-    const url = leader.clientURLs.find((url) => /^https?:\/\//.test(url));
+    const url = (leader.dialURLs ?? leader.clientURLs).find((url) => /^https?:\/\//.test(url));
     return ask({ title, content: [note(t('Only the leader can transfer leadership. Use the console of {0}.', nameOf(leader))), url && h('a', { href: `${url}/console/` }, `${url}/console/`)] });
   }
   return confirm(title, t('{0} will transfer leadership. Writes will pause briefly.', nameOf(leader)), `move-leader ${member.id}`, 'maintenance/transfer-leadership', { targetID: decimal(member.id) });
@@ -76,7 +76,7 @@ export function membersCard(overview) {
       members.length > 1 && button(t('Remove'), () => remove(member, overview), 'quiet'),
     ];
     return row(
-      [h('strong', {}, nameOf(member)), h('small', {}, member.clientURLs[0] ?? member.peerURLs[0])], role, report?.program ?? '–',
+      [h('strong', {}, nameOf(member)), h('small', {}, (member.dialURLs ?? member.clientURLs)[0] ?? member.peerURLs[0])], role, report?.program ?? '–',
       report?.applied === undefined ? '–' : number(applied - report.applied), time(report?.syncSeconds), time(report?.roundTripSeconds),
       share(report?.size, report?.quota), share(report?.memory, report?.memoryLimit), actions && h('div', { class: 'row end tight' }, actions));
   });

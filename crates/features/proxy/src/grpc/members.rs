@@ -120,7 +120,11 @@ pub async fn follow(proxy: &Proxy) {
             }
         };
         let voters = list.members.into_iter().filter(|member| !member.is_learner);
-        let urls: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
+        let urls: Vec<String> = voters
+            .flat_map(|it| {
+                client::dialable(&it.client_ur_ls, &it.peer_ur_ls, client::Vantage::AnyHost)
+            })
+            .collect();
         if !urls.is_empty() && urls != known {
             proxy
                 .relay

@@ -6,10 +6,10 @@
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use client::{Vantage, dialable};
 use discovery::{registry, srv, v2};
 use serde::{Deserialize, Serialize};
 use transport::url::Url;
@@ -143,10 +143,10 @@ impl Members {
                 Ok(members) => {
                     let (mut peer_urls, mut client_urls) = (Vec::new(), Vec::new());
                     for member in members {
-                        let peers = parse_all(&member.peer_urls);
-                        let clients = parse_all(&member.client_urls).into_iter();
-                        client_urls.extend(clients.map(|url| reachable(url, &peers)));
-                        peer_urls.extend(peers);
+                        let urls =
+                            dialable(&member.client_urls, &member.peer_urls, Vantage::AnyHost);
+                        client_urls.extend(parse_all(&urls));
+                        peer_urls.extend(parse_all(&member.peer_urls));
                     }
                     peer_urls.sort();
                     return Ok((peer_urls, client_urls));
@@ -179,22 +179,6 @@ impl Members {
         file.write_all(serde_json::to_string(&cluster)?.as_bytes())?;
         file.sync_all()?;
         fs::rename(aside, &self.file)
-    }
-}
-
-/// A member's client URL as another machine can use it. Old walkthroughs advertise `0.0.0.0`, which
-/// would lead to the proxy's own machine. Such a member listens on the host of its peer URLs, too.
-fn reachable(client: Url, peers: &[Url]) -> Url {
-    let is_any = |url: &Url| {
-        let address = url.hostname().parse::<IpAddr>();
-        !url.is_socket() && address.is_ok_and(|address| address.is_unspecified())
-    };
-    match peers.iter().find(|peer| !peer.is_socket()) {
-        Some(peer) if is_any(&client) => {
-            let host = peer.host_port().strip_suffix(peer.port_text());
-            client.with_host([host.unwrap_or_default(), client.port_text()].concat())
-        }
-        _ => client,
     }
 }
 
@@ -241,23 +225,4 @@ fn parse_all(urls: &[String]) -> Vec<Url> {
         parsed.ok()
     };
     urls.iter().filter_map(parse).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_that_advertises_any_address_is_asked_at_the_host_of_its_peer_url() {
-        for (client, peer, expected) in [
-            ("http://0.0.0.0:1", "https://a:2", "http://a:1"),
-            ("https://[::]:1", "http://[fd::7]:2", "https://[fd::7]:1"),
-            ("http://b:1", "http://a:2", "http://b:1"),
-            ("http://0.0.0.0:1", "unix://a:2", "http://0.0.0.0:1"),
-            ("unix://0.0.0.0:1", "http://a:2", "unix://0.0.0.0:1"),
-        ] {
-            let url = |text| Url::parse(text).expect("a URL");
-            assert_eq!(reachable(url(client), &[url(peer)]), url(expected));
-        }
-    }
 }

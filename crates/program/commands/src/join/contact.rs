@@ -116,8 +116,10 @@ impl Contact {
 pub(super) async fn check_client_ports(members: &[Listed]) -> Result<(), String> {
     let voters = members.iter().filter(|member| !member.is_learner);
     let urls: Vec<_> = voters
-        .flat_map(|voter| &voter.client_urls)
-        .flat_map(|url| Url::parse(url))
+        .flat_map(|voter| {
+            client::dialable(&voter.client_urls, &voter.peer_urls, client::Vantage::Peer)
+        })
+        .flat_map(|url| Url::parse(&url))
         .collect();
     for url in &urls {
         let addresses = dns::addresses(url.host_port()).await.unwrap_or_default();

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use backup::TargetPoint;
 use cli::{harmless, say};
+use client::{Vantage, dialable};
 use cluster::PeerStatus;
 use cluster::recover::{Choice, Facts, Local, Refusal};
 use config::Config;
 use lifecycle::recover::WitnessCheck;
-use member::cluster::addresses::dialable;
 use state::membership::Member;
 
 use super::Assessment;
@@ -249,7 +249,7 @@ pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) 
         Refusal::Replaced(url) => {
             let replies = facts.positions.clusters().filter(|(at, _)| *at == url);
             let members = replies.flat_map(|(_, reply)| &reply.members);
-            let urls = members.flat_map(|m| dialable(&m.client_urls, m.peer_urls()));
+            let urls = members.flat_map(|m| dialable(&m.client_urls, m.peer_urls(), Vantage::Peer));
             format!(
                 "{} belongs to another cluster, which has a quorum. If that is the recovered \
                  cluster, stop this member and run `{}` with its options. Otherwise stop that \
@@ -313,7 +313,11 @@ pub(super) fn next_steps(
     let joins = rewinds && former.is_in_place && config.managed_dir.is_some();
     let command = match joins {
         true => "quorate join --set-aside".to_owned(),
-        false => rejoin_command(&dialable(&texts(&config.urls.advertise_client), &own_urls)),
+        false => rejoin_command(&dialable(
+            &texts(&config.urls.advertise_client),
+            &own_urls,
+            Vantage::Peer,
+        )),
     };
     let others = former
         .members

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use client::Endpoint;
+use client::{Endpoint, Vantage, dialable};
 use config::{Config, Env};
 use health::{Failure, Id, Member, Probe};
 use lifecycle::registration::known_urls;
@@ -96,7 +96,7 @@ fn peers(config: &Config, own_urls: &[String], timeout: Duration) -> Result<Vec<
         .flat_map(|(_, cluster)| &cluster.members)
         .map(|member| Member {
             id: Id(member.id),
-            client_urls: member.client_urls.clone(),
+            dial_urls: dialable(&member.client_urls, member.peer_urls(), Vantage::Peer),
             ..Member::default()
         });
     Ok(members.collect())

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Channel, Connections, Credentials, Endpoint, Options, Request};
+use client::{Channel, Connections, Credentials, Endpoint, Options, Request, Vantage, dialable};
 use futures_util::future::{join, join_all, join3};
 use health::{Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
 use pki::x509::Certificate;
@@ -199,7 +199,12 @@ impl<'a> Target<'a> {
         }
     }
 
-    async fn discover(&self, members: Vec<Member>) {
+    async fn discover(&self, mut members: Vec<Member>) {
+        let from = Vantage::of_client(std::slice::from_ref(&self.endpoint), members.len());
+        for member in &mut members {
+            member.dial_urls = dialable(&member.client_urls, &member.peer_urls, from);
+        }
+
         let targets = self.uncovered(&members);
         self.record().members = members;
         join_all(targets.into_iter().map(|target| Box::pin(target.probe()))).await;
@@ -215,7 +220,7 @@ impl<'a> Target<'a> {
                 continue;
             }
             let allowed = PROBES_MAX.saturating_sub(self.round.probes.borrow().len());
-            for url in member.client_urls.iter().take(allowed) {
+            for url in member.dial_urls.iter().take(allowed) {
                 // An advertised URL must not downgrade the credentials to plaintext.
                 let mut pair = [self.endpoint.clone(), Endpoint::in_list(url)];
                 Endpoint::follow_first(&mut pair);

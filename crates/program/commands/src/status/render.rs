@@ -224,7 +224,8 @@ fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 7] {
     let lag = latest
         .zip(report.applied)
         .map(|(latest, own)| (latest - own).to_string());
-    let url = member.client_urls.first().or(member.peer_urls.first());
+    let urls = [&member.dial_urls, &member.client_urls, &member.peer_urls];
+    let url = urls.into_iter().flatten().next();
     let cells = [
         (BOLD, member.label()),
         (style, role.to_owned()),

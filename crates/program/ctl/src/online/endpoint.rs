@@ -61,11 +61,12 @@ pub(super) async fn asked(
         why.text = format!("{doing}: {}", why.text);
         why
     })?;
+    let from = client::Vantage::of_client(session.endpoints(), members.members.len());
     let urls = members
         .members
         .iter()
-        .flat_map(|member| &member.client_ur_ls);
-    Ok(urls.map(|url| Endpoint::in_list(url)).collect())
+        .flat_map(|member| client::dialable(&member.client_ur_ls, &member.peer_ur_ls, from));
+    Ok(urls.map(|url| Endpoint::in_list(&url)).collect())
 }
 
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {

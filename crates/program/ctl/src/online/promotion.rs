@@ -121,13 +121,18 @@ impl<'a> Promotion<'a> {
         };
         // A member publishes its client URLs when the leader's entries have reached its disk.
         let has_started = !member.client_ur_ls.is_empty();
+        let urls = client::dialable(
+            &member.client_ur_ls,
+            &member.peer_ur_ls,
+            client::Vantage::AnyHost,
+        );
         let progress = match probed {
             _ if !member.is_learner => return Ok(None),
             Some(progress) => progress,
             None if !has_started => {
                 return Ok(Some("has not started, or is still receiving data".into()));
             }
-            None => match self.ask(&member.client_ur_ls).await {
+            None => match self.ask(&urls).await {
                 Ok(progress) => progress,
                 Err(why) => return Ok(Some(format!("is not responding yet: {why}"))),
             },

@@ -129,7 +129,13 @@ impl Quorum {
             // Members that advertise localhost all have the same URL.
             (status(&leader).await?.0 == id).then_some(leader)
         };
-        match leader_at(&listing.member(id)?.client_ur_ls).await {
+        let listed = listing.member(id)?;
+        let urls = client::dialable(
+            &listed.client_ur_ls,
+            &listed.peer_ur_ls,
+            client::Vantage::AnyHost,
+        );
+        match leader_at(&urls).await {
             None => leader_at(std::slice::from_ref(self.local_url.as_ref()?)).await,
             leader => leader,
         }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::{Vantage, dialable};
 use cluster::identity::is_foreign;
 use cluster::startup::{
     Decision, Directory, Facts, History, LISTEN, Presence, Question, Refusal, YOUNG, decide,
 };
 use config::{Config, InitialCheck};
 use member::Member;
-use member::cluster::addresses::dialable;
 use member::cluster::corruption;
 use member::notices::Topic;
 use member::peer::client::survey::Query;
@@ -224,7 +224,9 @@ impl Guard {
             Refusal::FormerCluster => {
                 let others = self.former.iter();
                 let endpoints: Vec<_> = others
-                    .flat_map(|other| dialable(&other.client_urls, other.peer_urls()))
+                    .flat_map(|other| {
+                        dialable(&other.client_urls, other.peer_urls(), Vantage::Peer)
+                    })
                     .collect();
                 format!(
                     "this member ({}) has started alone, but it belongs to a cluster of {} \

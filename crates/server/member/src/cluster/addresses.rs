@@ -3,7 +3,6 @@
 //! The list has those of the bootstrap, the restore or the last `member update`. The other members
 //! dial these, so a member that is added while they are wrong can't join, and costs the quorum.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,67 +99,4 @@ pub async fn finish_move(member: &Arc<Member>, config: &Config) {
     }
     member.notices().clear(Topic::MOVE);
     Intent::Move.clear(&config.data_dir);
-}
-
-/// A member's client URLs, with the host of its peer URL in the place of `0.0.0.0` and `[::]`, and
-/// of a loopback address if that member is on another machine.
-pub fn dialable(client_urls: &[String], peer_urls: &[String]) -> Vec<String> {
-    let peer = peer_urls.iter().filter_map(|url| Url::parse(url).ok());
-    let peer = peer
-        .min_by_key(Url::is_loopback)
-        .filter(|url| !url.is_socket());
-    let dialable = |text: &String| {
-        let (url, peer) = (Url::parse(text).ok()?, peer.as_ref()?);
-        let is_any = url
-            .hostname()
-            .parse()
-            .is_ok_and(|ip: IpAddr| ip.is_unspecified());
-        let host = peer.host_port().rsplit_once(':')?.0;
-        (is_any || url.is_loopback() && !peer.is_loopback()).then(|| {
-            url.with_host(format!("{host}:{}", url.port_text()))
-                .to_string()
-        })
-    };
-    let urls = client_urls.iter();
-    urls.map(|url| dialable(url).unwrap_or(url.clone()))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_client_url_that_names_no_machine_gets_the_host_of_the_peer_url() {
-        for (client, peer, expected) in [
-            (
-                "http://0.0.0.0:2379",
-                "http://10.0.0.1:2380",
-                "http://10.0.0.1:2379",
-            ),
-            (
-                "https://[::]:2379",
-                "https://[fd00::1]:2380",
-                "https://[fd00::1]:2379",
-            ),
-            (
-                "http://localhost:2379",
-                "http://one:2380",
-                "http://one:2379",
-            ),
-            (
-                "http://127.0.0.2:2379",
-                "http://127.0.0.1:2380",
-                "http://127.0.0.2:2379",
-            ),
-            (
-                "http://10.0.1.1:2379",
-                "http://10.0.0.1:2380",
-                "http://10.0.1.1:2379",
-            ),
-        ] {
-            assert_eq!(
-                super::dialable(&[client.into()], &[peer.into()]),
-                [expected]
-            );
-        }
-    }
 }

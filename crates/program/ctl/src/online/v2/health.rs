@@ -6,6 +6,7 @@ use bytes::Bytes;
 use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, rest, switch};
 use cli::{CommandError, say};
+use client::{Vantage, dialable};
 use http::Response;
 use serde_json::Value;
 
@@ -34,11 +35,12 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         say!("cluster may be unhealthy: failed to list members");
         why.exit(SERVER_ERROR)
     })?;
+    let from = Vantage::of_client(&session.endpoints, members.len());
     let checking = async {
         loop {
             let mut healthy = 0;
             for member in &members {
-                healthy += usize::from(is_healthy(&session, member).await);
+                healthy += usize::from(is_healthy(&session, member, from).await);
             }
             let is_complete = healthy == members.len();
             say!(
@@ -67,7 +69,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
 }
 
 /// Asks one member, at the first of its URLs that answers.
-async fn is_healthy(session: &Session, member: &Member) -> bool {
+async fn is_healthy(session: &Session, member: &Member, from: Vantage<'_>) -> bool {
     let Member {
         id, client_urls, ..
     } = member;
@@ -75,8 +77,10 @@ async fn is_healthy(session: &Session, member: &Member) -> bool {
         say!("member {id} is unreachable: no available published client urls");
         return false;
     }
-    for url in client_urls {
-        let answer = session.get_from(url, "/health").await;
+    // The output has the advertised URL, as in etcd.
+    let addresses = dialable(client_urls, &member.peer_urls, from);
+    for (url, address) in client_urls.iter().zip(&addresses) {
+        let answer = session.get_from(address, "/health").await;
         match answer.and_then(|answer| says_healthy(&answer)) {
             Ok(true) => {
                 say!("member {id} is healthy: got healthy result from {url}");

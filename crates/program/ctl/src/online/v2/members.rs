@@ -17,7 +17,7 @@ pub(super) struct Member {
     pub(super) id: String,
     name: String,
     #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
+    pub(super) peer_urls: Vec<String>,
     #[serde(rename = "clientURLs")]
     pub(super) client_urls: Vec<String>,
 }

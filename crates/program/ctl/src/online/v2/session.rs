@@ -196,7 +196,7 @@ impl Call {
 pub(super) struct Session {
     http: Http,
     /// In random order.
-    endpoints: Vec<Endpoint>,
+    pub(super) endpoints: Vec<Endpoint>,
     /// Index of the endpoint that answered last. The next request begins there.
     pinned: AtomicUsize,
     /// The format of `--output`.
@@ -233,9 +233,16 @@ impl Session {
             // A server without this method: the given endpoints will do.
             Err(_) => return Ok(session),
         };
-        let urls = members.iter().flat_map(|member| &member.client_urls);
-        let mut published: Vec<Endpoint> =
-            urls.filter_map(|url| Endpoint::of_v2(url).ok()).collect();
+        let from = client::Vantage::of_client(&session.endpoints, members.len());
+        let urls: Vec<_> = members
+            .iter()
+            .flat_map(|member| client::dialable(&member.client_urls, &member.peer_urls, from))
+            .collect();
+        let is_inferred = members.iter().flat_map(|it| &it.client_urls).ne(&urls);
+        let mut published: Vec<Endpoint> = urls
+            .iter()
+            .filter_map(|url| Endpoint::of_v2(url).ok())
+            .collect();
         if published.is_empty() {
             let endpoints = list(&session);
             eprintln!("etcd cluster has no published client endpoints.");
@@ -244,8 +251,12 @@ impl Session {
             );
             return Err(wrong("client: no endpoints available", SERVER_ERROR));
         }
-        let is_known = |endpoint| session.endpoints.contains(endpoint);
-        if published.len() != session.endpoints.len() || !published.iter().all(is_known) {
+        let is_known = |endpoint: &Endpoint| session.endpoints.contains(endpoint);
+        if is_inferred {
+            // The peers' network may be unreachable from here, so the given endpoints stay first.
+            published.retain(|endpoint| !is_known(endpoint));
+            session.endpoints.extend(published);
+        } else if published.len() != session.endpoints.len() || !published.iter().all(is_known) {
             shuffle(&mut published);
             session.endpoints = published;
             session.pinned = AtomicUsize::new(0);
