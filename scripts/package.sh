@@ -51,6 +51,8 @@ mkdir "$share/quorate"
 cp packaging/{service.sh,etcd.service,drop-ins/*} "$share/quorate"
 mkdir -p "$share/doc/quorate"
 cp CHANGELOG.md ${QUORATE_LEGAL:+"$QUORATE_LEGAL"/*} "$share/doc/quorate"
+# Messages cite these pages.
+cp -r docs "$share/doc/quorate"
 # Debian Policy 12.7.
 gzip --best --no-name >"$share/doc/quorate/changelog.Debian.gz" <<END
 quorate ($version-1) unstable; urgency=medium

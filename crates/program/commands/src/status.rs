@@ -20,6 +20,8 @@ use probe::Prober;
 const TIMEOUT: Duration = Duration::from_millis(2500);
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+/// The packages install the manual here.
+const MANUAL: &str = "/usr/share/doc/quorate/docs";
 const EXIT_DEGRADED: u8 = 1;
 const EXIT_UNAVAILABLE: u8 = 2;
 
@@ -97,6 +99,9 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
             *command = for_this_cluster(command, call, is_known);
         }
         let mut text = render::text(&diagnosis, has_color);
+        if text.contains("docs/") && std::path::Path::new(MANUAL).is_dir() {
+            text += &format!("\nThe manual is in {MANUAL}.\n");
+        }
         if begun.elapsed() >= timeout && diagnosis.state.assessment.health == Health::Unavailable {
             text += "\nSome checks timed out. Before you act, repeat them with a longer \
                      --command-timeout.\n";
