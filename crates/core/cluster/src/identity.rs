@@ -123,6 +123,19 @@ pub fn relate(me: &Process, other: &Process) -> Relation {
     }
 }
 
+/// Whether a member was created as a cluster of one, although its options list several members.
+///
+/// The options apply only to an empty data directory, so this follows a start before they were
+/// edited, or a snapshot restore without them. They are also outdated after a removal or a recovery,
+/// but those are deliberate.
+pub fn is_separate(stored: &Process, has_removed_members: bool, configured_members: usize) -> bool {
+    let was_recovered = is_recovered(stored.cluster_id) || !stored.ancestry.replaced.is_empty();
+    stored.member_ids == [stored.member_id]
+        && configured_members > 1
+        && !has_removed_members
+        && !was_recovered
+}
+
 impl Process {
     fn replaces(&self, other: &Process) -> bool {
         match self.ancestry.replaced.is_empty() {
@@ -281,6 +294,31 @@ mod tests {
             ancestry: Ancestry::after_restore(old.member_ids.clone()),
             ..founded(cluster_id)
         }
+    }
+
+    #[test]
+    fn only_a_member_that_was_created_alone_is_separate() {
+        let mut own = Process {
+            member_id: 1,
+            member_ids: vec![1],
+            ..Process::default()
+        };
+        assert!(is_separate(&own, false, 2));
+        assert!(!is_separate(&own, false, 1));
+        assert!(!is_separate(&own, true, 2));
+        let grown = Process {
+            member_ids: vec![1, 2],
+            ..own.clone()
+        };
+        assert!(!is_separate(&grown, false, 3));
+
+        own.ancestry = Ancestry::after_restore(vec![7, 8]);
+        assert!(is_separate(&own, false, 2));
+        own.ancestry.replaced.push(Fork {
+            cluster_id: 5,
+            revision: 1,
+        });
+        assert!(!is_separate(&own, false, 2));
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub enum Local {
 pub struct Stored {
     pub process: Process,
     pub members: Vec<Member>,
+    pub has_removed_members: bool,
     /// The witness that the other member may use, whatever became of uncommitted changes.
     pub witness: Option<Witness>,
     pub last: Position,
@@ -409,6 +410,7 @@ mod tests {
                 members: members.clone(),
                 last,
                 committed: 0,
+                has_removed_members: false,
                 is_disputed: false,
                 witness: own.contains("witness").then(|| Witness {
                     id: 8,

@@ -324,6 +324,14 @@ pub fn witnesses_with(
     witnesses
 }
 
+/// Whether `membership`, or an entry after the index `applied`, has removed a member.
+#[must_use]
+pub fn has_removals(membership: &Membership, applied: u64, entries: &[raftpb::Entry]) -> bool {
+    !membership.removed.is_empty()
+        || changes_after(applied, entries)
+            .any(|change| change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode)
+}
+
 fn changes_after(
     applied: u64,
     entries: &[raftpb::Entry],

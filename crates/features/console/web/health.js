@@ -10,7 +10,7 @@
 /**
  * @typedef {{ url: string, isEncrypted: boolean, revision: string | null, behindSeconds: number,
  *   verifiedSeconds: number | null }} Backups
- * @typedef {{ id: string, name: string, peerURLs: string[], clientURLs: string[],
+ * @typedef {{ id: string, name: string, peerURLs: string[], clientURLs: string[], dialURLs?: string[],
  *   isLearner: boolean, report: Report | null, error: string | null }} Member
  * @typedef {{ time: number, reads: number, writes: number, syncs: number[], roundTrips: number[],
  *   size: number, memory: number }} Sample

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{Id, Member};
+use crate::{Id, Installation, Member};
 
 /// The effect of a finding on the cluster's health. The most severe sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -40,7 +40,7 @@ templates! {
     LoginUnavailable => "Logging in timed out, so the member list is unknown.",
     MembersUnknown => "{0} did not return the member list.",
     DifferentClusters => "{0} belongs to another cluster ({1}).",
-    LimitedReport => "Some backup, network and certificate checks were skipped, so the \
+    LimitedReport => "Some backup, network, certificate and option checks were skipped, so the \
         failure tolerance may be lower.",
     NoQuorum => "No quorum: {0} of {1} voting members reachable, {2} required.",
     NoLeader => "The cluster has no leader.",
@@ -52,6 +52,8 @@ templates! {
         at {0}.",
     RivalCluster => "Cluster {1} at {0} has the same origin as this one, but a separate \
         history.",
+    SeparateCluster => "{0} is a separate cluster of one member, although --initial-cluster lists \
+        several. Its data directory was created or restored without that list.",
     AddressTaken => "The unrelated cluster {1} runs at {0}, which is a member's address.",
     DuplicateMember => "A second process of a member runs at {0}.",
     MemberWaiting => "{0} does not serve clients yet: {1}",
@@ -103,6 +105,9 @@ templates! {
         new keys.",
     ClientCertificateExpired => "The client certificate of {0} has expired.",
     ClientCertificateExpiring => "The client certificate of {0} expires within {1} day(s).",
+    AuthenticationDisabled => "Anyone who can reach the client port can read and change all data.",
+    CompactionDisabled => "Automatic compaction is disabled, so the v3 key history grows until it \
+        fills the quota.",
     BackupsDisabled => "Backups are disabled.",
     BackupsInconsistent => "{0} has different backup settings: {1}.",
     SettingsDiffer => "{0} has different settings: {1}.",
@@ -116,9 +121,20 @@ templates! {
 templates! {
     /// The recommended action.
     Remedy:
-    CheckConnection => "Check that the member is running, and check --endpoints and the TLS \
-        flags. etcd does not respond after a restart without a quorum: see \
-        docs/disaster-recovery.md.",
+    CheckConnection => "Check that the member is running, and check --endpoints (http or https) \
+        and the TLS flags. On a host that was set up with \"quorate init\" or \"join\", use sudo.",
+    CheckReachability => "Check --endpoints and the firewall. After a restart, etcd does not \
+        respond until a majority of its members is running.",
+    TrustCa => "Pass the CA certificate that signed the member's certificate with --cacert.",
+    StartFounders => "Start the missing members with the same --initial-cluster. If they are \
+        running, check the firewall for the peer port, and run \"quorate check-config\" there.",
+    JoinOneCluster => "Choose the cluster whose data you want to use, and stop all members outside \
+        it. Then run these commands on each stopped member in turn; its old data is kept in a \
+        subdirectory. Without etcd.service, add the member's flags or file, and start it afterwards.",
+    RestrictAccess => "Unless a firewall limits access, require client certificates or enable \
+        authentication: see docs/security.md.",
+    EnableCompaction => "Set ETCD_AUTO_COMPACTION_RETENTION=1h on every member, unless a client \
+        compacts the history, as Kubernetes does.",
     CheckEndpoints => "Correct --endpoints, here and in your clients. After a recovery, \
         rejoin the old members instead: see docs/disaster-recovery.md.",
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
@@ -275,6 +291,19 @@ impl Kind {
 }
 
 impl Finding {
+    /// The finding of the kind [`Kind::SeparateCluster`], for the log and `check-config`.
+    pub fn separate_cluster(name: &str, installation: &Installation) -> Finding {
+        let remedy = Remedy::JoinOneCluster;
+        Finding {
+            commands: installation.commands(remedy, name),
+            ..Finding::new(
+                (Severity::Warning, Kind::SeparateCluster, remedy),
+                None,
+                &[&name],
+            )
+        }
+    }
+
     /// Adds the largest prefixes to a quota finding.
     pub(crate) fn naming(mut self, largest: &[String]) -> Finding {
         if self.kind.is_about_quota() && !largest.is_empty() {

@@ -80,7 +80,7 @@ impl Installation {
             | Remedy::RestartOrEmpty => &[restart],
             Remedy::Recover => &["quorate recover"],
             Remedy::Rejoin if is_managed => &["quorate join --set-aside"],
-            Remedy::Rejoin => &[stop, "quorate rejoin --set-aside", start],
+            Remedy::Rejoin | Remedy::JoinOneCluster => &[stop, "quorate rejoin --set-aside", start],
             Remedy::AllowColdStart if is_managed => &[&allow_cold_start("/etc/etcd"), restart],
             _ => &[],
         };

@@ -1,6 +1,6 @@
 //! Reads `/metrics`, which needs neither a login nor a quorum, and which etcd serves too.
 
-use crate::{Backups, Id, Report, Witness};
+use crate::{Backups, Id, Notice, Report, Witness};
 
 /// A page in the Prometheus text format. Empty if it could not be fetched.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +31,11 @@ impl Metrics {
     pub(crate) fn member(&self) -> Option<Id> {
         let (labels, _) = self.series("etcd_server_id").next()?;
         Id::try_from(labels.split('"').nth(1)?.to_owned()).ok()
+    }
+
+    /// Unix time.
+    pub(crate) fn start_time(&self) -> Option<u64> {
+        self.value("process_start_time_seconds")
     }
 
     pub(crate) fn is_learner(&self) -> bool {
@@ -68,6 +73,12 @@ impl Metrics {
             report.repaired_files = self.value("quorate_repaired_files_total").unwrap_or(0);
             report.backups = Some(self.backups());
             report.witness = self.witness();
+            if self.is_set("quorate_separate_cluster") {
+                report.notices.push(Notice {
+                    topic: Notice::SEPARATE.to_owned(),
+                    ..Notice::default()
+                });
+            }
         }
     }
 

@@ -170,6 +170,9 @@ pub struct Report {
     pub is_starting: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_read_replica: bool,
+    /// Other hosts can use the member without a password or a certificate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_open: bool,
     pub is_quarantined: bool,
     /// The member's data differs from a peer's, and no majority has decided which is correct.
     pub is_disputed: bool,
@@ -229,6 +232,10 @@ impl Report {
     /// Whether an open peer connection is the only sign of the member. It may be hanging.
     pub fn is_empty(&self) -> bool {
         self.program.is_empty() && self.leader.is_none()
+    }
+
+    pub(crate) fn is_separate(&self) -> bool {
+        self.notices.iter().any(|it| it.topic == Notice::SEPARATE)
     }
 
     /// Whether the member is known to have no leader.
@@ -342,6 +349,8 @@ pub enum Relation {
     Older,
     Rival,
     Duplicate,
+    /// A separate cluster with the same cluster ID and member ID.
+    Twin,
     #[serde(other)]
     Unrelated,
 }
@@ -370,10 +379,31 @@ pub struct Notice {
     pub is_advice: bool,
 }
 
+impl Notice {
+    /// The topic for [`identity::is_separate`], which has its own kind of finding.
+    pub const SEPARATE: &str = "separate-cluster";
+}
+
 /// The body of status 503, from a process that cannot provide an overview yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Waiting {
     pub waiting: String,
+    /// The cluster has never had a quorum, so there is nothing to recover.
+    #[serde(
+        default,
+        rename = "isNewCluster",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_new_cluster: bool,
+}
+
+impl From<String> for Waiting {
+    fn from(waiting: String) -> Waiting {
+        Waiting {
+            waiting,
+            is_new_cluster: false,
+        }
+    }
 }
 
 /// An active alarm.

@@ -10,10 +10,10 @@ use serde::Serialize;
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
-use crate::rules::{is_certificate_error, witness};
+use crate::rules::{is_certificate_error, is_unknown_ca, witness};
 use crate::{
     Alarm, Assessed, Assessment, Finding, Health, Id, Installation, Member, Metrics, Neighbor,
-    Overview, Report, Severity, assess,
+    Overview, Relation, Remedy, Report, Severity, assess,
 };
 
 /// An ALPN protocol and a header name. A starting member accepts only connections that begin with it.
@@ -46,6 +46,9 @@ pub struct Probe {
     pub certificate_end: Option<i64>,
     /// See [`crate::Waiting`].
     pub waiting: Option<String>,
+    pub is_new_cluster: bool,
+    /// A read without credentials has succeeded at an address that other hosts can reach.
+    pub is_open: bool,
     /// Set if the endpoint is this machine's member, and does not serve.
     pub local: Option<Local>,
 }
@@ -61,6 +64,16 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The remedy for an endpoint that has not responded.
+    fn remedy(&self) -> Remedy {
+        match self {
+            Failure::Timeout => CheckReachability,
+            _ if is_certificate_error(self.text()) => CheckClock,
+            _ if is_unknown_ca(self.text()) => TrustCa,
+            _ => CheckConnection,
+        }
+    }
+
     fn text(&self) -> &str {
         match self {
             Failure::Timeout => "timed out",
@@ -140,6 +153,34 @@ impl Probe {
             })
     }
 
+    /// Whether two processes have the same IDs, and one of them is a cluster by itself. All members
+    /// that were created with the default options have the same IDs.
+    fn is_twin_of(&self, other: &Probe) -> bool {
+        let Some((own, theirs)) = self.own_entry().zip(other.own_entry()) else {
+            return false;
+        };
+        let has_same_ids = own.id == theirs.id && self.cluster() == other.cluster();
+        let is_alone = self.members.len() == 1 || other.members.len() == 1;
+
+        // One process gives the same responses at all its addresses. A proxy has its own metrics.
+        let started = |probe: &Probe| {
+            let is_direct = probe.metrics.member() == Some(own.id);
+            probe.metrics.start_time().filter(|_| is_direct)
+        };
+        let starts = started(self).zip(started(other));
+        let is_other_process = own.name != theirs.name
+            || own.peer_urls != theirs.peer_urls
+            || own.client_urls != theirs.client_urls
+            || starts.is_some_and(|(own, theirs)| own.abs_diff(theirs) > 1);
+        has_same_ids && is_alone && is_other_process
+    }
+
+    fn own_entry(&self) -> Option<&Member> {
+        self.members
+            .iter()
+            .find(|member| Some(member.id) == self.member())
+    }
+
     /// Ranks the members' views of the cluster: an isolated or lagging member's may be stale.
     fn freshness(&self) -> Option<(bool, u64)> {
         match &self.status {
@@ -181,7 +222,13 @@ impl Probe {
             .as_ref()
             .map_or(&self.endpoint, |local| &local.name);
         if let Some(reason) = &self.waiting {
-            let remedy = if has_quorum { AwaitStart } else { AwaitQuorum };
+            let remedy = if has_quorum {
+                AwaitStart
+            } else if self.is_new_cluster {
+                StartFounders
+            } else {
+                AwaitQuorum
+            };
             return Some(Finding::new(
                 (severity, MemberWaiting, remedy),
                 None,
@@ -232,6 +279,7 @@ impl Probe {
                 .any(|error| error.starts_with(&alarm));
             report.is_disk_stalled |= !report.is_quarantined;
         }
+        report.is_open = self.is_open;
         report.certificate_expiry = self.certificate_end;
         Some(report)
     }
@@ -258,7 +306,10 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
         .sort_by_key(|probe| std::cmp::Reverse((!probe.members.is_empty(), probe.freshness())));
     let best = responses[0];
     let is_separate = |probe: &Probe| {
-        probe.cluster() != Some(cluster) || probe.excludes(best) || best.excludes(probe)
+        probe.cluster() != Some(cluster)
+            || probe.excludes(best)
+            || best.excludes(probe)
+            || probe.is_twin_of(best)
     };
     responses.retain(|probe| !is_separate(probe));
     let members = best.members.iter();
@@ -300,7 +351,11 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
             .extend(probe.cluster().map(|cluster| Neighbor {
                 url: probe.endpoint.clone(),
                 cluster,
-                relation: relate(&best.process(), &probe.process()).into(),
+                relation: if probe.is_twin_of(best) {
+                    Relation::Twin
+                } else {
+                    relate(&best.process(), &probe.process()).into()
+                },
                 listed,
                 is_endpoint: probe.advertiser.is_none(),
             }));
@@ -320,7 +375,7 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
             let finding = probe.unlisted_finding(Warning, assessment.leader.is_some());
             assessment.add(finding.unwrap_or_else(|| {
                 Finding::new(
-                    (Advice, Unreachable, CheckEndpoints),
+                    (Advice, Unreachable, probe.failure.remedy()),
                     None,
                     &[&probe.endpoint, &probe.failure.text()],
                 )
@@ -418,7 +473,12 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
             .and_then(|report| report.witness);
         witness.is_some_and(|witness| witness.problem.is_some())
     };
-    if has_leader == Some(false) && probes.iter().any(is_blocked) {
+    let mut responding = probes
+        .iter()
+        .filter(|probe| probe.metrics.has_leader().is_some());
+    if has_leader == Some(false) && responding.all(|probe| probe.is_new_cluster) {
+        // Each waiting member has a finding that names the missing ones.
+    } else if has_leader == Some(false) && probes.iter().any(is_blocked) {
         add(NoLeader, CheckPeerNetwork, &[]);
     } else if has_leader == Some(false) {
         add(NoLeader, CheckQuorum, &[]);
@@ -444,10 +504,7 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
             }
             _ if !responds && has_leader == Some(false) && probe.metrics.member().is_some() => {}
             _ if responds => add(MembersUnknown, AskVoter, &values),
-            _ if is_certificate_error(probe.failure.text()) => {
-                add(Unreachable, CheckClock, &values)
-            }
-            _ => add(Unreachable, CheckConnection, &values),
+            _ => add(Unreachable, probe.failure.remedy(), &values),
         }
         if let Some(id) = probe.metrics.member().filter(|_| has_leader == Some(false)) {
             let mut report = Report::default();

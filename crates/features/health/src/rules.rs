@@ -14,7 +14,8 @@ use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
 use crate::{
-    Finding, Id, Installation, Kind, Member, Overview, Remedy, Report, Severity, shell_quote,
+    Finding, Id, Installation, Kind, Member, Notice, Overview, Remedy, Report, Severity,
+    shell_quote,
 };
 
 /// etcd rejects proposals at this gap between committed and applied entries.
@@ -115,6 +116,7 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
     rules.client_certificates(now);
     rules.configuration();
     rules.settings();
+    rules.risky_defaults();
     Assessed {
         assessment: rules.result,
         overview,
@@ -359,6 +361,14 @@ impl<'a> Rules<'a> {
 
     fn notices(&mut self, member: &Member, report: &Report) {
         for notice in &report.notices {
+            if notice.topic == Notice::SEPARATE {
+                self.add(
+                    (Warning, SeparateCluster, JoinOneCluster),
+                    Some(member),
+                    &[],
+                );
+                continue;
+            }
             let severity = if notice.is_advice { Advice } else { Warning };
             self.add(
                 (severity, MemberNotice, SeeLog),
@@ -370,10 +380,15 @@ impl<'a> Rules<'a> {
 
     fn replication(&mut self, member: &Member, report: &Report) {
         let about = Some(member);
-        if member.error.is_some() {
+        if let Some(error) = &member.error {
             // An open peer connection alone does not show that the member is healthy.
             let severity = report.applied.map_or(Warning, |_| Advice);
-            self.add((severity, ClientUrlUnreachable, CheckClientUrl), about, &[]);
+            let remedy = if is_unknown_ca(error) {
+                TrustCa
+            } else {
+                CheckClientUrl
+            };
+            self.add((severity, ClientUrlUnreachable, remedy), about, &[]);
         }
         if !self.has_quorum() {
             return;
@@ -483,6 +498,25 @@ impl<'a> Rules<'a> {
         }
     }
 
+    /// Advises on the two defaults of etcd that most often lead to a breach or an outage.
+    fn risky_defaults(&mut self) {
+        if !self.has_quorum() {
+            return;
+        }
+        if self.reports().any(|report| report.is_open) {
+            self.add((Advice, AuthenticationDisabled, RestrictAccess), None, &[]);
+        }
+
+        // Members that differ have a finding already.
+        let is_disabled = |report: &Report| {
+            let retention = report.settings.get("ETCD_AUTO_COMPACTION_RETENTION");
+            retention.map(|value| value == "0")
+        };
+        if self.reports().filter_map(is_disabled).min() == Some(true) {
+            self.add((Advice, CompactionDisabled, EnableCompaction), None, &[]);
+        }
+    }
+
     fn configuration(&mut self) {
         let voters = self.voters.len();
         let is_complete = self.count_voters(|_| true) == self.overview.members.len();
@@ -521,6 +555,11 @@ pub(crate) fn is_certificate_error(text: &str) -> bool {
     ]
     .iter()
     .any(|part| text.contains(part))
+}
+
+/// Recognizes a server certificate that the client does not trust, in Go's wording.
+pub(crate) fn is_unknown_ca(text: &str) -> bool {
+    text.contains("signed by unknown authority")
 }
 
 fn critical_if(stops_writes: bool) -> Severity {

@@ -558,3 +558,63 @@ fn a_removal_must_leave_a_quorum_that_can_acknowledge() {
     let state = assess(cluster(r#"{},{},{"isDiskFull":true}"#), NOW);
     assert_eq!(json!(state)["failuresToleratedWithout"], json!({ "3": 0 }));
 }
+
+#[test]
+fn equal_ids_mean_separate_clusters_only_in_different_processes() {
+    let sole = |name: &str, metrics: &str| {
+        let mut probe = answered(1, 1);
+        probe.members.truncate(1);
+        probe.members[0].name = name.to_owned();
+        probe.metrics = Metrics(metrics.to_owned());
+        probe
+    };
+    let started =
+        |at| format!("etcd_server_id{{server_id=\"1\"}} 1\nprocess_start_time_seconds {at}");
+    for (second, expected) in [
+        (sole("a", &started(5)), "Healthy 0"),
+        // A proxy.
+        (sole("a", "process_start_time_seconds 9"), "Healthy 0"),
+        (sole("a", &started(9)), "Unavailable 0 RivalCluster"),
+        (sole("b", &started(5)), "Unavailable 0 RivalCluster"),
+    ] {
+        let probes = [sole("a", &started(5)), second];
+        assert_eq!(summary(&diagnose(&probes, NOW).state), expected);
+    }
+}
+
+#[test]
+fn a_connection_error_suggests_no_recovery() {
+    let untrusted = "x509: certificate signed by unknown authority";
+    for (failure, hint) in [
+        (Failure::Timeout, "firewall"),
+        (Failure::Other("connection refused".into()), "is running"),
+        (Failure::Other(untrusted.into()), "--cacert"),
+    ] {
+        let probe = Probe {
+            failure,
+            ..Probe::default()
+        };
+        let advice = &diagnose(&[probe], NOW).state.assessment.findings[0].advice;
+        assert!(
+            advice.contains(hint) && !advice.contains("recover"),
+            "{advice}"
+        );
+    }
+    let relayed = assess(
+        cluster(&format!(r#"{{}},{{}},{{"error":"{untrusted}"}}"#)),
+        NOW,
+    );
+    assert_eq!(relayed.assessment.findings[0].remedy, Remedy::TrustCa);
+}
+
+#[test]
+fn an_open_port_and_disabled_compaction_are_advice() {
+    for (is_open, retention, expected) in [
+        (true, "1h0m0s", "Healthy 0 AuthenticationDisabled"),
+        (false, "0", "Healthy 0 CompactionDisabled"),
+    ] {
+        let settings = json!({ "ETCD_AUTO_COMPACTION_RETENTION": retention });
+        let member = json!({ "isOpen": is_open, "settings": settings }).to_string();
+        assert_eq!(summary(&assess(cluster(&member), NOW)), expected);
+    }
+}

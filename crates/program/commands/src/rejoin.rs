@@ -27,8 +27,7 @@ use ::cluster::Voters;
 use ::cluster::admission::Capacity;
 use ::cluster::identity::Process;
 use cli::{CommandError, say};
-use client::{TlsOptions, Url};
-use client::{Vantage, dialable};
+use client::{TlsOptions, Url, Vantage, dialable};
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
@@ -161,9 +160,17 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
         learners_max: usize::try_from(learners_max).unwrap_or(usize::MAX),
         exempt: &[],
     };
+    // Clusters that were created with the default options have equal IDs, so the stored ID does not
+    // show that this directory is the listed member's.
+    let is_separate =
+        arguments.sets_aside && local_member.as_user(|| Ok(data_dir::is_separate(config)))?;
+    let directory = Found {
+        identity: found.identity.filter(|_| !is_separate),
+        ..found
+    };
     let step = plan::choose(
         config,
-        &found,
+        &directory,
         answers,
         &listing,
         capacity,
@@ -220,6 +227,22 @@ pub(crate) fn connect(
         return Err(Error::NoEndpoints(why));
     }
     if endpoints.is_empty() {
+        // Calls must not alternate between separate clusters that have the same ID.
+        let first = known[0];
+        let is_twin = |other: &&::cluster::RemoteCluster| {
+            let is_shared = other
+                .members
+                .iter()
+                .any(|it| first.member_at(it.peer_urls()).is_some());
+            other.id == first.id
+                && !is_shared
+                && !other.members.is_empty()
+                && !first.members.is_empty()
+        };
+        if known.iter().any(is_twin) {
+            return Err(Error::SeparateClusters);
+        }
+
         let voters = known.iter().flat_map(|cluster| &cluster.members);
         let voters = voters.filter(|member| !member.is_learner && member.peer_urls() != texts(own));
         endpoints.extend(

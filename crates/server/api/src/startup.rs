@@ -9,7 +9,7 @@ use std::time::Duration;
 use ::http::request::Parts;
 use ::http::{Response, StatusCode};
 use member::Member;
-use member::overview::witness_outage;
+use member::overview::{missing_founders, witness_outage};
 use proto::error::Code;
 use transport::grpc::body::Body;
 use transport::grpc::refusals::{is_grpc, refuse};
@@ -67,11 +67,7 @@ impl StartupGate {
     pub(crate) async fn wait(&self, member: &Member, head: &Parts) -> Option<Response<Body>> {
         while self.is_closed() {
             if is_overview(head) {
-                let waiting = match member.raft.has_leader() {
-                    true => "it is catching up with the leader".to_owned(),
-                    false => "it has not reached a quorum since it started".to_owned(),
-                };
-                let body = serde_json::json!(health::Waiting { waiting }).to_string();
+                let body = serde_json::json!(reason_to_wait(member)).to_string();
                 return Some(crate::http::error(StatusCode::SERVICE_UNAVAILABLE, &body));
             }
             if let Some(why) = witness_outage(member) {
@@ -87,6 +83,21 @@ impl StartupGate {
         }
         None
     }
+}
+
+fn reason_to_wait(member: &Member) -> health::Waiting {
+    if let Some(waiting) = missing_founders(member) {
+        return health::Waiting {
+            waiting,
+            is_new_cluster: true,
+        };
+    }
+    let reason = if member.raft.has_leader() {
+        "it is catching up with the leader"
+    } else {
+        "it has not reached a quorum since it started"
+    };
+    reason.to_owned().into()
 }
 
 fn is_overview(head: &Parts) -> bool {

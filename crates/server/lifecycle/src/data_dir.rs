@@ -8,7 +8,7 @@ use cluster::recover::{Local, Stored};
 use config::Config;
 use member::neighbors::stored_ancestry;
 use migrate::Source;
-use replica::boot::{members_with, witnesses_with};
+use replica::boot::{has_removals, members_with, witnesses_with};
 use state::membership::Member;
 use storage::catalog::Catalog;
 use storage::datadir::conversion::{self, Conversion, Owner};
@@ -94,6 +94,19 @@ pub(crate) fn content(config: &Config) -> Local {
     }
 }
 
+/// Applies [`cluster::identity::is_separate`] to the stored member. Changes nothing.
+pub fn is_separate(config: &Config) -> bool {
+    let configured = crate::initial_cluster::configured_members(config);
+    // Reading takes long, and would complete an interrupted migration.
+    if configured < 2 || conversion::is_interrupted(&OsDisk, &layout(config)) != Ok(false) {
+        return false;
+    }
+    let (Local::Member(stored) | Local::Fenced(stored, _)) = content(config) else {
+        return false;
+    };
+    cluster::identity::is_separate(&stored.process, stored.has_removed_members, configured)
+}
+
 /// See [`Swap::lock`].
 pub fn lock(config: &Config) -> Result<Swap, Fault> {
     Swap::lock(Arc::new(OsDisk), layout(config))
@@ -157,6 +170,7 @@ fn read(config: &Config) -> Result<Option<Stored>, Fault> {
                 &source.committed.members().list(),
             ),
             members: source.committed.members().list(),
+            has_removed_members: !source.committed.members().removed.is_empty(),
             last: Position {
                 term: source.last_term(),
                 index: source.last_index(),
@@ -193,6 +207,7 @@ fn read(config: &Config) -> Result<Option<Stored>, Fault> {
     Ok(Some(Stored {
         process: process(config, log.identity, &members),
         members,
+        has_removed_members: has_removals(&membership, applied.0, &log.entries),
         witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),
         last: Position { term, index },
         committed,

@@ -19,6 +19,7 @@ mod control;
 pub mod data_dir;
 mod dir_monitor;
 mod dry_run_disk;
+mod initial_cluster;
 mod installation;
 mod leadership;
 mod listeners;

@@ -271,6 +271,15 @@ impl Preflight<'_> {
             (_, false, None) => {}
         }
         self.check("data-dir", super::sibling_dirs::check(config));
+        if state == State::Member && crate::data_dir::is_separate(config) {
+            let installation = crate::installation::of(config, None);
+            let text = crate::initial_cluster::separate_message(config, &installation);
+            let first_step = "restart each member with its edited file first; to stay alone, \
+                              list only this member";
+            let text = config.explain(&Finding::new("initial-cluster", text).because(first_step));
+            self.report.lint(LogRecord::new(Level::Warn, text));
+        }
+
         if config.bootstrap.discovery.is_some() || config.bootstrap.auto.is_enabled {
             return;
         }

@@ -177,6 +177,7 @@ pub(super) fn settings(
             true => crate::installation::peer_urls(config),
             false => Vec::new(),
         },
+        has_open_port: has_open_port(config),
         incarnation: draw().max(1),
         repository: repository(config),
         shared: crate::shared_options::published(config),
@@ -303,6 +304,19 @@ pub(super) fn repository(config: &Config) -> Option<u64> {
 pub(super) fn lineage(config: &Config) -> Option<u64> {
     let uses_token = config.managed_dir.is_none() && config.bootstrap.auto.statefulset.is_empty();
     uses_token.then(|| cluster::identity::lineage(&config.bootstrap.token))
+}
+
+/// Whether other hosts can connect to a client port without a certificate.
+fn has_open_port(config: &Config) -> bool {
+    let tls = &config.client_tls;
+    let needs_certificate = (tls.client_cert_auth || tls.trusted_ca_file.is_some())
+        && tls.anonymous != transport::tls::Anonymous::Anybody;
+    let mut urls = config
+        .urls
+        .listen_client
+        .iter()
+        .chain(&config.urls.listen_client_http);
+    urls.any(|url| !(url.is_socket() || url.is_loopback() || url.is_tls() && needs_certificate))
 }
 
 #[cfg(test)]

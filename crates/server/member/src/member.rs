@@ -141,6 +141,8 @@ pub struct Settings {
     pub installation: health::Installation,
     /// Sorted. Empty if the options do not name them.
     pub advertised_peer_urls: Vec<String>,
+    /// Other hosts can connect to a client port without a certificate.
+    pub has_open_port: bool,
 }
 
 impl Default for Settings {
@@ -183,6 +185,7 @@ impl Default for Settings {
             notices: Arc::default(),
             installation: health::Installation::default(),
             advertised_peer_urls: Vec::new(),
+            has_open_port: false,
         }
     }
 }

@@ -24,6 +24,8 @@ pub struct Topic {
 
 impl Topic {
     pub const BOOTSTRAP: Topic = Topic::wait("bootstrap");
+    pub const FOUNDERS: Topic = Topic::wait("missing-members").advice();
+    pub const SEPARATE: Topic = Topic::lasting(health::Notice::SEPARATE);
     pub const FORMING: Topic = Topic::wait("forming");
     pub const PROMOTION: Topic = Topic::wait("promotion");
     pub const SCALE_DOWN: Topic = Topic::wait("scale-down");
@@ -132,6 +134,10 @@ impl Notices {
             (entry.text, entry.logged) = (text, now);
         }
         is_due
+    }
+
+    pub fn has(&self, topic: Topic) -> bool {
+        self.unexpired(Instant::now()).contains_key(topic.name)
     }
 
     pub fn clear(&self, topic: Topic) {

@@ -94,6 +94,7 @@ pub fn report(member: &Member) -> Report {
         is_memory_short: memory.is_short(),
         is_disk_full: member.raft.disks().blocking == replica::DiskState::Full,
         is_disk_stalled: member.is_disk_stalled(),
+        is_open: member.settings().has_open_port && !view.auth().is_enabled(),
         is_starting: !member.placement.is_serving(),
         installation: Some(member.settings().installation.clone()),
         advertised_peer_urls: if has_moved {
@@ -147,6 +148,24 @@ pub fn witness_outage(member: &Member) -> Option<String> {
     let raft = member.raft.get();
     let text = witness::explain(raft.witness.filter(|_| raft.leader == 0)?.problem?);
     Some(format!("no leader: {}; {}", text.cause, text.remedy))
+}
+
+/// Names the members that keep a new cluster from electing its first leader.
+pub fn missing_founders(member: &Member) -> Option<String> {
+    let members = member.view.load().members().list();
+    // Publishing client URLs needs a quorum.
+    let has_formed = members.iter().any(|other| !other.client_urls.is_empty());
+    if has_formed || member.raft.has_leader() {
+        return None;
+    }
+
+    let missing: Vec<_> = members
+        .iter()
+        .filter(|other| other.id != member.member_id && member.connected_for(other.id).is_none())
+        .map(|other| format!("{} at {}", other.name, other.peer_urls().join(",")))
+        .collect();
+    (!missing.is_empty())
+        .then(|| format!("the new cluster is waiting for {}", missing.join(" and ")))
 }
 
 /// All members, the alarms, the findings, and this member's last hour.

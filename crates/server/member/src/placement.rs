@@ -68,7 +68,7 @@ impl Placement {
             .send_modify(|facts| facts.serving_since = Some(Instant::now()));
     }
 
-    pub(crate) fn is_serving(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.facts.borrow().serving_since.is_some()
     }
 

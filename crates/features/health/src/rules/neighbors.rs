@@ -6,7 +6,7 @@ use super::Rules;
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
-use crate::{Member, Neighbor, Relation};
+use crate::{Member, Neighbor, Relation, Report};
 
 impl<'a> Rules<'a> {
     fn all_neighbors(&self) -> impl Iterator<Item = &'a Neighbor> + use<'a> {
@@ -31,7 +31,10 @@ impl<'a> Rules<'a> {
                 // A drill elsewhere does not affect its source.
                 Relation::Newer => (Advice, NewerCluster, JoinNewer),
                 Relation::Older => (Critical, OlderCluster, StopOlder),
-                Relation::Rival => (Critical, RivalCluster, CompareClusters),
+                Relation::Twin if self.reports().any(Report::is_separate) => {
+                    (Critical, RivalCluster, JoinOneCluster)
+                }
+                Relation::Rival | Relation::Twin => (Critical, RivalCluster, CompareClusters),
                 Relation::Duplicate => (Warning, DuplicateMember, StopCopy),
                 Relation::Unrelated if other.listed.is_some() => {
                     (Warning, AddressTaken, FreeAddress)
@@ -46,7 +49,8 @@ impl<'a> Rules<'a> {
         found.sort_by_key(|((severity, ..), other)| (*severity, other.listed.is_none()));
         let mut seen = BTreeSet::new();
         for (rule, other) in found {
-            if seen.insert(other.cluster) {
+            let twin = (other.relation == Relation::Twin).then_some(&other.url);
+            if seen.insert((other.cluster, twin)) {
                 self.add(rule, None, &[&other.url, &other.cluster]);
             }
         }

@@ -50,6 +50,11 @@ pub(crate) enum Error {
     )]
     NoEndpoints(String),
     #[error(
+        "the other members run as separate clusters. Stop all but the one to join, or name it \
+         with --endpoints"
+    )]
+    SeparateClusters,
+    #[error(
         "no other member responds; check this member's options, or give the client URLs of the \
          others with --endpoints"
     )]

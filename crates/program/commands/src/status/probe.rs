@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Channel, Connections, Credentials, Endpoint, Options, Request, Vantage, dialable};
+use client::{
+    Channel, Connections, Credentials, Endpoint, Options, Request, Url, Vantage, dialable,
+};
 use futures_util::future::{join, join_all, join3};
 use health::{Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
 use pki::x509::Certificate;
@@ -179,9 +181,9 @@ impl<'a> Target<'a> {
         let body = self.get(&path, self.token()).await.unwrap_or_default();
         let mut probe = self.record();
         probe.overview = serde_json::from_slice::<Overview>(&body).ok();
-        probe.waiting = serde_json::from_slice::<Waiting>(&body)
-            .ok()
-            .map(|body| body.waiting);
+        let waiting = serde_json::from_slice::<Waiting>(&body).ok();
+        probe.is_new_cluster = waiting.as_ref().is_some_and(|it| it.is_new_cluster);
+        probe.waiting = waiting.map(|it| it.waiting);
     }
 
     /// A learner or a starting member rejects `MemberList`, but lists the members here.
@@ -250,7 +252,10 @@ impl<'a> Target<'a> {
             ..Default::default()
         };
         let read = match self.call(&request).await {
-            Ok(_) => Some(Read::Served),
+            Ok(_) => {
+                self.record().is_open = self.is_anonymous_and_remote();
+                Some(Read::Served)
+            }
             // Permissions on keys are checked after the quorum has confirmed the read.
             Err(why) if is_denial(&why) => Some(Read::Served),
             Err(why) if why.message == proto::error::OUT_OF_SERVICE.text => {
@@ -261,6 +266,18 @@ impl<'a> Target<'a> {
             Err(_) => Some(Read::Failed),
         };
         self.record().read = read;
+    }
+
+    fn is_anonymous_and_remote(&self) -> bool {
+        let tls = self.round.prober.options.tls.as_ref();
+        let has_certificate = tls.is_some_and(|tls| tls.certificate.is_some());
+        let is_remote = self.endpoint.host_port().is_some_and(|address| {
+            // An endpoint may omit the port.
+            let parse = |port| Url::parse(&format!("http://{address}{port}"));
+            let url = parse("").or_else(|_| parse(":2379"));
+            url.is_ok_and(|url| !url.is_loopback() && !url.hostname().is_empty())
+        });
+        is_remote && !has_certificate && self.token().is_none()
     }
 
     /// Logs in only if the server requires it. Records a failure.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cli::harmless;
-use health::{Assessed, Diagnosis, Finding, Health, Member, Report, Severity};
+use health::{Assessed, Diagnosis, Finding, Health, Member, Remedy, Report, Severity};
 
 use crate::help::wrap;
 
@@ -56,6 +56,13 @@ impl Page {
             overview,
         } = state;
         let mut line = match assessment.health {
+            _ if assessment
+                .findings
+                .iter()
+                .any(|it| it.remedy == Remedy::JoinOneCluster) =>
+            {
+                return self.paint(RED, "The members have not formed one cluster.") + "\n";
+            }
             _ if assessment.findings.iter().any(Finding::is_split_brain) => {
                 self.paint(RED, "Two clusters are running from the same data.")
             }
@@ -250,8 +257,16 @@ fn width(text: &str) -> usize {
     text.chars().map(|c| 1 + usize::from(c >= '\u{2e80}')).sum()
 }
 
+/// Uses binary units, like the console and the default quota.
+fn size(bytes: u64) -> String {
+    let power = (bytes.max(1).ilog2() / 10).min(4);
+    let value = bytes as f64 / 1024_u64.pow(power) as f64;
+    let number = format!("{value:.*}", usize::from(value < 10.0));
+    let unit = ["B", "KiB", "MiB", "GiB", "TiB"][power as usize];
+    format!("{} {unit}", number.trim_end_matches(".0"))
+}
+
 fn usage(used: Option<u64>, limit: Option<u64>) -> String {
-    use storage::human::size;
     match (used, limit) {
         (Some(used), Some(limit @ 1..)) => format!("{}/{}", size(used), size(limit)),
         _ => used.map(size).unwrap_or_default(),

@@ -90,7 +90,14 @@ impl Guard {
 
     /// Lets the member take part, and then watches for a cluster that it has lost. Returns the reason
     /// to stop.
-    pub(crate) async fn run(mut self, member: &Arc<Member>, config: &Config) -> String {
+    pub(crate) async fn run(self, member: &Arc<Member>, config: &Config) -> String {
+        tokio::select! {
+            refusal = self.until_refused(member, config) => refusal,
+            never = crate::initial_cluster::report(member, config) => match never {},
+        }
+    }
+
+    async fn until_refused(mut self, member: &Arc<Member>, config: &Config) -> String {
         if let Err(why) = self.settle(member, config).await {
             return why;
         }

@@ -54,7 +54,12 @@ fn expect_with(ours: &Program, flags: &str, code: i32, kinds: &[&str]) -> Value 
         println!("{}", answer.out);
         let mut report: Value = serde_json::from_str(&answer.out).expect(&answer.err);
         let findings = report["findings"].as_array_mut().unwrap();
-        let ignored = ["slow-disk", "slow-network", "backups-disabled"];
+        let ignored = [
+            "slow-disk",
+            "slow-network",
+            "backups-disabled",
+            "compaction-disabled",
+        ];
         findings.retain(|finding| !ignored.iter().any(|kind| finding["kind"] == *kind));
         let found: Vec<_> = findings
             .iter()

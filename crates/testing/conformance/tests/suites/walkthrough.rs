@@ -3,6 +3,8 @@
 //!
 //! On each machine `dpkg` and systemd are the real ones. `machine/boot.sh` keeps them apart from this machine.
 
+mod mistakes;
+
 use crate::machine::{ADDRESSES, LOG, Machine, insist, packages, run};
 use conformance::need;
 use conformance::programs::{self, Program};
@@ -214,11 +216,11 @@ fn a_proxy_reaches_the_members(machine: &Machine) {
     machine.insist("systemctl stop proxy");
 }
 
-/// What systemd makes of the remarks in the walkthrough's file.
+/// systemd appends text after a value, and only a `#` comment is ignored.
 fn a_mistake_in_the_file_is_named(machine: &Machine) {
     let listen = "^ETCD_LISTEN_PEER_URLS=.*";
     machine.insist(&format!(
-        "sed -i 's/{listen}/& ##for members/' /etc/etcd/etcd.conf"
+        "sed -i 's/{listen}/& ;for members/' /etc/etcd/etcd.conf"
     ));
     let line = machine.insist(&format!(
         "grep -n '{listen}' /etc/etcd/etcd.conf | cut -d: -f1"
@@ -233,7 +235,7 @@ fn a_mistake_in_the_file_is_named(machine: &Machine) {
     assert!(text.contains(&expected), "{text}");
     assert!(!machine.run("systemctl restart etcd").status.success());
     assert!(machine.log().contains(&expected), "{}", machine.log());
-    machine.insist("systemctl stop etcd && sed -i 's/ ##for members//' /etc/etcd/etcd.conf && systemctl start etcd");
+    machine.insist("systemctl stop etcd && sed -i 's/ ;for members//' /etc/etcd/etcd.conf && systemctl start etcd");
 }
 
 /// Root could write to this directory, and the service can't.

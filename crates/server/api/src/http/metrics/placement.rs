@@ -13,4 +13,6 @@ pub(super) const TABLE: &[Row] = &[
         }),
     gauge("quorate_read_replica", "Whether this member is a read replica (1) or not (0).",
         |now| now.member.is_read_replica().into()),
+    gauge("quorate_separate_cluster", "Whether this member was created as a cluster of one although its options list several members (1) or not (0).",
+        |now| now.member.notices().has(member::notices::Topic::SEPARATE).into()),
 ];

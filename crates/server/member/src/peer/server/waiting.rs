@@ -82,7 +82,7 @@ impl Waiting {
                 .unwrap_or_else(|| "it is waiting for the other members; see its log".to_owned());
             *refuse(
                 StatusCode::SERVICE_UNAVAILABLE,
-                &serde_json::json!(health::Waiting { waiting }).to_string(),
+                &serde_json::json!(health::Waiting::from(waiting)).to_string(),
             )
         };
         tokio::time::sleep(STATUS_DELAY).await;
