@@ -136,11 +136,14 @@ impl Store {
     pub(crate) fn of(mut view: View) -> Store {
         let mut cursor = view.nodes.range(&[], End::Unbounded);
         let (mut bytes, mut key_bytes) = (0, 0);
+        let mut key_count = 0;
         while let Some((slot, stored)) = cursor.next() {
             bytes += stored.bytes(slot);
             key_bytes += slot.len() as u64;
+            key_count += u64::from(stored.is_key(slot));
         }
         (view.bytes, view.key_bytes) = (bytes, key_bytes);
+        view.key_count = key_count;
         let expirations = expirations_of(&view);
         let unsaved = Unsaved::after(&view);
         Store {
@@ -497,7 +500,9 @@ impl Store {
         let expiration = stored.expiration_ns;
         let slot = path::to_slot(path);
         self.view.bytes += stored.bytes(&slot);
+        self.view.key_count += u64::from(stored.is_key(&slot));
         let old = self.view.nodes.insert(&slot, stored);
+        self.view.key_count -= u64::from(old.as_ref().is_some_and(|old| old.is_key(&slot)));
         match &old {
             Some(old) => self.view.bytes -= old.bytes(&slot),
             None => self.view.key_bytes += slot.len() as u64,
@@ -516,6 +521,7 @@ impl Store {
         assert!(bytes <= self.view.bytes, "the quota has not counted a node");
         self.view.bytes -= bytes;
         self.view.key_bytes -= slot.len() as u64;
+        self.view.key_count -= u64::from(old.as_ref().is_some_and(|old| old.is_key(&slot)));
         self.unsaved.node(slot, old.as_ref());
         assert!(old.is_some(), "only a node that exists is removed");
         self.forget_expiration(path, old.as_ref());

@@ -275,3 +275,30 @@ fn hidden_nodes_are_left_out_of_listings() {
         r#"2 {"action":"get","node":{"key":"/_a","dir":true,"nodes":[{"key":"/_a/b","value":"1","modifiedIndex":1,"createdIndex":1}],"modifiedIndex":1,"createdIndex":1}}"#,
     );
 }
+
+#[test]
+fn the_key_count_excludes_directories_and_users() {
+    let user = Request {
+        path: Some(b"/2/users/ann".to_vec().into()),
+        ..put("", "{}")
+    };
+    let delete_tree = Request {
+        recursive: Some(true),
+        ..request("DELETE", "/a")
+    };
+
+    let mut bench = Bench::default();
+    for (request, count) in [
+        (put("/a/b/c", "1"), 1),
+        (put("/a/b/c", "2"), 1),
+        (put("/a/_hidden", ""), 2),
+        (put("/top", "1"), 3),
+        (user, 3),
+        (dir("/top"), 2),
+        (delete_tree, 0),
+    ] {
+        let response = bench.run(request);
+        assert_eq!(bench.store.view().key_count(), count, "{response}");
+        assert_eq!(Store::of(bench.store.view()).view().key_count(), count);
+    }
+}

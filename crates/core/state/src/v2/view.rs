@@ -7,7 +7,7 @@ use proto::etcdserverpb::Request;
 use super::history::History;
 use super::listing::Descendants;
 use super::renumber::Marked;
-use super::{Action, Counters, Error, Event, Node, error, path};
+use super::{Action, Counters, Error, Event, KEYS, Node, error, path};
 use crate::mvcc::tree::{End, Tree, Weight};
 
 /// Memory of a node besides its key and value, at a start.
@@ -54,6 +54,12 @@ impl Stored {
         (slot.len() + self.value.as_deref().map_or(0, <[u8]>::len)) as u64
     }
 
+    /// Whether this is a file below `/v2/keys`, and not a directory, user or role.
+    pub fn is_key(&self, slot: &[u8]) -> bool {
+        let below = slot.strip_prefix(KEYS.as_bytes());
+        !self.is_dir() && below.is_some_and(|below| below.starts_with(b"/"))
+    }
+
     pub fn is_dir(&self) -> bool {
         self.value.is_none()
     }
@@ -78,6 +84,8 @@ pub struct View {
     pub(super) bytes: u64,
     /// The part of it that is keys.
     pub(super) key_bytes: u64,
+    /// Number of nodes for which [`Stored::is_key`] holds.
+    pub(super) key_count: u64,
     pub(super) history: History,
     pub(super) index: u64,
     pub(super) counters: Counters,
@@ -108,6 +116,12 @@ impl View {
     #[must_use]
     pub fn len(&self) -> u64 {
         self.nodes.len()
+    }
+
+    /// Number of the clients' keys, including hidden ones. Directories do not count.
+    #[must_use]
+    pub fn key_count(&self) -> u64 {
+        self.key_count
     }
 
     /// Length of all keys and values.
