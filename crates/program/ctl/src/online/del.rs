@@ -9,6 +9,7 @@ use proto::etcdserverpb::DeleteRangeRequest;
 
 use super::keys;
 use super::session::Session;
+use super::v2::other_api::print_v2_note;
 
 /// Time to interrupt the deletion of a range.
 const WARNING: Duration = Duration::from_secs(2);
@@ -32,8 +33,14 @@ pub(super) fn command() -> Command {
 pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given)?;
     let session = Session::new(given)?;
-    let answer = session.call(&request).await?;
-    session.printer.print(&answer)
+    let channel = session.channel().await?;
+    let answer = channel.call_until(&request, session.deadline()).await?;
+    session.printer.print(&answer)?;
+
+    if answer.deleted == 0 {
+        print_v2_note(&session, &channel, &request.key, &request.range_end).await;
+    }
+    Ok(())
 }
 
 /// The request that the flags describe. Transactions use it too.

@@ -3,12 +3,14 @@
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, number, rest, switch, text};
+use client::Channel;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use proto::methods::Method;
 
 use super::keys;
 use super::session::Session;
+use super::v2::other_api::print_v2_note;
 use crate::print::Format;
 
 pub(super) fn command() -> Command {
@@ -51,10 +53,11 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let request = request(given)?;
     let session = Session::new(given)?;
     let mut printer = session.printer;
+    let channel = session.channel().await?;
     let answer = if given.is_on("stream") {
-        streamed(&session, &request).await?
+        streamed(&session, &channel, &request).await?
     } else {
-        session.call(&request).await?
+        channel.call_until(&request, session.deadline()).await?
     };
     if given.is_on("count-only") && printer.format != Format::Fields {
         let why = "--count-only is only for `--write-out=fields`";
@@ -67,7 +70,12 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         }
         printer.values_only = true;
     }
-    printer.print(&answer)
+    printer.print(&answer)?;
+
+    if answer.count == 0 && request.revision == 0 {
+        print_v2_note(&session, &channel, &request.key, &request.range_end).await;
+    }
+    Ok(())
 }
 
 /// The request that the flags describe. Transactions use it too.
@@ -154,9 +162,9 @@ pub(super) fn is_serializable(consistency: &str) -> Result<bool, CommandError> {
 /// Collects the pieces of a streamed answer. The header and the count come with the last one.
 async fn streamed(
     session: &Session,
+    channel: &Channel,
     request: &RangeRequest,
 ) -> Result<RangeResponse, CommandError> {
-    let channel = session.channel().await?;
     let collect = async {
         let mut stream = channel.stream(Method::RangeStream, request).await?;
         let mut whole = RangeResponse::default();

@@ -6,9 +6,10 @@ use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, number, rest, switch, text};
 use cli::{CommandError, say};
 use go::url::{escaped_path, query_escape};
-use http::Method;
+use http::{Method, StatusCode};
 
 use super::node::{KeysResponse, Node};
+use super::other_api::v3_note;
 use super::session::{BAD_ARGS, Call, SERVER_ERROR, Session, wrong};
 
 pub(super) fn commands() -> Vec<Command> {
@@ -94,10 +95,18 @@ pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), CommandErr
         "rm" | "rmdir" => remove(&key, given, name == "rmdir"),
         _ => write(name, &key, args.next(), given)?,
     };
-    let answer = session.send(&call).await;
-    let answer = answer.and_then(|answer| KeysResponse::read(&answer));
-    let answer = answer.map_err(|why| why.exit(SERVER_ERROR))?;
-    let answer = answer.ok_or_else(|| wrong("client: response body is empty", SERVER_ERROR))?;
+
+    let response = session.send(&call).await;
+    let response = response.map_err(|why| why.exit(SERVER_ERROR))?;
+    let mut answer = KeysResponse::read(&response).map_err(|why| why.exit(SERVER_ERROR));
+    if let Err(failure) = &mut answer
+        && response.status() == StatusCode::NOT_FOUND
+        && let Some(note) = v3_note(&session, &key).await
+    {
+        failure.text += &format!("\n{note}");
+    }
+    let answer = answer?.ok_or_else(|| wrong("client: response body is empty", SERVER_ERROR))?;
+
     let (node, is_simple) = (&answer.node, session.output == "simple");
     match name {
         "get" if node.dir => {
@@ -115,6 +124,11 @@ pub(super) async fn run(name: &str, given: &ArgMatches) -> Result<(), CommandErr
         "mkdir" | "setdir" | "updatedir" if is_simple => {}
         "rm" | "rmdir" if is_simple && node.dir => {}
         _ => answer.print(&session.output),
+    }
+
+    let is_empty_listing = name == "ls" && node.dir && node.nodes.iter().all(Vec::is_empty);
+    if is_empty_listing && let Some(note) = v3_note(&session, &key).await {
+        eprintln!("{note}");
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ mod health;
 mod keys;
 mod members;
 mod node;
+pub(super) mod other_api;
 mod session;
 mod watch;
 
