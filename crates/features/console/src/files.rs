@@ -22,7 +22,8 @@ const FILES: &[(&str, &[u8])] = &files![
     "api.js" "bytes.js" "changes.js" "commands.js" "diff.js" "dom.js" "formats.js" "graph.js" "health.js" "i18n.js" "main.js"
     "permissions.js" "route.js" "session.js" "stores.js" "transfer.js" "zh.js"
     "views/access.js" "views/cluster.js" "views/folder.js" "views/history.js" "views/key.js" "views/keys.js" "views/leases.js"
-    "views/live.js" "views/members.js" "views/search.js" "views/services.js" "views/top.js" "views/tree.js" "views/usage.js"
+    "views/live.js" "views/members.js" "views/other-api.js" "views/search.js" "views/services.js"
+    "views/top.js" "views/tree.js" "views/usage.js"
 ];
 
 /// Answers a request for the file with this name below [`crate::HOME`].

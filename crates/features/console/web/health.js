@@ -2,7 +2,7 @@
 
 /**
  * etcd members report only some of these fields.
- * @typedef {{ program: string, leader?: string, applied?: number, revision?: string, keys?: number,
+ * @typedef {{ program: string, leader?: string, applied?: number, revision?: string, keys?: number, v2Keys?: number,
  *   size?: number, quota?: number, memory?: number, memoryLimit?: number, backups?: Backups | null,
  *   isReadReplica?: boolean,
  *   syncSeconds: number | null, roundTripSeconds: number | null, witness?: { url: string } }} Report

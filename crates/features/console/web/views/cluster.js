@@ -36,9 +36,9 @@ function summary(overview) {
   const margin = tolerated
     ? t('Tolerates {0} member failure.|Tolerates {0} member failures.', tolerated)
     : tolerated === 0 && t('Losing a voting member would stop writes.');
-  const { keys, revision, size: bytes, witness } = (leader?.report?.revision ? leader : answering.find((member) => member.report?.revision))?.report ?? {};
-  const facts = [[t('Leader'), leader && nameOf(leader)], [t('Keys'), keys !== undefined && number(keys)], [t('Revision'), revision], [t('Size'), bytes !== undefined && size(bytes)],
-    [t('Witness'), witness?.url]];
+  const { keys, v2Keys, revision, size: bytes, witness } = (leader?.report?.revision ? leader : answering.find((member) => member.report?.revision))?.report ?? {};
+  const facts = [[t('Leader'), leader && nameOf(leader)], [v2Keys ? t('v3 keys') : t('Keys'), keys !== undefined && number(keys)],
+    [t('v2 keys'), !!v2Keys && number(v2Keys)], [t('Revision'), revision], [t('Size'), bytes !== undefined && size(bytes)], [t('Witness'), witness?.url]];
   return h('section', { class: `card verdict ${kind}` },
     h('div', { class: 'head' },
       h('div', {}, h('h2', {}, title), note(t('{0} of {1} members reachable.', answering.length, overview.members.length), ' ', margin)),

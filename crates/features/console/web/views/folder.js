@@ -7,6 +7,7 @@ import { number, t } from '../i18n.js';
 import { link } from '../route.js';
 import { V2 } from '../stores.js';
 import { create } from './key.js';
+import { otherApiNotice } from './other-api.js';
 
 /** @typedef {import('../stores.js').Entry} Entry */
 
@@ -59,6 +60,6 @@ export async function folder(place, prefix) {
   ];
   const content = boxes.size
     ? [actions, h('div', { class: 'entries' }, table(t('Entries'), [all, t('Name'), isV2 ? '' : t('Keys')], rows)), more]
-    : [isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('You have no permission to read any folder.'), t('The Access page lists your permissions.'))];
+    : [otherApiNotice(store, prefix, true), isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('You have no permission to read any folder.'), t('The Access page lists your permissions.'))];
   return card(title(prefix, true), head, content, mayRead && commands(...store.readCommands(prefix, true)));
 }

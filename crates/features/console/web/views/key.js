@@ -10,6 +10,7 @@ import { duration, number, size, t } from '../i18n.js';
 import { link } from '../route.js';
 import { V2, V3 } from '../stores.js';
 import { history } from './history.js';
+import { otherApiNotice } from './other-api.js';
 
 /** @typedef {import('./keys.js').Place} Place */
 /** @typedef {import('../stores.js').Pair} Pair */
@@ -127,7 +128,8 @@ export async function key(place, key, tab) {
 
   if (tab === 'history' && !isV2) fill(body, await history(place, key, pair, mayRestore ? restore : null));
   else if (drafts.has(href({ key }))) fill(body, editing(place, pair, key));
-  else fill(body, pair ? [facts(pair, isV2), ...viewer(pair.value), commands(...store.readCommands(key, false))] : empty(t('Key not found.'), !isV2 && t('If it was deleted, you may find it in the history.')));
+  else if (pair) fill(body, facts(pair, isV2), viewer(pair.value), commands(...store.readCommands(key, false)));
+  else fill(body, otherApiNotice(store, key, false), empty(t('Key not found.'), !isV2 && t('If it was deleted, you may find it in the history.')));
   const changers = pair && store.mayWrite(key) && !drafts.has(href({ key })) ? [
     button(t('Duplicate'), async () => (await copy(store, entries, key, false)) && refresh()),
     button(t('Rename'), async () => (await copy(store, entries, key, true)) && leave()),

@@ -3,6 +3,7 @@
 import { show } from '../bytes.js';
 import { button, card, empty, failure, fill, h, isAbort, name } from '../dom.js';
 import { t } from '../i18n.js';
+import { otherApiNotice } from './other-api.js';
 
 const lower = (/** @type {string} */ bytes) => bytes.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
 
@@ -50,7 +51,8 @@ export function search({ store, href, signal }, prefix, text, inValues) {
         const next = await scan(folders[0], from, AbortSignal.any([signal, stopped.signal]));
         if (next) return fill(end, button(t('Show more'), () => run(folders, next)));
       }
-      fill(end, !count && empty(t('No matches.'), !inValues && t('Only names were searched.')));
+      const notice = !count && otherApiNotice(store, prefix, true, { text, in: inValues ? 'values' : 'names' });
+      fill(end, notice, !count && empty(t('No matches.'), !inValues && t('Only names were searched.')));
     } catch (error) {
       if (isAbort(error)) status.append(' · ', t('stopped'));
       else fill(end, failure(error));

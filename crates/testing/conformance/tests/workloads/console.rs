@@ -41,6 +41,11 @@ fn keys_are_found_changed_and_watched() {
 }
 
 #[test]
+fn keys_of_the_other_api_are_pointed_out() {
+    run("apis", &[]);
+}
+
+#[test]
 fn a_cluster_is_judged_and_changed() {
     run("cluster", &[]);
 }
