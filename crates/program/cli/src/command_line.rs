@@ -139,9 +139,30 @@ impl CommandLine {
                 format!("unknown command {word:?} for {:?}", self.name()),
             ),
         };
+        if let Some(names) = self.one_edit_from(word) {
+            return Err(format!("{why}\nDid you mean {names}?"));
+        }
         words.push(word.into());
         let error = self.table.try_get_matches_from_mut(words).err();
         Err(why + &error.as_ref().and_then(nearest).unwrap_or_default())
+    }
+
+    /// The commands or long flags that are one typo away from `word`. clap's similarity measure
+    /// misses swapped letters in short names, such as `gte`.
+    fn one_edit_from(&self, word: &str) -> Option<String> {
+        let commands = self.command().get_subcommands();
+        let commands = commands
+            .filter(|command| !command.is_hide_set())
+            .map(|command| command.get_name().to_owned());
+        let flags = self.command().get_arguments().chain(self.inherited_flags());
+        let flags = flags
+            .filter(|flag| !flag.is_hide_set())
+            .filter_map(|flag| Some(format!("--{}", flag.get_long()?)));
+
+        commands
+            .chain(flags)
+            .filter(|name| strsim::osa_distance(&word.to_lowercase(), name) <= 1)
+            .reduce(|names, name| format!("{names} or {name}"))
     }
 
     /// The table with only the group that the line names. clap copies the global flags into every
