@@ -62,8 +62,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Reads a file of keys or credentials. One that was joined from several has more byte order marks.
+/// Reads a file of keys or credentials, and converts CRLF and lone CRs to LF. A file that was
+/// joined from several has more byte order marks.
 fn read_text(path: &Path) -> Result<String, String> {
     let bytes = text_file::read(path).map_err(|why| format!("{}: {why}", path.display()))?;
-    Ok(text_file::decode(&bytes).replace('\u{feff}', ""))
+    let text = text_file::decode(&bytes).replace('\u{feff}', "");
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }

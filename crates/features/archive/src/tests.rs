@@ -134,6 +134,7 @@ fn credentials_files_are_read_as_people_save_them() {
         .flat_map(u16::to_le_bytes);
     for bytes in [
         plain.into(),
+        plain.replace('\n', "\r").into(),
         utf16.collect::<Vec<u8>>(),
         "\u{feff}# keys\r\nexport AWS_ACCESS_KEY_ID=\"id\" # ours\r\nAWS_SECRET_ACCESS_KEY='a/b+c='".into(),
         "[default]\naws_access_key_id = id\naws_secret_access_key = a/b+c=\n[b]\naws_access_key_id = b".into(),
@@ -548,6 +549,32 @@ fn only_a_public_key_turns_encryption_on() {
     std::fs::write(&file, format!("# ours\r\n{public}\r\n")).unwrap();
     let list = format!("{}, {}", pair(2).0, file.path().display());
     assert_eq!(Recipient::read_all(&list).unwrap().len(), 2);
+}
+
+#[test]
+fn key_and_variable_files_may_have_any_line_ends() {
+    let (public, secret) = pair(1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path();
+    for end in ["\n", "\r\n", "\r"] {
+        let write = |line: &str| std::fs::write(path, ["# ours", line, ""].join(end)).unwrap();
+
+        write(&public);
+        assert_eq!(
+            Recipient::read_all(path.to_str().unwrap()).unwrap().len(),
+            1
+        );
+        write(&secret);
+        assert_eq!(Identity::read_all(path).unwrap().len(), 1);
+
+        write("A=1");
+        assert_eq!(crate::read_variables(path, ["A"]), Ok([Some("1".into())]));
+        assert!(
+            crate::read_variables(path, ["B"])
+                .unwrap_err()
+                .contains("line 2 ")
+        );
+    }
 }
 
 #[test]
