@@ -23,7 +23,7 @@ const LEGACY_KEYS: [(&str, &str); 5] = [
 pub(super) const ROW: Row = Row {
     name: "list",
     summary: "Show the restorable time ranges",
-    usage: "--from URL [flags]",
+    usage: "[--from URL] [flags]",
     description: "\
 Shows each timeline with its restorable ranges, last full backup and last restore test. It reads
 only object names, so encrypted backups need no key.",

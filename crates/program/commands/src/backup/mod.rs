@@ -3,6 +3,7 @@
 mod changes;
 mod copies;
 mod list;
+mod member;
 mod new_cluster;
 mod restore;
 pub(crate) mod scratch;
@@ -50,8 +51,8 @@ fn source_flags() -> Vec<Arg> {
     vec![
         repeated(
             "from",
-            "backup repository (default: $ETCD_BACKUP_URL); repeat for copies of one \
-             repository",
+            "backup repository (default: $ETCD_BACKUP_URL, or the installed member's); repeat \
+             for copies of one repository",
         )
         .value_name("URL"),
         repeated(

@@ -25,7 +25,7 @@ const PEER_URL: &str = "http://localhost:2380";
 pub(super) const ROW: Row = Row {
     name: "restore",
     summary: "Restore a point in time as a new cluster",
-    usage: "--from URL [--at TIME] {--data-dir DIR | --snapshot FILE} [flags]",
+    usage: "[--from URL] [--at TIME] {--data-dir DIR | --snapshot FILE} [flags]",
     description: "\
 Creates the data directory for one member of a new cluster, or a snapshot file. Without `--at`,
 `--revision` or `--index` it restores the newest point. Restore every member from the same point;

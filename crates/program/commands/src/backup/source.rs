@@ -17,6 +17,7 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::human::size;
 
+use super::member;
 use super::times::{self, show};
 
 /// Clocks that differ by less than this get no remark.
@@ -45,7 +46,7 @@ pub(crate) fn is_given(given: &ArgMatches, flag: &str) -> bool {
 }
 
 /// The value of a member's variable, which counts without the flag.
-fn variable(name: &str) -> Option<String> {
+pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
@@ -53,11 +54,9 @@ fn repeated<'g>(given: &'g ArgMatches, flag: &str) -> impl Iterator<Item = &'g S
     given.get_many(flag).into_iter().flatten()
 }
 
-/// The options of the member in `--dir`, if the command has that flag. They replace the variables.
+/// The options of the local member, if they apply. They replace the variables.
 fn member_config(given: &ArgMatches) -> Option<config::Config> {
-    let dir = given.try_get_one::<String>("dir").ok()??;
-    let conf = Path::new(dir).join("etcd.conf");
-    crate::setup::read_config(&conf, &config::Env::without_variables()).ok()
+    member::config(given).ok()?
 }
 
 pub(crate) fn requested_bump(given: &ArgMatches) -> Option<u64> {
@@ -190,9 +189,13 @@ impl Source {
         let copies = urls.iter().map(|url| Location::parse(url));
         let copies = copies.collect::<Result<Vec<_>, _>>().map_err(bad("from"))?;
         if copies.is_empty() {
-            return Err(CommandError::bad_args(
-                "specify the backup repository with --from URL, as in the members' ETCD_BACKUP_URL",
-            ));
+            let mut text =
+                "specify the backup repository with --from URL, as in the members' ETCD_BACKUP_URL"
+                    .to_owned();
+            if let Err(why) = member::config(given) {
+                text += &format!("\nThis machine provides no default: {why}");
+            }
+            return Err(CommandError::bad_args(text));
         }
         let mut identities = Vec::new();
         for file in repeated(given, "identity") {

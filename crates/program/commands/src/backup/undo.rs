@@ -40,7 +40,7 @@ const UPLOAD_MAX: Duration = Duration::from_secs(3);
 pub(super) const ROW: Row = Row {
     name: "undo",
     summary: "Revert selected keys in a running cluster",
-    usage: "SELECTION {--from URL --at TIME | --revision N} [flags]",
+    usage: "SELECTION {--at TIME | --revision N} [--from URL] [flags]",
     description: "\
 Reverts v3 keys to an earlier point with ordinary transactions. Select the keys with `--prefix`,
 `--exact-key`, `--kubernetes-namespace` or `--all-keys`. The command shows the changes and asks
@@ -183,10 +183,8 @@ async fn probe(
         }
         answer => answer?,
     };
-    let (header, has_backups) = (
-        now.header.unwrap_or_default(),
-        !source::urls(given).is_empty(),
-    );
+    let header = now.header.unwrap_or_default();
+    let has_backups = || !source::urls(given).is_empty();
     let is_own = restore_target.timeline.is_none() && !given.is_on("other-cluster");
     let (TargetPoint::Revision(revision), true) = (restore_target.target, is_own) else {
         return Ok((header, None));
@@ -196,7 +194,7 @@ async fn probe(
             say!("point:   revision {revision}, from the cluster's own history");
             Ok((header, Some(revision)))
         }
-        Err(why) if why.is(&error::COMPACTED) && has_backups => Ok((header, None)),
+        Err(why) if why.is(&error::COMPACTED) && has_backups() => Ok((header, None)),
         Err(why) if why.is(&error::COMPACTED) => Err(format!(
             "the cluster has compacted revision {revision}; specify its backups with --from URL"
         )

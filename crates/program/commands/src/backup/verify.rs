@@ -15,7 +15,7 @@ use crate::table::{Action, Connection, Row};
 pub(super) const ROW: Row = Row {
     name: "verify",
     summary: "Test that the backups restore correctly",
-    usage: "--from URL [flags]",
+    usage: "[--from URL] [flags]",
     description: "\
 Restores every backup to a temporary directory and compares the result with the hashes that were
 recorded from the live data. It needs free space for the data in `$TMPDIR` or `/var/tmp`.",
