@@ -149,15 +149,30 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 /// A name may later resolve to another address, so its member listens on all of them.
 fn listen_address_of(name: &str) -> Result<IpAddr, String> {
     let found = transport::dns::first_address(&format!("{name}:1"));
-    Ok(
-        match found
-            .ok_or(format!("--address: cannot resolve {name}"))?
-            .ip()
-        {
-            address if address.is_loopback() && address != OWN_NAME => address,
-            address => wildcard(address),
-        },
-    )
+    let address = found
+        .ok_or(format!("--address: cannot resolve {name}"))?
+        .ip();
+    if !address.is_loopback() || address == OWN_NAME {
+        return Ok(wildcard(address));
+    }
+    if name.split('.').any(|label| label == "localhost") {
+        return Ok(address);
+    }
+
+    // Many hosts files add the machine's name to the line of `localhost`.
+    let own_name = machine::host::name().to_lowercase();
+    let is_localhost = address == local_address(wildcard(address));
+    if is_localhost && own_name.split('.').next() == name.split('.').next() {
+        return Ok(wildcard(address));
+    }
+
+    // Any other alias may be one of several members on this machine, which share their ports.
+    eprintln!(
+        "warning: {name} resolves to {address} here, so the member listens only on loopback, and \
+         other machines cannot join or connect. `quorate join --move --address ADDRESS` corrects \
+         a member's address"
+    );
+    Ok(address)
 }
 
 fn is_foreign(address: IpAddr) -> bool {
