@@ -8,7 +8,7 @@ use cli::{CommandError, show};
 
 use crate::parse::{Parsed, Parser};
 use crate::table::{self, Action, Connection, Invocation, Row};
-use crate::{Allocator, help, server};
+use crate::{Allocator, help, server, version};
 
 /// A link with one of these names runs that command. Under any other name, such as `gateway`, the
 /// program is `quorate`: a new command must not change what a renamed server does.
@@ -38,6 +38,10 @@ pub fn run(program: &OsStr, args: &[OsString], allocator: Allocator) -> ExitCode
     match table::find(&first).filter(|row| !(is_etcd && NOT_IN_ETCD.contains(&row.name))) {
         Some(row) => run_row(row, &args[1..], is_etcd, allocator),
         None if !is_etcd && asks_for_help(args) => run_row(&help::ROW, &[], false, allocator),
+        // Beside other options, `-v` is a server flag that etcd accepts and ignores.
+        None if !is_etcd && (args == ["-v"] || args == ["-V"]) => {
+            run_row(&version::ROW, &[], false, allocator)
+        }
         None if is_etcd || first.starts_with('-') => match misplaced_flag(&texts(args)) {
             Some(error) if !is_etcd => cli::end(Err(error)),
             _ => server::run(&texts(args), allocator),

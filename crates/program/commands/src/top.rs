@@ -175,7 +175,9 @@ impl Source {
                 path: Route::Top.path().text(),
                 timeout: call.given.duration("command-timeout"),
                 not_found: "this endpoint does not attribute load: it runs etcd, a proxy or an \
-                            earlier Quorate. Pass a current Quorate member in --endpoints",
+                            earlier Quorate. For etcd, `quorate trial --once --dir NEW-DIR` with \
+                            the same connection flags shows the space used by each prefix. \
+                            Otherwise, pass a current Quorate member in --endpoints",
             },
             query: Query { seconds },
             sort_key: *sort_key,

@@ -21,7 +21,7 @@ use crate::table::{Action, Row, Syntax};
 pub(crate) const ROW: Row = Row {
     name: "verify",
     summary: "Check a stopped member's data for corruption",
-    usage: "DATA-DIR [flags]",
+    usage: "[--data-dir] DIR [flags]",
     description: "\
 Reads the whole data directory, verifies its checksums, and reports corruption by file and
 offset. It changes no data. Stop the member first, or verify a copy.",
@@ -30,7 +30,7 @@ offset. It changes no data. Stop the member first, or verify a copy.",
     syntax: Syntax::Strict,
     examples: &[(
         "Check a data directory",
-        "quorate verify /var/lib/etcd/default.etcd",
+        "quorate verify --data-dir /var/lib/etcd/default.etcd",
     )],
     exit_statuses: &[
         (0, "The data is intact"),
@@ -43,7 +43,10 @@ offset. It changes no data. Stop the member first, or verify a copy.",
 
 fn flags() -> Vec<Arg> {
     let dirs = [
-        Arg::new("DATA-DIR").required(true),
+        Arg::new("DATA-DIR").required_unless_present("data-dir"),
+        cli::flags::text("data-dir", "the member's data directory")
+            .value_name("DIR")
+            .conflicts_with("DATA-DIR"),
         cli::flags::text("wal-dir", "WAL directory, if separate").value_name("DIR"),
     ];
     dirs.map(|dir| dir.value_parser(value_parser!(PathBuf)))
@@ -52,7 +55,8 @@ fn flags() -> Vec<Arg> {
 
 fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let dir = |name| given.get_one::<PathBuf>(name).cloned();
-    let layout = Layout::new(dir("DATA-DIR").expect("it is required"), dir("wal-dir"));
+    let data_dir = dir("DATA-DIR").or_else(|| dir("data-dir"));
+    let layout = Layout::new(data_dir.expect("one is required"), dir("wal-dir"));
     let _held = reserve(&layout)?;
     let mut corruption = Vec::new();
     let log = note(&mut corruption, Wal::verify(&OsDisk, &layout.wal_dir()));

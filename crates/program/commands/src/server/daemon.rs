@@ -150,11 +150,28 @@ fn console_at(console: Console, url: &Url) -> Option<String> {
     (is_served && !url.is_socket()).then(|| format!("{}://{host}/console/", url.scheme().name()))
 }
 
+/// The command that runs `etcdctl` from another terminal. A build from source has no such link, and
+/// may not be on the `PATH`.
+fn etcdctl_command() -> String {
+    let mut program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let name = program.file_name().unwrap_or_default();
+    if !name.to_string_lossy().starts_with("quorate") {
+        return "etcdctl".to_owned();
+    }
+    if program != name {
+        program = std::path::absolute(&program).unwrap_or(program);
+    }
+    format!(
+        "{} etcdctl",
+        health::shell_quote(&program.to_string_lossy())
+    )
+}
+
 /// Shows a new user on a terminal how to go on.
 fn greet(config: &Config) {
     let urls = &config.urls.advertise_client;
     let shown: Vec<_> = urls.iter().map(ToString::to_string).collect();
-    let mut command = "etcdctl".to_owned();
+    let mut command = etcdctl_command();
     if let Some(url) = urls.first() {
         if shown != ["http://localhost:2379"] {
             command += &format!(" --endpoints={url}");

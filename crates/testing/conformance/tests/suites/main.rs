@@ -21,6 +21,7 @@ mod etcdctl;
 mod etcdctl_defaults;
 mod etcdutl;
 mod failover;
+mod first_use;
 mod gateway;
 mod grpc_proxy;
 mod guarantees;

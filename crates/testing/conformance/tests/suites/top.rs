@@ -273,6 +273,7 @@ fn members_that_are_not_counted_are_named_even_without_a_quorum() {
     let mut cluster = Plan::new(&[ours.clone(), ours, etcd]).start().unwrap();
     let line = format!("top --endpoints {}", cluster.address(2));
     cluster[0].fails(&line, "it runs etcd");
+    cluster[0].fails(&line, "quorate trial --once");
     let text = cluster.run(0, &["top"]).out;
     assert!(text.contains("on 2 of 3 members"), "{text}");
     assert!(
