@@ -127,6 +127,7 @@ class Render(unittest.TestCase):
         exported = METRIC.findall((REPOSITORY / "docs/metrics.md").read_text())
         for query in alerts + panel_queries(objects):
             self.assertRegex(query, METRIC)
+            self.assertEqual(set(re.findall("job=([^,}]*)", query)), {"'db-quorate-headless'"})
             self.assertEqual(set(METRIC.findall(query)) - set(exported), set())
 
         manual = (REPOSITORY / "docs/monitoring.md").read_text()

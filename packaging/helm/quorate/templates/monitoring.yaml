@@ -1,5 +1,7 @@
 {{- /* The Prometheus Operator names the job after the Service. */}}
 {{- $members := printf "namespace='%s',job='%s'" .Release.Namespace (include "quorate.headless" .) }}
+{{- /* The rules and the dashboard in files/ also work without Helm, with this matcher. */}}
+{{- $plain := "job='quorate'" }}
 {{- $title := printf "%s/%s" .Release.Namespace (include "quorate.fullname" .) }}
 {{- $metrics := .Values.metrics }}
 
@@ -18,6 +20,12 @@ spec:
 {{- end }}
 
 {{- if $metrics.prometheusRule.enabled }}
+{{- $rules := (first (.Files.Get "files/alerts.yaml" | fromYaml).groups).rules }}
+{{- if include "quorate.backupURL" . }}
+  {{- $rules = concat $rules (first (.Files.Get "files/backup-alerts.yaml" | fromYaml).groups).rules }}
+{{- end }}
+{{- /* Unlike `up == 0`, this includes pods that are pending, or waiting to join. */}}
+{{- $down := printf "(count(etcd_server_is_learner{%s} == 0) or vector(0)) < %v" $plain .Values.replicaCount }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -26,37 +34,23 @@ spec:
   groups:
     - name: {{ quote $title }}
       rules:
-        {{- range $alert, $rule := .Files.Get "files/alerts.yaml" | fromYaml }}
-        {{- $applies := or (include "quorate.backupURL" $) (not (hasPrefix "QuorateBackup" $alert)) }}
-        {{- if and $applies (not (has $alert $metrics.prometheusRule.disabled)) }}
-        - alert: {{ $alert }}
-          expr: {{ $rule.expr | replace "MEMBERS" $members | replace "REPLICAS" (toString $.Values.replicaCount) | quote }}
-          for: {{ $rule.for | default "1m" }}
+        {{- range $rules }}
+        {{- if not (has .alert $metrics.prometheusRule.disabled) }}
+        - alert: {{ .alert }}
+          expr: {{ eq .alert "QuorateMemberDown" | ternary $down .expr | replace $plain $members | quote }}
+          for: {{ .for }}
           labels:
-            severity: {{ $rule.severity | default "warning" }}
+            severity: {{ .labels.severity }}
             namespace: {{ quote $.Release.Namespace }}
             job: {{ include "quorate.headless" $ }}
           annotations:
-            summary: {{ quote $rule.summary }}
+            summary: {{ quote .annotations.summary }}
         {{- end }}
         {{- end }}
 {{- end }}
 
 {{- if $metrics.dashboard.enabled }}
-{{- $panels := list }}
-{{- range $index, $panel := .Files.Get "files/panels.yaml" | fromYamlArray }}
-  {{- $panels = append $panels (dict
-    "id" (add1 $index)
-    "type" "timeseries"
-    "title" .title
-    "datasource" (dict "type" "prometheus" "uid" "${datasource}")
-    "gridPos" (dict "w" 8 "h" 8 "x" (mod $index 3 | mul 8) "y" (div $index 3 | mul 8))
-    "fieldConfig" (dict "defaults" (dict "unit" .unit "min" 0) "overrides" list)
-    "targets" (list (dict
-      "refId" "A"
-      "expr" (replace "MEMBERS" $members .expr)
-      "legendFormat" (printf "{{%s}}" (default "pod" .legend))))) }}
-{{- end }}
+{{- $dashboard := .Files.Get "files/dashboard.json" | replace $plain $members | replace "{{instance}}" "{{pod}}" | fromJson }}
 {{- $uid := print "quorate-" (sha256sum $title | trunc 16) }}
 ---
 apiVersion: v1
@@ -64,12 +58,5 @@ kind: ConfigMap
 metadata: {{- include "quorate.metadata" (list . "-dashboard" $metrics.dashboard.labels) | nindent 2 }}
 data:
   {{ $uid }}.json: |
-    {{- dict
-      "uid" $uid
-      "title" (print "Quorate " $title)
-      "schemaVersion" 39
-      "refresh" "30s"
-      "time" (dict "from" "now-3h" "to" "now")
-      "templating" (dict "list" (list (dict "name" "datasource" "type" "datasource" "query" "prometheus")))
-      "panels" $panels | toPrettyJson | nindent 4 }}
+    {{- mergeOverwrite $dashboard (dict "uid" $uid "title" (print "Quorate " $title)) | toPrettyJson | nindent 4 }}
 {{- end }}
