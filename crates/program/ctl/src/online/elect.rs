@@ -1,16 +1,14 @@
 //! `elect`: takes part in an election, or follows it.
 
-use std::pin::pin;
-
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, rest, switch};
-use client::concurrency::{self, Observer, Waiter};
+use client::concurrency::Observer;
 use proto::etcdserverpb::RangeResponse;
 
 use super::lock::TTL_S;
-use super::lock_session::{self, Signals};
+use super::lock_session::{LockSession, Signals};
 use super::session::Session;
 
 pub(super) fn command() -> Command {
@@ -61,21 +59,17 @@ async fn observe(given: &ArgMatches, name: &[u8]) -> Result<(), CommandError> {
 async fn campaign(given: &ArgMatches, name: &[u8], proposal: &[u8]) -> Result<(), CommandError> {
     let session = Session::new(given)?;
     let channel = session.channel().await?;
-    let mut signals = Signals::catch()?;
-    let lease = lock_session::grant(&channel, TTL_S).await?;
-    let mut kept = pin!(lock_session::keep(&channel, lease));
-    let value = Bytes::copy_from_slice(proposal);
-    let mut place = Waiter::take(&&channel, name, lease, value).await?;
     let expired = "elect: session expired";
-    lock_session::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
-    let leader = place.leader_key(Bytes::copy_from_slice(name), lease);
-    session
-        .printer
-        .print(&lock_session::read(&channel, place.key).await?)?;
-    tokio::select! {
-        () = signals.next() => {}
-        () = kept => return Err(expired.to_owned().into()),
+    let mut lease = LockSession::grant(&channel, TTL_S, expired).await?;
+
+    let outcome = async {
+        let place = lease
+            .acquire(name, Bytes::copy_from_slice(proposal))
+            .await?;
+        session.printer.print(&lease.read(place.key).await?)?;
+        lease.hold(expired).await
     }
-    concurrency::resign(&&channel, &leader).await?;
-    Ok(())
+    .await;
+    lease.release().await;
+    outcome
 }

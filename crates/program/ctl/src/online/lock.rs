@@ -1,23 +1,26 @@
 //! `lock`: holds a lock until a signal comes, or while a command runs.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::ExitStatus;
-use std::{ffi::OsStr, io, pin::pin};
+use std::process::{Child, ExitStatus};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgMatches, Command};
 use cli::CommandError;
 use cli::flags::{Given as _, number, rest};
 use client::concurrency::Waiter;
-use tokio::sync::oneshot;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
 
-use super::lock_session::{self, Signals};
+use super::lock_session::{LockSession, warn};
 use super::session::Session;
 
 /// Seconds for a time to live that is no time. Source: upstream `client/v3/concurrency/session.go`.
 pub(super) const TTL_S: i64 = 60;
+const EXPIRED: &str = "session expired";
 
 pub(super) fn command() -> Command {
     Command::new("lock")
@@ -40,40 +43,34 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
     };
     let session = Session::new(given)?;
     let channel = session.channel().await?;
-    let mut signals = Signals::catch()?;
-    let lease = lock_session::grant(&channel, ttl).await?;
-    let mut kept = pin!(lock_session::keep(&channel, lease));
-    let mut place = Waiter::take(&&channel, name, lease, Bytes::new()).await?;
-    let expired = "mutex: session is expired";
-    lock_session::wait(&channel, &mut place, &mut kept, &mut signals, expired).await?;
+    let mut lease = LockSession::grant(&channel, ttl, "mutex: session is expired").await?;
 
-    if !program.is_empty() {
-        let mut ended = execute(program, &place);
-        let mut is_kept = true;
-        let outcome = loop {
-            tokio::select! {
-                outcome = &mut ended => break outcome,
-                () = &mut kept, if is_kept => is_kept = false,
-            }
-        };
-        let left = place.leave(&&channel).await;
-        outcome.unwrap_or_else(|_| Err("the command was not run".to_owned().into()))?;
-        return Ok(left?);
+    let outcome = async {
+        let place = lease.acquire(name, Bytes::new()).await?;
+        if !program.is_empty() {
+            return execute(program, &place, &mut lease).await;
+        }
+        let held = lease.read(place.key).await?;
+        if held.kvs.is_empty() {
+            return Err("lock lost on init".to_owned().into());
+        }
+        session.printer.print(&held)?;
+        lease.hold(EXPIRED).await
     }
-
-    let held = lock_session::read(&channel, place.key.clone()).await?;
-    if held.kvs.is_empty() {
-        return Err("lock lost on init".to_owned().into());
-    }
-    session.printer.print(&held)?;
-    tokio::select! {
-        () = signals.next() => Ok(place.leave(&&channel).await?),
-        () = kept => Err("session expired".to_owned().into()),
-    }
+    .await;
+    lease.release().await;
+    outcome
 }
 
-/// Runs a command on a thread of its own, because the lease has to be renewed meanwhile.
-fn execute(program: &[Vec<u8>], place: &Waiter) -> oneshot::Receiver<Result<(), CommandError>> {
+/// Runs a command, and terminates it if the lock is certainly lost.
+///
+/// As in etcd, SIGINT and SIGTERM are not forwarded: a shell would exit without its children,
+/// and we would release the lock while they still run.
+async fn execute(
+    program: &[Vec<u8>],
+    place: &Waiter,
+    lease: &mut LockSession<'_>,
+) -> Result<(), CommandError> {
     let words: Vec<OsString> = program.iter().cloned().map(OsString::from_vec).collect();
     let revision = place.header.as_ref().map_or(0, |header| header.revision);
     let mut command = machine::open_files::command(&words[0]);
@@ -81,13 +78,36 @@ fn execute(program: &[Vec<u8>], place: &Waiter) -> oneshot::Receiver<Result<(), 
         .args(&words[1..])
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&place.key))
         .env("ETCD_LOCK_REV", revision.to_string());
-    let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || {
-        let outcome = command.status();
-        // If nobody waits any more, the program is about to end.
-        let _ = sender.send(judge(&words[0], outcome));
-    });
-    receiver
+    machine::signals::terminate_with_parent(&mut command);
+    let mut child = match command.spawn() {
+        Ok(child) => child,
+        Err(why) => return judge(&words[0], Err(why)),
+    };
+
+    tokio::select! {
+        biased;
+        outcome = wait(&mut child) => return judge(&words[0], outcome),
+        () = lease.lost() => {}
+    }
+
+    warn("the lock is lost; sending SIGTERM to the command");
+    // The child has not been reaped, so the process ID is still its own.
+    if let Err(why) = kill_process(Pid::from_child(&child), Signal::TERM) {
+        warn(&format!("cannot signal the command: {why}"));
+    }
+    wait(&mut child).await.map_err(|why| why.to_string())?;
+    Err(EXPIRED.to_owned().into())
+}
+
+async fn wait(child: &mut Child) -> io::Result<ExitStatus> {
+    let mut changes = signal(SignalKind::child())?;
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        // The timeout covers a parent process that has left SIGCHLD blocked.
+        let _ = tokio::time::timeout(Duration::from_secs(1), changes.recv()).await;
+    }
 }
 
 /// Go's name of the signals that usually end a command.
