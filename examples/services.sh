@@ -19,6 +19,8 @@ member=$!
     python3 -m http.server --directory "$folder" --bind 127.0.0.1 $((port + 3)) >/dev/null 2>&1 &
 service=$!
 trap 'set +e; kill $service; wait $service; kill $member; wait $member 2>/dev/null; rm -rf "$folder"' EXIT
+# Without this, a signal would skip the cleanup.
+trap 'exit 1' TERM INT HUP
 
 # Waits until the list has a word, and shows the list and the answer of DNS.
 show() {

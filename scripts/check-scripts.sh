@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 
 tools=${QUORATE_PEERS:-$PWD/target/peers}/actionlint
 [[ -x $tools/actionlint ]] || scripts/install-peers.sh "${tools%/*}" actionlint
-"$tools/shellcheck" --external-sources .ci/run scripts/*.sh scripts/release/*.sh crates/testing/conformance/chart/node.sh
+"$tools/shellcheck" --external-sources .ci/run examples/*.sh scripts/*.sh scripts/release/*.sh crates/testing/conformance/chart/node.sh
 "$tools/actionlint" -shellcheck "$tools/shellcheck" .github/workflows/*.yml
 
 linters=${tools%/*}/python-linters

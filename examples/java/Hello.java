@@ -16,9 +16,18 @@ public class Hello {
         var builder = Client.builder().endpoints(endpoints.split(","));
         if (env.containsKey("ETCDCTL_CACERT")) {
             var ca = new File(env.get("ETCDCTL_CACERT"));
-            var cert = new File(env.get("ETCDCTL_CERT"));
-            var key = new File(env.get("ETCDCTL_KEY"));
-            builder.sslContext(tls -> tls.trustManager(ca).keyManager(cert, key));
+            var cert = env.get("ETCDCTL_CERT");
+            var key = env.get("ETCDCTL_KEY");
+            builder.sslContext(tls -> {
+                tls.trustManager(ca);
+                if (cert != null) tls.keyManager(new File(cert), new File(key));
+            });
+        }
+        if (env.containsKey("ETCDCTL_USER")) {
+            var user = env.get("ETCDCTL_USER").split(":", 2);
+            var password = env.getOrDefault("ETCDCTL_PASSWORD", user.length > 1 ? user[1] : "");
+            builder.user(ByteSequence.from(user[0], UTF_8));
+            builder.password(ByteSequence.from(password, UTF_8));
         }
         return builder.build();
     }
@@ -36,8 +45,8 @@ public class Hello {
                     }
                     return;
                 } catch (ExecutionException | TimeoutException error) {
-                    if (attempt == 20) throw error;
-                    Thread.sleep(200);
+                    if (attempt == 10) throw error;
+                    Thread.sleep(Math.min(50 << attempt, 2000));
                 }
             }
         }

@@ -4,13 +4,15 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { Etcd3 } = require('etcd3');
 
 const { env } = process;
+const [username, password] = (env.ETCDCTL_USER ?? '').split(/:(.*)/s);
 const client = new Etcd3({
   hosts: (env.ETCDCTL_ENDPOINTS ?? 'http://127.0.0.1:2379').split(','),
   credentials: env.ETCDCTL_CACERT && {
     rootCertificate: readFileSync(env.ETCDCTL_CACERT),
-    certChain: readFileSync(env.ETCDCTL_CERT),
-    privateKey: readFileSync(env.ETCDCTL_KEY),
+    certChain: env.ETCDCTL_CERT && readFileSync(env.ETCDCTL_CERT),
+    privateKey: env.ETCDCTL_KEY && readFileSync(env.ETCDCTL_KEY),
   },
+  auth: username ? { username, password: env.ETCDCTL_PASSWORD ?? password } : undefined,
   defaultCallOptions: ({ isStream }) => (isStream ? {} : { deadline: Date.now() + 2000 }),
 });
 
@@ -21,8 +23,8 @@ async function greet() {
       await client.put('/app/greeting').value('hello');
       return await client.get('/app/greeting').string();
     } catch (error) {
-      if (attempt === 20) throw error;
-      await sleep(200);
+      if (attempt === 10) throw error;
+      await sleep(Math.min(50 * 2 ** attempt, 2000));
     }
   }
 }

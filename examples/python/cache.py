@@ -2,6 +2,7 @@
 """Keeps a copy of a prefix in memory, and prints it: cache.py PREFIX"""
 
 import json
+import math
 import sys
 from collections.abc import Callable
 
@@ -43,9 +44,9 @@ class Cache:
 
     def run(self, cluster: Cluster) -> None:
         while True:
-            cluster.retry(self.load)
+            cluster.retry(self.load, math.inf)
             try:
-                cluster.retry(self.follow)
+                cluster.retry(self.follow, math.inf)
             except RevisionCompactedError:
                 print("reloading: the revision has been compacted", file=sys.stderr)
 

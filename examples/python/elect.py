@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Works only while it leads an election: elect.py ELECTION NAME"""
 
+import math
 import sys
 import time
 
 from cluster import Client, Cluster
-from session import Claim, Expired, Session
+from session import Claim, Expired, Session, on_signal
 
 election, name = sys.argv[1:]
 cluster = Cluster()
@@ -25,15 +26,16 @@ def lead(session: Session) -> None:
         )
         return bool(succeeded)
 
-    while cluster.retry(work):
+    while session.retry(work):
         print(name, "leads", flush=True)
         session.renew()
         time.sleep(1)
     raise Expired
 
 
+on_signal(sys.exit)
 while True:
-    session = Session(cluster)
+    session = Session(cluster, math.inf)
     try:
         lead(session)
     except Expired:

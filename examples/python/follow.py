@@ -7,26 +7,45 @@ follow.py /app/config/web /etc/web.conf systemctl reload web
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 from cache import Cache
 from cluster import Cluster
 
 key, path, *command = sys.argv[1:]
-written: bytes | None = None
+loaded: bytes | None = None
 
 
-def write(values: dict[bytes, bytes]) -> None:
-    global written
-    value = values.get(key.encode())
-    if value is None or value == written:
-        return
-    # The program never sees half a file.
-    with open(path + ".new", "wb") as file:
+def replace(target: Path, value: bytes) -> None:
+    """Readers never see half a file, even after a power failure."""
+    new = target.with_name(f".{target.name}.new")
+    new.unlink(missing_ok=True)
+    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        if target.exists():
+            old = target.stat()
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            os.fchmod(file.fileno(), old.st_mode & 0o777)
         file.write(value)
-    os.rename(path + ".new", path)
-    written = value
-    if command:
-        subprocess.run(command, check=True)
+        file.flush()
+        os.fsync(file)
+    new.replace(target)
 
 
-Cache(key, write).run(Cluster())
+def update(values: dict[bytes, bytes]) -> None:
+    global loaded
+    value = values.get(key.encode())
+    if value is None or value == loaded:
+        return
+
+    replace(Path(path), value)
+    try:
+        if command:
+            subprocess.run(command, check=True, timeout=60)
+        loaded = value
+    except subprocess.SubprocessError as error:
+        # Keep following, because the next value may correct this one.
+        print("the reload failed:", error, file=sys.stderr)
+        loaded = None
+
+
+Cache(key, update).run(Cluster())

@@ -5,11 +5,12 @@ register.py web 10.0.0.7:80
 register.py web
 """
 
+import math
 import sys
 import time
 
 from cluster import Cluster
-from session import TTL, Expired, Session
+from session import RENEWAL_INTERVAL, Expired, Session, on_signal
 
 cluster = Cluster()
 prefix = f"services/{sys.argv[1]}/"
@@ -20,12 +21,16 @@ if len(sys.argv) == 2:
     sys.exit()
 
 address = sys.argv[2]
+on_signal(sys.exit)
 while True:
+    session = Session(cluster, math.inf)
     try:
-        session = Session(cluster)
         session.put(prefix + address, address)
         while True:
-            time.sleep(TTL / 3)
+            time.sleep(RENEWAL_INTERVAL)
             session.renew()
     except Expired:
         print("the lease has ended; registering again", file=sys.stderr)
+    except SystemExit:
+        session.close()
+        raise

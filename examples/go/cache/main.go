@@ -5,9 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"log"
 	"os"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -15,11 +13,15 @@ import (
 )
 
 // follow loads the prefix, and applies its changes until the watch ends.
-func follow(client *clientv3.Client, prefix string, changed func(map[string]string)) error {
-	found, err := cluster.Retry(func(ctx context.Context) (*clientv3.GetResponse, error) {
+func follow(
+	ctx context.Context, client *clientv3.Client, prefix string, changed func(map[string]string),
+) error {
+	found, err := cluster.Retry(ctx, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return client.Get(ctx, prefix, clientv3.WithPrefix())
 	})
-	cluster.Check(err)
+	if err != nil {
+		return err
+	}
 	// Start empty, so that deleted keys disappear.
 	values := map[string]string{}
 	for _, kv := range found.Kvs {
@@ -28,7 +30,7 @@ func follow(client *clientv3.Client, prefix string, changed func(map[string]stri
 	changed(values)
 
 	// Without WithRequireLeader, a watch on an isolated member stays silent.
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(context.Background()))
+	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
 	next := clientv3.WithRev(found.Header.Revision + 1)
 	// After a lost connection, the client resumes the watch by itself.
@@ -49,15 +51,14 @@ func follow(client *clientv3.Client, prefix string, changed func(map[string]stri
 	return errors.New("the watch was closed")
 }
 
-func show(values map[string]string) {
-	cluster.Check(json.NewEncoder(os.Stdout).Encode(values))
-}
-
 func main() {
-	client := cluster.Connect()
-	for {
-		err := follow(client, os.Args[1], show)
-		log.Println("reloading:", err)
-		time.Sleep(200 * time.Millisecond)
+	ctx := context.Background()
+	client, err := cluster.Connect(ctx)
+	cluster.Check(err)
+	show := func(values map[string]string) {
+		cluster.Check(json.NewEncoder(os.Stdout).Encode(values))
 	}
+	cluster.Check(cluster.Repeat(ctx, "reloading", func() error {
+		return follow(ctx, client, os.Args[1], show)
+	}))
 }

@@ -57,12 +57,16 @@ func main() {
 	key := os.Args[1]
 	count, err := strconv.Atoi(os.Args[2])
 	cluster.Check(err)
-	client := cluster.Connect()
+	ctx := context.Background()
+	client, err := cluster.Connect(ctx)
+	cluster.Check(err)
+
 	// The lease deletes the receipts after an hour.
-	lease := cluster.Grant(client, 3600)
+	lease, err := cluster.Grant(ctx, client, 3600)
+	cluster.Check(err)
 	for range count {
 		receipt := key + "/receipts/" + rand.Text()
-		number, err := cluster.Retry(func(ctx context.Context) (string, error) {
+		number, err := cluster.Retry(ctx, func(ctx context.Context) (string, error) {
 			return increment(ctx, client, key, receipt, lease)
 		})
 		cluster.Check(err)

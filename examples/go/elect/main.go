@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"os"
 	"time"
 
@@ -15,12 +14,15 @@ import (
 	"quorate.example/examples/cluster"
 )
 
-func lead(client *clientv3.Client, prefix, name string) error {
-	session := cluster.NewSession(client)
-	defer session.Close()
+func lead(ctx context.Context, client *clientv3.Client, prefix, name string) error {
+	session, err := cluster.NewSession(ctx, client)
+	if err != nil {
+		return err
+	}
+	defer cluster.Revoke(session) // The next candidate then leads at once.
 	election := concurrency.NewElection(session, prefix)
-	// The session's context ends with its lease.
-	if err := election.Campaign(clientv3.WithRequireLeader(session.Ctx()), name); err != nil {
+	campaign := func(ctx context.Context) error { return election.Campaign(ctx, name) }
+	if err := cluster.Await(ctx, session, campaign); err != nil {
 		return err
 	}
 
@@ -30,7 +32,7 @@ func lead(client *clientv3.Client, prefix, name string) error {
 		return client.Txn(ctx).If(leads).Then(clientv3.OpPut(prefix+"-result", name)).Commit()
 	}
 	for {
-		result, err := cluster.Retry(work)
+		result, err := cluster.Retry(ctx, work)
 		if err != nil {
 			return err
 		}
@@ -40,17 +42,20 @@ func lead(client *clientv3.Client, prefix, name string) error {
 		fmt.Println(name, "leads")
 		select {
 		case <-session.Done():
-			return errors.New("the lease has ended")
+			return cluster.ErrExpired
+		case <-ctx.Done():
+			return ctx.Err()
 		case <-time.After(time.Second):
 		}
 	}
 }
 
 func main() {
-	client := cluster.Connect()
-	for {
-		err := lead(client, os.Args[1], os.Args[2])
-		log.Println("campaigning again:", err)
-		time.Sleep(time.Second)
-	}
+	ctx, stop := cluster.UntilSignal()
+	defer stop()
+	client, err := cluster.Connect(ctx)
+	cluster.Check(err)
+	cluster.Check(cluster.Repeat(ctx, "campaigning again", func() error {
+		return lead(ctx, client, os.Args[1], os.Args[2])
+	}))
 }

@@ -11,9 +11,11 @@ import (
 )
 
 func main() {
-	client := cluster.Connect()
+	ctx := context.Background()
+	client, err := cluster.Connect(ctx)
+	cluster.Check(err)
 	defer client.Close()
-	found, err := cluster.Retry(func(ctx context.Context) (*clientv3.GetResponse, error) {
+	found, err := cluster.Retry(ctx, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		if _, err := client.Put(ctx, "/app/greeting", "hello"); err != nil {
 			return nil, err
 		}

@@ -6,23 +6,43 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log"
 	"os"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quorate.example/examples/cluster"
 )
 
+func register(ctx context.Context, client *clientv3.Client, key, address string) error {
+	session, err := cluster.NewSession(ctx, client)
+	if err != nil {
+		return err
+	}
+	_, err = cluster.Retry(ctx, func(ctx context.Context) (*clientv3.PutResponse, error) {
+		return client.Put(ctx, key, address, clientv3.WithLease(session.Lease()))
+	})
+	if err == nil {
+		select {
+		case <-session.Done():
+			// The key may have survived an outage, so leave it to the next lease.
+			return cluster.ErrExpired
+		case <-ctx.Done():
+		}
+	}
+	cluster.Revoke(session)
+	return err
+}
+
 func main() {
-	client := cluster.Connect()
+	ctx, stop := cluster.UntilSignal()
+	defer stop()
+	client, err := cluster.Connect(ctx)
+	cluster.Check(err)
 	prefix := "services/" + os.Args[1] + "/"
 
 	if len(os.Args) == 2 {
-		found, err := cluster.Retry(func(ctx context.Context) (*clientv3.GetResponse, error) {
+		found, err := cluster.Retry(ctx, func(ctx context.Context) (*clientv3.GetResponse, error) {
 			return client.Get(ctx, prefix, clientv3.WithPrefix())
 		})
 		cluster.Check(err)
@@ -33,15 +53,7 @@ func main() {
 	}
 
 	address := os.Args[2]
-	for {
-		session := cluster.NewSession(client)
-		_, err := cluster.Retry(func(ctx context.Context) (*clientv3.PutResponse, error) {
-			return client.Put(ctx, prefix+address, address, clientv3.WithLease(session.Lease()))
-		})
-		if !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-			cluster.Check(err)
-		}
-		<-session.Done()
-		log.Println("the lease has ended; registering again")
-	}
+	cluster.Check(cluster.Repeat(ctx, "registering again", func() error {
+		return register(ctx, client, prefix+address, address)
+	}))
 }

@@ -1,5 +1,8 @@
 //! The programs of `examples/`, each as a user runs it.
 
+mod commands;
+mod faults;
+mod fixture;
 mod pages;
 mod recipes;
 
@@ -8,6 +11,7 @@ use conformance::programs::{self, repository, target_folder};
 use conformance::server::{Launch, Server};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 const SUITE: &str = "examples";
@@ -177,6 +181,35 @@ fn python(name: &str) -> Command {
     let mut command = Command::new(need!(SUITE, programs::peer("python", "bin/python")).path);
     command.arg(repository().join(format!("examples/python/{name}.py")));
     command
+}
+
+fn go(name: &str) -> Command {
+    static DIR: LazyLock<PathBuf> = LazyLock::new(|| need!(SUITE, build_go()));
+    Command::new(DIR.join(name))
+}
+
+fn java(_name: &str) -> Command {
+    let jar = need!(SUITE, programs::peer("jetcd", "lib/jetcd-core.jar"));
+    let mut java = Command::new("java");
+    java.arg("-cp").arg(jar.path.with_file_name("*"));
+    java.arg(repository().join("examples/java/Hello.java"));
+    java
+}
+
+fn node(_name: &str) -> Command {
+    let manifest = need!(SUITE, programs::peer("node-etcd3", "package.json"));
+    let mut node = Command::new("node");
+    node.env("NODE_PATH", manifest.path.with_file_name("node_modules"));
+    node.arg(repository().join("examples/node/hello.js"));
+    node
+}
+
+fn rust(_name: &str) -> Command {
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+        let protoc = need!(SUITE, programs::peer("protoc", "bin/protoc"));
+        need!(SUITE, build_rust(&protoc.path))
+    });
+    Command::new(&*PROGRAM)
 }
 
 /// Builds the programs in Go. The folder has one for each.

@@ -1,12 +1,13 @@
 //! Runs each recipe with a restricted certificate, and kills the leader of its three members.
 
-use super::{SUITE, TIMEOUT, build_go, build_rust, python, wait};
+use super::fixture::{Language, signal};
+use super::{SUITE, TIMEOUT, go, java, node, python, rust, wait};
 use conformance::cluster::{Cluster, Parameters, Plan};
 use conformance::need;
 use conformance::process::{Process, ok};
-use conformance::programs::{peer, repository};
+use conformance::programs::repository;
 use conformance::wait::for_answer;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -19,43 +20,28 @@ fn the_python_recipes_survive_a_leader_failure() {
 #[test]
 #[ignore = "integrations: compiles a client"]
 fn the_go_recipes_survive_a_leader_failure() {
-    let dir = need!(SUITE, build_go());
-    run_all(move |name| Command::new(dir.join(name)));
+    run_all(go);
 }
 
 #[test]
 #[ignore = "integrations: compiles a client"]
 fn java_connects_after_a_leader_failure() {
-    let jar = need!(SUITE, peer("jetcd", "lib/jetcd-core.jar"));
-    hello(&mut Recipes::new(move |_| {
-        let mut java = Command::new("java");
-        java.arg("-cp").arg(jar.path.with_file_name("*"));
-        java.arg(repository().join("examples/java/Hello.java"));
-        java
-    }));
+    hello(&mut Recipes::new(java));
 }
 
 #[test]
 #[ignore = "integrations: CI runs the Python recipes"]
 fn node_connects_after_a_leader_failure() {
-    let manifest = need!(SUITE, peer("node-etcd3", "package.json"));
-    hello(&mut Recipes::new(move |_| {
-        let mut node = Command::new("node");
-        node.env("NODE_PATH", manifest.path.with_file_name("node_modules"));
-        node.arg(repository().join("examples/node/hello.js"));
-        node
-    }));
+    hello(&mut Recipes::new(node));
 }
 
 #[test]
 #[ignore = "integrations: compiles a client"]
 fn the_rust_registration_survives_a_leader_failure() {
-    let protoc = need!(SUITE, peer("protoc", "bin/protoc"));
-    let program = need!(SUITE, build_rust(&protoc.path));
-    registration(&mut Recipes::new(move |_| Command::new(&program)));
+    registration(&mut Recipes::new(rust));
 }
 
-fn run_all(program: impl Fn(&str) -> Command + 'static) {
+fn run_all(program: Language) {
     let mut recipes = Recipes::new(program);
     for recipe in [hello, counter, cache, registration, election, lock] {
         recipes.restart_killed();
@@ -66,17 +52,14 @@ fn run_all(program: impl Fn(&str) -> Command + 'static) {
 /// The examples of one language, and their cluster.
 struct Recipes {
     cluster: Cluster,
-    program: Box<dyn Fn(&str) -> Command>,
+    program: Language,
 }
 
 impl Recipes {
-    fn new(program: impl Fn(&str) -> Command + 'static) -> Recipes {
+    fn new(program: Language) -> Recipes {
         let cluster = need!(SUITE, Plan::with(Parameters::managed(3)).start());
         cluster.members[0].ok("cert issue app --readwrite /app/ --readwrite services/ --dir m");
-        Recipes {
-            cluster,
-            program: Box::new(program),
-        }
+        Recipes { cluster, program }
     }
 
     /// The leader is the first endpoint, so that its failure breaks the client's connection.
@@ -144,10 +127,6 @@ impl Recipes {
             self.json(&line)["kvs"][0]["lease"].as_i64().unwrap()
         )
     }
-}
-
-fn signal(process: &Process, signal: Signal) {
-    kill_process(Pid::from_child(&process.child), signal).unwrap();
 }
 
 fn hello(recipes: &mut Recipes) {
