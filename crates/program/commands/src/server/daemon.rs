@@ -104,6 +104,7 @@ fn run_once(config: &Config, signals: &Signals) -> Next {
         }
     }
     let stopped_member = running.stop(&end);
+    let end = stopped_member.final_end(end);
     match end {
         End::Restart(why) => {
             tracing::warn!(reason = why, "restarting the member");
