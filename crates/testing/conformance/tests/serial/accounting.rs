@@ -16,6 +16,7 @@ mod loads;
 mod reads;
 mod regressions;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -88,42 +89,50 @@ async fn together<F: Future<Output = ()> + 'static>(count: usize, work: impl Fn(
     tasks.join_all().await;
 }
 
-/// Repeats each row until it is refused.
-async fn fill(client: &Rc<Client>, rows: &[Row], data: Data) {
+/// Repeats each row until it is refused. Returns the number of accepted steps of each row.
+async fn fill(client: &Rc<Client>, rows: &[Row], data: Data) -> Vec<u64> {
     loads::prepare(client, data).await;
+
+    let accepted: Vec<Rc<Cell<u64>>> = rows.iter().map(|_| Rc::default()).collect();
     together(rows.len(), |at| {
-        let (client, row) = (client.clone(), rows[at]);
-        async move {
-            together(loads::callers(row, data), |_| {
-                let client = client.clone();
-                async move {
-                    let refusal = loop {
-                        if let Err(why) = loads::add(&client, row, data).await {
-                            break why;
-                        }
-                    };
-                    assert!(loads::is_refusal(&refusal), "{row:?}: {refusal:.300}");
-                }
-            })
-            .await;
-        }
+        let client = client.clone();
+        let accepted = accepted[at].clone();
+        let row = rows[at];
+        together(loads::callers(row, data), move |_| {
+            let client = client.clone();
+            let accepted = accepted.clone();
+            async move {
+                let refusal = loop {
+                    match loads::add(&client, row, data).await {
+                        Ok(()) => accepted.set(accepted.get() + 1),
+                        Err(why) => break why,
+                    }
+                };
+                assert!(loads::is_refusal(&refusal), "{row:?}: {refusal:.300}");
+            }
+        })
     })
     .await;
+
     loads::finish(client, data).await;
+    accepted.iter().map(|count| count.get()).collect()
 }
 
 fn check_rows(program: &Program, rows: &[Row], data: Data) {
     let mut capped = start(program);
     let (member, began) = (capped.server.socket(), Instant::now());
-    let (steps, filled) = run(async {
+    let (accepted, filled) = run(async {
         let client = Client::connect(member).await;
-        fill(&client, rows, data).await;
+        let accepted = fill(&client, rows, data).await;
         let filled = began.elapsed();
         capped.check();
         reads::call_all(&*Client::connect(member).await).await;
-        (client.next(), filled)
+        (accepted, filled)
     });
-    assert!(steps > 4, "it has accepted nothing");
+    assert!(
+        accepted.iter().sum::<u64>() > 4,
+        "{rows:?} accepted only {accepted:?} steps"
+    );
     let (read, peak) = (began.elapsed(), capped.peak());
     let revision = admin::revision(member).expect("a revision");
     let hash = admin::hash_kv(member, revision).expect("a hash");
@@ -137,7 +146,7 @@ fn check_rows(program: &Program, rows: &[Row], data: Data) {
     run(async { loads::compact_until_there_is_room(&*Client::connect(member).await).await });
     capped.check();
     suite::note(&format!(
-        "{SUITE}: {data:?} of {rows:?}: {steps} steps; full after {filled:.1?}, read after {read:.1?}, freed after {:.1?}; peak {} MiB, at the start {} MiB",
+        "{SUITE}: {data:?} of {rows:?}: {accepted:?} steps; full after {filled:.1?}, read after {read:.1?}, freed after {:.1?}; peak {} MiB, at the start {} MiB",
         began.elapsed(),
         peak >> 20,
         start_peak >> 20,

@@ -83,7 +83,9 @@ fn id_of(cluster: &Cluster, ctl: &Program, asked: usize, member: usize) -> Strin
 }
 
 /// A cluster of three adds a learner, promotes it, and removes members again.
-fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
+///
+/// Also returns the exit status of a removed member that is started again.
+fn come_and_go(program: &Program, ctl: &Program) -> (Vec<String>, i32) {
     let mut cluster = Cluster::unstarted(program, 3);
     cluster.bootstrap(&[]);
     let leader = cluster.leader().expect("a leader");
@@ -198,8 +200,7 @@ fn come_and_go(program: &Program, ctl: &Program) -> Vec<String> {
         "{}",
         cluster.tail(learner)
     );
-    lines.push(format!("started again it ends: {}", code >= 0));
-    lines
+    (lines, code)
 }
 
 fn founders(cluster: &Cluster) -> String {
@@ -217,9 +218,11 @@ fn members_come_and_go_as_in_etcd() {
         need!(SUITE, programs::etcd_reference()),
     );
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    let wanted = come_and_go(&etcd, &ctl);
-    let found = come_and_go(&ours, &ctl);
+    let (wanted, _) = come_and_go(&etcd, &ctl);
+    let (found, our_status) = come_and_go(&ours, &ctl);
     assert_eq!(wanted, found);
+    // etcd's status varies between 0 and 1 from run to run, so it is no reference.
+    assert_eq!(our_status, 1);
     note(&format!("{SUITE}: {} lines are equal", found.len()));
 }
 
