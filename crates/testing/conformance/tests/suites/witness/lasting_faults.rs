@@ -40,7 +40,6 @@ fn a_holder_survives_a_deleted_record_but_stops_when_the_key_is_reused() {
 }
 
 #[test]
-#[ignore = "witness: waits as long as a recovery"]
 fn a_holder_stops_if_its_record_was_deleted_while_it_was_suspended() {
     let mut pair = Pair::start(Store::quorate(), &[]);
     let (holder, _) = lose_follower(&mut pair);

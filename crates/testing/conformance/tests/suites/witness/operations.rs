@@ -348,7 +348,6 @@ fn updates_under_its_own_id_expose_a_copy_that_advertises_the_listed_address() {
 }
 
 #[test]
-#[ignore = "witness: waits for a slow holder"]
 fn recover_does_not_take_a_slow_holder_for_dead() {
     let mut pair = Pair::start(Store::quorate(), &[]);
     let (survivor, stale) = lose_follower(&mut pair);
