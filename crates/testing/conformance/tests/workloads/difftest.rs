@@ -153,7 +153,7 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     replay(&tools, suite, &[out_of_order, HASH, chosen_id, HASH]);
 }
 
-/// Found by seed 700338070. Only the reference restarts, with an empty store.
+/// Found by seed 700338070.
 #[test]
 fn a_crash_of_the_reference_leaves_equal_compactions_for_the_next_episode() {
     let suite = "difftest crash";
@@ -162,14 +162,29 @@ fn a_crash_of_the_reference_leaves_equal_compactions_for_the_next_episode() {
     replay(&tools, suite, &[crash, HASH]);
 }
 
+#[test]
+fn hashes_are_still_compared_after_a_crash_of_the_reference() {
+    let tools = need!("difftest crash", Tools::find());
+    let episodes = write_episodes(&[r#"[{"op": "put", "m": {"key": "a"}}]"#, HASH]);
+
+    let mut command = tools.self_test("killed-reference.py", &["--features", "kv"]);
+    let output = conformance::process::ok(command.arg("--replay").arg(episodes.path()));
+    assert!(output.contains("hashes are compared"), "{output}");
+}
+
 /// An episode that asks for the hash at the revision of the reset.
 const HASH: &str = r#"[{"op": "hashkv", "m": {"revision": {"rel": 0}}}]"#;
 
-fn replay(tools: &Tools, suite: &str, episodes: &[&str]) {
+fn write_episodes(episodes: &[&str]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a scratch folder");
     for (at, episode) in episodes.iter().enumerate() {
         std::fs::write(directory.path().join(format!("{at}.json")), episode).expect("a file");
     }
+    directory
+}
+
+fn replay(tools: &Tools, suite: &str, episodes: &[&str]) {
+    let directory = write_episodes(episodes);
     let mut command = tools.command();
     command.args(["--features", "kv", "--replay"]);
     run(suite, command.arg(directory.path()));
@@ -180,13 +195,8 @@ fn replay(tools: &Tools, suite: &str, episodes: &[&str]) {
 fn a_race_fails_the_run_unless_it_is_the_references() {
     let tools = need!("difftest races", Tools::find());
     for (side, option, code) in [("B", None, 1), ("A", None, 0), ("A", Some("--strict"), 1)] {
-        let mut command = Command::new(&tools.python.path);
-        command.env("PYTHONDONTWRITEBYTECODE", "1");
-        command.arg(tools.tester.join("one-wrong-answer.py"));
-        command.args([side, "--features", "kv", "--ops", "30"]);
-        for spawn in ["--spawn-a", "--spawn-b"] {
-            command.arg(spawn).arg(&tools.ours.path);
-        }
+        let arguments = [side, "--features", "kv", "--ops", "30"];
+        let mut command = tools.self_test("one-wrong-answer.py", &arguments);
         let done = CommandOutput::from(command.args(option).output().expect("Python starts"));
         assert!(done.out.contains("UNCONFIRMED"), "{side}: {done:?}");
         assert_eq!(done.code, code, "{side} {option:?}: {done:?}");
@@ -210,6 +220,17 @@ impl Tools {
             reference: programs::etcd_reference()?,
             ours: programs::quorate()?,
         })
+    }
+
+    /// The command that runs a test of the tester, with Quorate as both servers.
+    fn self_test(&self, script: &str, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.python.path);
+        command.env("PYTHONDONTWRITEBYTECODE", "1");
+        command.arg(self.tester.join(script)).args(arguments);
+        for spawn in ["--spawn-a", "--spawn-b"] {
+            command.arg(spawn).arg(&self.ours.path);
+        }
+        command
     }
 
     /// The command that runs the tester with both servers and their rules.
