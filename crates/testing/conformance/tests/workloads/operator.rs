@@ -2,6 +2,7 @@
 //! processes. The seed also chooses the cluster's bootstrap mode, size and features.
 //!
 //! - [`settings`] and [`plan`] turn a seed into a cluster and steps, without running anything.
+//! - [`scenario`] stores plans as files. Those in `operator/scenarios` are the regression tests.
 //! - [`actions`] is the table of steps. A new command gets a row there.
 //! - [`rules`] and [`checks`] run after each step. [`status`] tests the claims of `quorate status`,
 //!   and [`advice`] runs the commands that messages recommend.
@@ -16,6 +17,7 @@ mod client;
 mod data;
 mod plan;
 mod rules;
+mod scenario;
 mod settings;
 mod status;
 mod world;
@@ -31,101 +33,88 @@ use conformance::programs::{self, Program};
 use conformance::suite::{self, note};
 
 use plan::Plan;
-use settings::Settings;
 use world::{Outcome, World};
 
 const SUITE: &str = "operator";
 
-/// The seeds of CI, each with the consecutive steps for which it was chosen.
-const FIXED: &[(u64, &[&str])] = &[
-    // A wiped founder and its partner were two clusters. The slowest seeds come first.
-    (22734, &["boot the wiped founder"]),
-    // A copy took the witness from its original.
-    (23039, &["start a copy of the lone"]),
-    // With a witness, and without TLS or users.
-    (5623, &["make the witness's store read-only"]),
-    // A recovery during a CA rotation.
-    (17515, &["begin a CA rotation", "recover"]),
-    // The old majority served beside its successor.
-    (14218, &["boot the old majority"]),
-    // A member returns after a recovery, beside a neighbor.
-    (10088, &["reuse the host", "suspend"]),
-    // `leave` removed a voter that the quorum needed.
-    (32108, &["fill the disk of m2"]),
-    // A founder without its data acknowledged writes.
-    (2067, &["wipe the founder"]),
-    // A repair copied the store of the diverged member.
-    (2435, &["diverge m0", "corrupt"]),
-    // A restore returned the data of the diverged member.
-    (476, &["diverge", "take a full backup", "await"]),
-    // This has the remaining actions.
-    (8892, &[]),
-    // A disk stalls in a pair with a witness.
-    (19976, &[]),
-    // With etcd, and without backups.
-    (8570, &["migrate"]),
-    // A founder that had left created an empty cluster at its next start.
-    (5081, &["let m0 leave"]),
-    // With `--initial-cluster-state=auto`.
-    (3423, &["lose all volumes but", "give m2 an empty volume"]),
-];
+const SCENARIOS: &str = "crates/testing/conformance/tests/workloads/operator/scenarios";
 
-/// The number of seeds that CI runs at once.
+/// The number of scenarios that CI runs at once.
 const JOBS: usize = 7;
 
-#[test]
-fn fixed_seeds_pass() {
-    let seeds: Vec<_> = FIXED.iter().map(|(seed, _)| *seed).collect();
-    run_all(&seeds, JOBS);
+/// The stored scenarios of `ci` or `long`. CI's slowest come first, so that its run ends sooner.
+fn stored(tier: &str) -> Vec<(String, Plan)> {
+    scenario::load(&programs::repository().join(SCENARIOS).join(tier))
 }
 
-#[test]
-#[ignore = "operator: runs QUORATE_SEEDS seeds from QUORATE_SEED on, or fresh ones"]
-fn any_seeds_pass() {
-    let first = suite::seed();
-    let seeds: Vec<_> = (first..first + suite::number("QUORATE_SEEDS", 1)).collect();
-    run_all(&seeds, suite::number("QUORATE_JOBS", 4) as usize);
-}
-
-/// A new row in the table of actions changes the steps of some seeds.
-#[test]
-fn fixed_seeds_keep_their_steps_and_use_every_action() {
-    let has = |seed: u64, wanted: &[&str]| {
-        let steps = Plan::new(seed).steps;
-        steps.windows(wanted.len().max(1)).any(|steps| {
-            (steps.iter().zip(wanted)).all(|(step, start)| step.text.starts_with(start))
-        })
-    };
-    for (seed, wanted) in FIXED {
-        let others = (0..20_000).filter(|seed| has(*seed, wanted)).take(10);
-        assert!(
-            has(*seed, wanted),
-            "seed {seed} no longer has {wanted:?}; these do: {:?}",
-            others.collect::<Vec<_>>()
-        );
+/// The plans that the environment selects.
+fn selected() -> Vec<(String, Plan)> {
+    if let Some(path) = std::env::var_os("QUORATE_SCENARIO") {
+        return scenario::load(&programs::repository().join(path));
     }
-    let actions_of = |seed: u64| Plan::new(seed).steps.into_iter().map(|step| step.action);
-    let used = FIXED.iter().flat_map(|(seed, _)| actions_of(*seed));
-    let used: BTreeSet<_> = used.collect();
-    let mut unused: Vec<_> = actions::ACTIONS.iter().map(|action| action.name).collect();
-    unused.retain(|name| !used.contains(name));
-    let gain = |seed: &u64| {
-        let new = actions_of(*seed).filter(|name| unused.contains(name));
-        new.collect::<BTreeSet<_>>().len()
-    };
+    let first = suite::seed();
+    let seeds = first..first + suite::number("QUORATE_SEEDS", 1);
+    seeds
+        .map(|seed| (format!("seed-{seed}"), Plan::new(seed)))
+        .collect()
+}
+
+fn jobs() -> usize {
+    suite::number("QUORATE_JOBS", 4).max(1) as usize
+}
+
+#[test]
+fn fixed_scenarios_pass() {
+    run_all(stored("ci"), JOBS);
+}
+
+#[test]
+#[ignore = "operator: takes minutes"]
+fn long_scenarios_pass() {
+    run_all(stored("long"), jobs());
+}
+
+#[test]
+#[ignore = "operator: runs QUORATE_SCENARIO, QUORATE_SEEDS seeds from QUORATE_SEED on, or fresh ones"]
+fn any_seeds_pass() {
+    run_all(selected(), jobs());
+}
+
+#[test]
+fn long_scenarios_keep_their_steps() {
     assert!(
-        unused.is_empty(),
-        "no fixed seed uses {unused:?}; add {:?}",
-        (0..20_000).max_by_key(gain)
+        stored("long")
+            .iter()
+            .all(|(_, plan)| !plan.steps.is_empty())
     );
 }
 
 #[test]
-fn fixed_seeds_run_with_and_without_each_feature() {
+fn fixed_scenarios_use_every_action() {
+    let actions_of = |plan: Plan| plan.steps.into_iter().map(|step| step.action);
+    let used: BTreeSet<_> = stored("ci")
+        .into_iter()
+        .flat_map(|(_, plan)| actions_of(plan))
+        .collect();
+    let mut unused: Vec<_> = actions::ACTIONS.iter().map(|action| action.name).collect();
+    unused.retain(|name| !used.contains(name));
+
+    let gain = |seed: &u64| {
+        let new = actions_of(Plan::new(*seed)).filter(|name| unused.contains(name));
+        new.collect::<BTreeSet<_>>().len()
+    };
+    assert!(
+        unused.is_empty(),
+        "no scenario uses {unused:?}; add this one to {SCENARIOS}/ci:\n{}",
+        scenario::format(&Plan::new((0..20_000).max_by_key(gain).expect("a seed")))
+    );
+}
+
+#[test]
+fn fixed_scenarios_run_with_and_without_each_feature() {
+    let plans = stored("ci");
     let varies = |has: fn(Parameters) -> bool| {
-        let values = FIXED
-            .iter()
-            .map(|(seed, _)| has(Settings::new(*seed).cluster));
+        let values = plans.iter().map(|(_, plan)| has(plan.settings.cluster));
         values.collect::<BTreeSet<_>>().len() == 2
     };
     assert!(varies(|cluster| cluster.bootstrap == Bootstrap::Init));
@@ -142,33 +131,28 @@ fn fixed_seeds_run_with_and_without_each_feature() {
 #[test]
 #[ignore = "operator: prints the steps of QUORATE_SEEDS seeds from QUORATE_SEED on"]
 fn show_steps() {
-    let first = suite::seed();
-    for seed in first..first + suite::number("QUORATE_SEEDS", 1) {
-        let plan = Plan::new(seed);
-        let steps: Vec<_> = plan.steps.into_iter().map(|step| step.text).collect();
-        note(&format!(
-            "{seed}: {:?}; {}",
-            plan.settings,
-            steps.join("; ")
-        ));
+    for (name, plan) in selected() {
+        note(&format!("# {name}\n{}", scenario::format(&plan)));
     }
 }
 
-fn run_all(seeds: &[u64], jobs: usize) {
+fn run_all(plans: Vec<(String, Plan)>, jobs: usize) {
     let quorate = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd(ETCD));
-    let (queue, failures) = (Mutex::new(seeds.iter()), Mutex::new(Vec::new()));
-    let next = || queue.lock().expect("no panic").next().copied();
+    let queue = Mutex::new(plans.into_iter());
+    let failures = Mutex::new(Vec::new());
+
+    let next = || queue.lock().expect("no panic").next();
     let work = || {
-        while let Some(seed) = next() {
+        while let Some((name, plan)) = next() {
             let begun = Instant::now();
-            let result = run(seed, &quorate, &etcd);
+            let result = run(&name, plan, &quorate, &etcd);
             let verdict = if result.is_ok() { "passed" } else { "FAILED" };
             let seconds = begun.elapsed().as_secs();
-            note(&format!("{SUITE}: seed {seed} {verdict} after {seconds} s"));
+            note(&format!("{SUITE}: {name} {verdict} after {seconds} s"));
             if let Err(report) = result {
                 note(&report);
-                failures.lock().expect("no panic").push(seed);
+                failures.lock().expect("no panic").push(name);
             }
         }
     };
@@ -178,12 +162,12 @@ fn run_all(seeds: &[u64], jobs: usize) {
         }
     });
     let failures = failures.into_inner().expect("no panic");
-    assert!(failures.is_empty(), "failed seeds: {failures:?}");
+    assert!(failures.is_empty(), "failed: {failures:?}");
 }
 
-/// Runs one seed. The error is the report.
-fn run(seed: u64, quorate: &Program, etcd: &Program) -> Outcome {
-    let plan = Plan::new(seed);
+/// Runs one plan. The error is the report.
+fn run(name: &str, plan: Plan, quorate: &Program, etcd: &Program) -> Outcome {
+    let text = scenario::format(&plan);
     let mut world = World::new(plan.settings, quorate, etcd);
     let played = catch_unwind(AssertUnwindSafe(|| play(plan, &mut world)));
     if let Err(why) = played.unwrap_or_else(|_| Err("the test panicked".into())) {
@@ -196,14 +180,18 @@ fn run(seed: u64, quorate: &Program, etcd: &Program) -> Outcome {
         }
         return Ok(());
     }
-    let logs = programs::target_folder().join(format!("operator/{seed}"));
+
+    let logs = programs::target_folder().join("operator").join(name);
+    let tails = world.save_logs(&logs);
+    let file = logs.with_extension("txt");
+    std::fs::write(&file, text).expect("the scenario is saved");
     Err(format!(
-        "=== seed {seed}\n{}\n--- steps\n{}\n{}\n--- full logs: {}\n--- to repeat: QUORATE_SEED={seed} \
+        "=== {name}\n{}\n--- steps\n{}\n{tails}\n--- full logs: {}\n--- to repeat: QUORATE_SCENARIO={} \
          cargo test --workspace --test binary --test workloads operator::any -- --ignored\n",
         violations.join("\n"),
         world.journal.text(),
-        world.save_logs(&logs),
-        logs.display()
+        logs.display(),
+        file.display()
     ))
 }
 

@@ -25,7 +25,7 @@ use conformance::suite::Rng;
 use super::plan::{Model, Run};
 use super::settings::Settings;
 use super::world::{Outcome, World};
-use Feature::{Auto, Basic, Init, NoBackups, Replicas, Witness};
+use Feature::{Auto, Init, NoBackups, Replicas, Witness};
 
 pub use membership::bootstrap;
 pub use process::FORCE;
@@ -45,7 +45,7 @@ pub struct Action {
 /// The description of a step, and its code.
 pub type Planned = (String, Run);
 
-fn step(text: String, run: impl FnOnce(&mut World) -> Outcome + 'static) -> Planned {
+fn step(text: String, run: impl FnOnce(&mut World) -> Outcome + Send + 'static) -> Planned {
     (text, Box::new(run))
 }
 
@@ -77,8 +77,6 @@ fn may_stop_replica(model: &Model) -> bool {
 /// A property of a cluster that rules out some actions.
 pub enum Feature {
     Auto,
-    /// The seed must keep its steps.
-    Basic,
     Init,
     Witness,
     Replicas,
@@ -89,7 +87,6 @@ impl Feature {
     pub fn is_in(&self, settings: &Settings) -> bool {
         match self {
             Auto => settings.is_auto(),
-            Basic => settings.is_basic,
             Init => settings.is_managed(),
             Witness => settings.cluster.witness,
             Replicas => settings.cluster.read_replicas > 0,
@@ -276,7 +273,7 @@ pub const ACTIONS: &[Action] = &[
         applies: |model| {
             // Only the backups have the writes that a stopped member has missed.
             let loses_nothing = model.settings.cluster.backups || model.down.is_none();
-            !model.settings.is_frozen && may_recover(model) && loses_nothing
+            may_recover(model) && loses_nothing
         },
         plan: recovery::recover,
     },
@@ -285,7 +282,7 @@ pub const ACTIONS: &[Action] = &[
         weight: 2,
         under_load: true,
         not_with: &[Init, Witness],
-        applies: |model| !model.settings.is_frozen && may_stop_one(model),
+        applies: may_stop_one,
         plan: membership::leave,
     },
     Action {
@@ -324,7 +321,7 @@ pub const ACTIONS: &[Action] = &[
         name: "kill some",
         weight: 2,
         under_load: true,
-        not_with: &[Basic],
+        not_with: &[],
         applies: is_intact,
         plan: process::kill_some,
     },
@@ -428,7 +425,7 @@ pub const ACTIONS: &[Action] = &[
         name: "wipe the isolated founder",
         weight: 3,
         under_load: true,
-        not_with: &[Basic],
+        not_with: &[],
         applies: |model| is_intact(model) && founder::can_know_its_past(model),
         plan: founder::wipe_in_isolation,
     },
@@ -436,7 +433,7 @@ pub const ACTIONS: &[Action] = &[
         name: "suspend across recover",
         weight: 3,
         under_load: false,
-        not_with: &[Basic, Replicas],
+        not_with: &[Replicas],
         applies: |model| is_intact(model) && model.members.len() > 1,
         plan: replaced::suspend_across_recover,
     },
@@ -444,7 +441,7 @@ pub const ACTIONS: &[Action] = &[
         name: "old majority",
         weight: 4,
         under_load: false,
-        not_with: &[Basic, Replicas],
+        not_with: &[Replicas],
         applies: |model| is_intact(model) && model.members.len() > 2,
         plan: replaced::old_majority,
     },
@@ -452,7 +449,7 @@ pub const ACTIONS: &[Action] = &[
         name: "plain copy",
         weight: 3,
         under_load: false,
-        not_with: &[Basic],
+        not_with: &[],
         applies: may_recover,
         plan: copies::plain,
     },
@@ -460,7 +457,7 @@ pub const ACTIONS: &[Action] = &[
         name: "forced copy",
         weight: 2,
         under_load: false,
-        not_with: &[Basic],
+        not_with: &[],
         applies: may_recover,
         plan: copies::forced,
     },
@@ -468,7 +465,7 @@ pub const ACTIONS: &[Action] = &[
         name: "restore drill",
         weight: 2,
         under_load: false,
-        not_with: &[Basic],
+        not_with: &[],
         applies: is_intact,
         plan: copies::restore_drill,
     },
@@ -476,7 +473,7 @@ pub const ACTIONS: &[Action] = &[
         name: "neighbor with a stale list",
         weight: 2,
         under_load: true,
-        not_with: &[Basic, Init],
+        not_with: &[Init],
         applies: is_intact,
         plan: neighbors::with_stale_list,
     },
@@ -484,7 +481,7 @@ pub const ACTIONS: &[Action] = &[
         name: "neighbor on a former host",
         weight: 2,
         under_load: false,
-        not_with: &[Basic, Witness],
+        not_with: &[Witness],
         applies: |model| is_intact(model) && model.has_spare(),
         plan: neighbors::on_former_host,
     },
@@ -492,7 +489,7 @@ pub const ACTIONS: &[Action] = &[
         name: "volume snapshots",
         weight: 3,
         under_load: false,
-        not_with: &[Basic, Witness, Replicas],
+        not_with: &[Witness, Replicas],
         applies: |model| is_intact(model) && model.members.len() > 1,
         plan: volumes::restore_all,
     },
@@ -500,7 +497,7 @@ pub const ACTIONS: &[Action] = &[
         name: "leave beside a full disk",
         weight: 3,
         under_load: true,
-        not_with: &[Basic],
+        not_with: &[],
         applies: |model| is_intact(model) && model.members.len() == 3,
         plan: full_disk::leave,
     },
@@ -524,7 +521,7 @@ pub const ACTIONS: &[Action] = &[
         name: "stalled disk",
         weight: 3,
         under_load: true,
-        not_with: &[Basic],
+        not_with: &[],
         applies: |model| is_intact(model) && model.members.len() == 3,
         plan: full_disk::stall,
     },

@@ -35,6 +35,28 @@ pub struct Model {
 }
 
 impl Model {
+    pub fn new(settings: Settings) -> Model {
+        let cluster = settings.cluster;
+        Model {
+            settings,
+            members: (0..cluster.voters).collect(),
+            created: cluster.voters + cluster.read_replicas,
+            etcd: (0..cluster.etcd_members).collect(),
+            has_witness: cluster.witness,
+            departed: Vec::new(),
+            is_rotating: false,
+            has_rolled_back: false,
+            down: None,
+            diverged: None,
+        }
+    }
+
+    /// Whether the action can be the next step.
+    pub fn permits(&self, action: &Action) -> bool {
+        let mut excluded = action.not_with.iter();
+        (action.applies)(self) && !excluded.any(|feature| feature.is_in(&self.settings))
+    }
+
     /// Whether the others have a quorum while one member is stopped.
     pub fn has_spare(&self) -> bool {
         self.members.len() >= 3 || self.has_witness
@@ -79,17 +101,35 @@ impl Model {
 }
 
 /// Carries out a step.
-pub type Run = Box<dyn FnOnce(&mut World) -> Outcome>;
+pub type Run = Box<dyn FnOnce(&mut World) -> Outcome + Send>;
 
 pub struct Step {
     pub action: &'static str,
     pub text: String,
+    /// The random state from which the action has drawn its arguments.
+    pub arguments: u64,
     pub under_load: bool,
     /// The history is compacted before the checks.
     pub compacts: bool,
     /// The member that is killed after the checks, if `status` says that one may fail.
     pub victim: Option<usize>,
     pub run: Run,
+}
+
+impl Step {
+    /// Plans an action, and applies it to the model.
+    pub fn new(action: &Action, model: &mut Model, arguments: u64) -> Step {
+        let (text, run) = (action.plan)(model, &mut Rng(arguments));
+        Step {
+            action: action.name,
+            text,
+            arguments,
+            under_load: action.under_load,
+            compacts: false,
+            victim: None,
+            run,
+        }
+    }
 }
 
 pub struct Plan {
@@ -100,24 +140,12 @@ pub struct Plan {
 impl Plan {
     pub fn new(seed: u64) -> Plan {
         let settings = Settings::new(seed);
-        let cluster = settings.cluster;
         let count = if settings.is_managed() {
             MANAGED_STEPS
         } else {
             STEPS
         };
-        let mut model = Model {
-            settings,
-            members: (0..cluster.voters).collect(),
-            created: cluster.voters + cluster.read_replicas,
-            etcd: (0..cluster.etcd_members).collect(),
-            has_witness: cluster.witness,
-            departed: Vec::new(),
-            is_rotating: false,
-            has_rolled_back: false,
-            down: None,
-            diverged: None,
-        };
+        let mut model = Model::new(settings);
         let mut steps = Vec::new();
         for number in 0.. {
             if number >= count && model.is_healthy() {
@@ -128,17 +156,12 @@ impl Plan {
                 let mut rng = dice_for(seed, number, action.name);
                 (0..action.weight).map(|_| rng.next_u64()).min()
             };
-            let possible = ACTIONS.iter().filter(|action| {
-                (action.applies)(&model)
-                    && !action
-                        .not_with
-                        .iter()
-                        .any(|feature| feature.is_in(&settings))
-            });
+            let possible = ACTIONS.iter().filter(|action| model.permits(action));
             let action = possible.min_by_key(lowest_lot).expect("an action applies");
             let rng = &mut dice_for(seed, number, "arguments");
             let compacts = one_in(rng, 5);
-            let (text, run) = (action.plan)(&mut model, rng);
+            let step = Step::new(action, &mut model, rng.0);
+
             // A kill after every step would leave no process that has seen several steps.
             let rng = &mut dice_for(seed, number, "victim");
             let is_due = one_in(rng, 3) || number + 1 == count;
@@ -147,11 +170,8 @@ impl Plan {
             let kills = is_due && model.diverged.is_none() && !running.is_empty();
             steps.push(Step {
                 victim: kills.then(|| pick(rng, &running)),
-                action: action.name,
-                text,
-                under_load: action.under_load,
                 compacts,
-                run,
+                ..step
             });
         }
         Plan { settings, steps }

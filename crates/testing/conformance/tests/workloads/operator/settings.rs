@@ -1,18 +1,10 @@
 //! The cluster that a seed chooses.
 
-use std::ops::Range;
-
 use conformance::cluster::{Bootstrap, Parameters, Plan};
 use conformance::suite::Rng;
 
 use super::plan::{dice_for, one_in, pick};
 use super::world::DNS_USER;
-
-/// Seeds with three voters, TLS, users and backups, and without `init`, a witness or replicas.
-/// The regression seeds of CI and of `scripts/long-tests.sh` are among them, and keep their steps.
-const BASIC: [Range<u64>; 3] = [0..5_000, 441_928_470..441_928_540, 462_441_714..462_441_742];
-/// The basic seeds that also never use `auto`, `recover` or `leave`.
-const FROZEN: [Range<u64>; 2] = [0..2_500, 441_928_470..441_928_540];
 
 /// The choices that hold for a whole run.
 #[derive(Clone, Copy, Debug)]
@@ -20,10 +12,6 @@ pub struct Settings {
     pub cluster: Parameters,
     /// m0 starts alone and the other voters are added, as with kubeadm.
     pub is_grown: bool,
-    /// The seed is in [`BASIC`].
-    pub is_basic: bool,
-    /// The seed is in [`FROZEN`].
-    pub is_frozen: bool,
     /// The cluster version stays at 3.5, so that members can be rolled back to etcd.
     pub stays_at_3_5: bool,
     /// `--corrupt-check-time=1s`.
@@ -38,32 +26,14 @@ pub struct Settings {
 
 impl Settings {
     pub fn new(seed: u64) -> Settings {
-        let is_basic = BASIC.iter().any(|seeds| seeds.contains(&seed));
-        let is_frozen = FROZEN.iter().any(|seeds| seeds.contains(&seed));
+        let cluster = any_parameters(&mut dice_for(seed, 0, "parameters"));
         let rng = &mut dice_for(seed, 0, "settings");
-        // 0 and 2: all voters start together. 1 and 3: they are added. 4: a basic seed runs etcd.
-        let origin = rng.below(5);
-        let mut cluster = Parameters {
-            tls: true,
-            users: true,
-            backups: true,
-            ..Parameters::plain(3)
-        };
-        if !is_basic {
-            cluster = any_parameters(&mut dice_for(seed, 0, "parameters"));
-        } else if !is_frozen && seed % 4 == 3 {
-            cluster.bootstrap = Bootstrap::Auto;
-        } else if origin == 4 {
-            cluster.etcd_members = 3;
-        }
         let has_etcd = cluster.etcd_members > 0;
         let has_only_voters = !cluster.witness && cluster.read_replicas == 0;
         let may_grow = cluster.bootstrap == Bootstrap::Static && has_only_voters && !has_etcd;
         Settings {
             cluster,
-            is_grown: may_grow && origin % 2 == 1,
-            is_basic,
-            is_frozen,
+            is_grown: rng.below(5) % 2 == 1 && may_grow,
             stays_at_3_5: (one_in(rng, 2) && has_only_voters) || has_etcd,
             compares_often: one_in(rng, 2),
             is_strict: one_in(rng, 5),
