@@ -1,5 +1,4 @@
-# The checks that need no peer programs. `.ci/run` is the complete set; see CONTRIBUTING.md.
-# It cannot run here: its kubelet needs cgroup v1, and these runners have cgroup v2.
+# The job `full` runs everything that a change must pass. The others answer sooner, or cover other platforms.
 name: CI
 
 on:
@@ -40,6 +39,41 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo test --workspace --locked
+
+  full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      # The peer programs and the machines that the tests boot come from Debian 12.
+      image: rust:1.95.0-bookworm
+      # The suites create namespaces, mounts and cgroups. A private cgroup namespace would have
+      # processes in its root, which could then limit no child.
+      options: --privileged --cgroupns=host --init
+      volumes:
+        # New loop devices appear only in the host's /dev.
+        - /dev:/dev
+        # Temporary files must be on a block device, and not on the container's overlay.
+        - /mnt/quorate/tmp:/tmp
+        - /mnt/quorate/cache:/var/cache/quorate-ci
+    steps:
+      - run: chmod 1777 /tmp
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - name: Install the tools
+        run: |
+          git config --global --add safe.directory "$PWD"
+          rustup component add rustfmt clippy
+          apt-get update
+          apt-get install -y --no-install-recommends systemd dbus iproute2 procps e2fsprogs jq sudo \
+            python3-pip python3-venv default-jdk-headless maven fonts-dejavu-core
+      - run: bash .ci/run
 
   macos:
     runs-on: macos-15

@@ -38,7 +38,7 @@ def start_node(options: argparse.Namespace) -> int:
         env |= {"HOME": state, "TMPDIR": state}
         env["PATH"] = ":".join(map(str, [*path, os.environ["PATH"]]))
         mode = "kubeadm" if options.kubeadm else "processes"
-        node = [f"{HERE}/node.sh", state, mode, str(options.dns_ttl)]
+        node = [] if options.no_node else [f"{HERE}/node.sh", state, mode, str(options.dns_ttl)]
         status = subprocess.call([*node, sys.executable, "-B", *sys.argv, "--inside"], env=env)
         if status:
             for log in Path(state).glob("var/log/*.log"):
@@ -81,6 +81,7 @@ if __name__ == "__main__":
     parser.add_argument("--jobs", type=int, default=6, help="tests that run at once")
     parser.add_argument("--dns-ttl", type=int, default=30, help="seconds that CoreDNS caches")
     parser.add_argument("--kubeadm", action="store_true", help="control plane in static pods")
+    parser.add_argument("--no-node", action="store_true", help="no cluster, for test_render")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     sys.exit(run_tests(given) if given.inside else start_node(given))

@@ -77,42 +77,49 @@ fn behind(command: &str, program: &Program) -> Launch {
     Launch::new(&first).before(rest.iter().map(ToString::to_string))
 }
 
-/// The folder of this process in the hierarchy with the memory controller, and whether that is of
-/// version 1.
-fn own_group() -> Option<(PathBuf, bool)> {
+/// The nearest cgroup whose children can have a memory limit, and the file that sets the limit.
+fn parent_group() -> Option<(PathBuf, &'static str)> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let path = |mark| {
         groups
             .lines()
             .find_map(|line| Some(line.split_once(mark)?.1))
     };
-    Some(match path(":memory:") {
-        Some(path) => (format!("/sys/fs/cgroup/memory{path}").into(), true),
-        None => (format!("/sys/fs/cgroup{}", path("0::")?).into(), false),
-    })
+    if let Some(own) = path(":memory:") {
+        let own = format!("/sys/fs/cgroup/memory{own}");
+        return Some((own.into(), "memory.limit_in_bytes"));
+    }
+
+    // In cgroup v2, only the root can both contain processes and limit its children.
+    let own = PathBuf::from(format!("/sys/fs/cgroup{}", path("0::")?));
+    let parent = own.ancestors().find(|group| {
+        fs::read_to_string(group.join("cgroup.subtree_control"))
+            .is_ok_and(|names| names.split_whitespace().any(|name| name == "memory"))
+    })?;
+    Some((parent.into(), "memory.max"))
 }
 
-/// A control group below that of this process.
+/// A cgroup with a memory limit.
 struct Group(PathBuf);
 
 impl Group {
     fn new(limit: u64) -> Option<Group> {
-        let (own, is_old) = own_group()?;
+        let (parent, limit_file) = parent_group()?;
         let name = format!(
             "quorate-{}-{:?}",
             std::process::id(),
             std::thread::current().id()
         );
-        let folder = own.join(name.replace(['(', ')'], ""));
+        let folder = parent.join(name.replace(['(', ')'], ""));
         fs::create_dir(&folder).ok()?;
+
         let group = Group(folder);
-        let file = if is_old {
-            "memory.limit_in_bytes"
-        } else {
-            "memory.max"
-        };
-        let file = Some(group.0.join(file)).filter(|file| file.exists())?;
+        let file = Some(group.0.join(limit_file)).filter(|file| file.exists())?;
         fs::write(file, limit.to_string()).ok()?;
+        // Swap would hide an excess. A kernel has at most one of these files.
+        for file in ["memory.swap.max", "memory.swappiness"] {
+            let _ = fs::write(group.0.join(file), "0");
+        }
         Some(group)
     }
 }
