@@ -2,22 +2,34 @@
 # Runs the tests that .ci/run leaves out, on the release binary and with new seeds. Needs root and an
 # idle machine; all areas together take many hours. Ends with a list of what ran and what did not.
 #
-#   scripts/long-tests.sh [AREA...]      (default: all)
+#   scripts/long-tests.sh [--force | --status] [AREA...]      (default: all)
 #
+# Each result is recorded in target/long-tests with a hash of the product and of the area's tests. An area
+# that has passed with the current hash is skipped, unless you give --force. --status only prints the list.
+#
+# The area "chart" needs cgroup v1. The area "faults" compares with the newest etcd release that is given.
 # The area "etcd" needs QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7: directories with those releases' binaries.
 # The area "upgrade" builds the previous release from the Git history, unless QUORATE_PREVIOUS_BIN is its binary.
-# Exit status: 1 if an area failed, 2 for invalid arguments, 3 if a selected area could not run.
+# Exit status: 1 if an area failed, 2 for invalid arguments, 3 if a selected area has no result.
 set -euo pipefail
+shopt -s inherit_errexit
 
-areas=(v2 v3 etcd faults lost overload accounting operator placement witness secure backups large bench soak chart console
-    upgrade systemd integrations decoders simulator planted model rust-version macos arm64 packages release)
+areas=(v2 v3 etcd faults lost guest overload accounting operator placement witness secure backups large bench soak chart console
+    upgrade systemd integrations decoders simulator planted model rust-version macos arm64 packages)
+
+mode=resume
+if [[ ${1:-} == --force || ${1:-} == --status ]]; then
+    mode=${1#--}
+    shift
+fi
 
 declare -A results
 [[ $# -gt 0 ]] || set -- "${areas[@]}"
 for area in "${areas[@]}"; do results[$area]='not run: not selected'; done
 for area in "$@"; do
     if [[ -z $area || -z ${results[$area]:-} ]]; then
-        printf 'usage: scripts/long-tests.sh [AREA...]\nareas: %s\n' "${areas[*]}" >&2
+        printf 'usage: scripts/long-tests.sh [--force | --status] [AREA...]\nareas: %s\n' "${areas[*]}" >&2
+        echo 'scripts/check-release.sh tests the release builds.' >&2
         exit 2
     fi
 done
@@ -32,6 +44,8 @@ for version in 3.6 3.7; do
     fi
     etcd[$version]=$(realpath "${!variable}")
 done
+
+[[ -z ${QUORATE_PREVIOUS_BIN:-} ]] || QUORATE_PREVIOUS_BIN=$(realpath -e "$QUORATE_PREVIOUS_BIN") || exit 2
 
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -93,11 +107,11 @@ run_area() {
             QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting:: --include-ignored
             QUORATE_ALONE=1 suite serial accounting:: --include-ignored
             ;;
-        operator)
-            # Seeds that have found bugs, then fresh ones.
-            for seed in 441928{470,478,498,505,518,523,539} 4624417{14,22,41} 634253{869,929}; do QUORATE_SEED=$seed suite workloads operator::any --ignored; done
-            QUORATE_SEEDS=100 ignored operator
+        guest)
+            scripts/install-peers.sh "$QUORATE_PEERS" guest
+            ignored guest
             ;;
+        operator) QUORATE_SEEDS=100 ignored operator ;;
         upgrade)
             if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
                 mkdir -p "$target/previous"
@@ -144,21 +158,6 @@ run_area() {
         planted) scripts/planted-defects.sh ;;
         rust-version) scripts/check-rust-version.sh ;;
         model) cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1 ;;
-        release)
-            scripts/install-cross.sh
-            (
-                # shellcheck disable=SC1091 # install-cross.sh writes it.
-                . target/cross/env
-                builds=$(mktemp -d)
-                trap 'rm -rf "$builds"' EXIT
-                unset CARGO_TARGET_DIR
-                for clone in first second; do git clone --quiet . "$builds/$clone"; done
-                "$builds/first/scripts/release.sh" "$builds/first.out"
-                QUORATE_PGO=${QUORATE_PGO:-$(echo "$builds"/first.out/*-pgo-*.tar.gz)} \
-                    "$builds/second/scripts/release.sh" "$builds/second.out"
-                "$builds/first/scripts/verify-release.sh" "$builds"/{first,second}.out
-            )
-            ;;
         macos)
             scripts/check-macos.sh
             scripts/check-without-protoc.sh library
@@ -179,31 +178,141 @@ run_area() {
     esac
 }
 
-status=0 is_prepared=
-for area in "$@"; do
-    if [[ $area == etcd && ${#etcd[@]} != 2 ]]; then
-        results[$area]='NOT RUN: set QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7'
-        [[ $status != 0 ]] || status=3
-        continue
+# Like grep, but finding nothing is no error.
+search() { grep "$@" || [[ $? == 1 ]]; }
+
+# Prints the existing files that match the Git pathspecs, whether they are committed or not.
+files() {
+    git ls-files -z --cached --others --exclude-standard -- "$@" |
+        while IFS= read -r -d '' file; do [[ ! -f $file ]] || echo "$file"; done
+}
+
+# Prints an area's branch of run_area.
+commands_of() { declare -f run_area | sed -n "/^ *$1)\$/,/^ *;;/p"; }
+
+# Prints the files of the black-box suites that an area runs, and of the suites that those import.
+suites_of() {
+    local suite found pending sources
+    local -A seen=()
+    found=$(
+        files "$tests"/{serial,suites,workloads} | { xargs -r -d '\n' grep -l "^ *#\[ignore = \"$1: " || true; } |
+            cut -d / -f 5,6 | sed 's/\.rs$//'
+        commands_of "$1" | sed -nE 's,.*\bsuite (\w+) (\w+)::.*,\1/\2,p'
+    )
+    while [[ -n $found ]]; do
+        pending=$found found=
+        for suite in $pending; do
+            [[ -z ${seen[$suite]:-} && -f $tests/$suite.rs ]] || continue
+            seen[$suite]=yes
+            mapfile -t sources < <(files "$tests/$suite"{,.rs})
+            printf '%s\n' "${sources[@]}"
+            # Any word of such a path may name another suite, as in `use crate::{a::b, c}`.
+            found+=" $(search -ohzE '\b(crate|super)::(super::)*(\w+|\{[^;]*)' "${sources[@]}" |
+                tr -cs '[:alnum:]_' '\n' | sort -u | sed "s,^,${suite%/*}/,")"
+        done
+    done
+}
+
+# Prints the files on which an area's result depends: all but those that it is known not to use.
+inputs_of() {
+    # These areas use the whole workspace or the manual through scripts.
+    if [[ $1 =~ ^(chart|decoders|rust-version|macos|packages)$ ]]; then
+        files .
+        return
     fi
-    if [[ -z $is_prepared ]]; then
-        scripts/install-peers.sh "$QUORATE_PEERS"
-        cargo build --release --locked -p quorate -p sim
-        is_prepared=yes
-    fi
-    printf '\n== %s\n' "$area"
+
+    local suites text path unused=(.ci .github scripts/long-tests.sh "$tests"/{serial,suites,workloads,repository})
+    suites=$(suites_of "$1")
+    text=$(commands_of "$1" && printf %s "$suites" | xargs -r -d '\n' grep -hIvE '^\s*//')
+    for path in examples site crates/testing/{bench,fuzz,model-check,conformance/{chart,difftest}}; do
+        grep -qwF "${path##*/}" <<<"$text" || unused+=("$path")
+    done
+    grep -qE '\bdocs\b|\.md\b' <<<"$text" || unused+=(docs '*.md')
+
+    files . "${unused[@]/#/:!}"
+    [[ -z $suites ]] || echo "$suites"
+}
+
+# Hashes the product's sources and not its binary, which changes with every commit.
+hash_of() {
+    {
+        inputs_of "$1" | LC_ALL=C sort -u | xargs -d '\n' sha256sum
+        commands_of "$1"
+        rustc -vV
+        # Variables such as QUORATE_SOAK_SECONDS change what a pass means.
+        env | search -E '^(QUORATE_|RUSTFLAGS=)' | search -vE '^QUORATE_(BIN|PEERS|CI_CACHE|ETCD_3_.|PREVIOUS_BIN)=' | LC_ALL=C sort
+        case $1 in
+            etcd | faults) for version in "${!etcd[@]}"; do sha256sum <"${etcd[$version]}/etcd"; done ;;
+            upgrade) sha256sum <"${QUORATE_PREVIOUS_BIN:-/dev/null}" ;;
+        esac
+    } | sha256sum | cut -c 1-16
+}
+
+# Prints why an area cannot run on this machine, or nothing.
+obstacle() {
+    case $1 in
+        etcd) [[ ${#etcd[@]} == 2 ]] || echo 'set QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7' ;;
+        chart) grep -q :cpuacct: /proc/self/cgroup || echo 'needs cgroup v1, with a hierarchy for each controller' ;;
+        guest) [[ $(uname -m) == x86_64 ]] || echo 'needs an x86-64 host' ;;
+    esac
+}
+
+# Runs area $1, whose hash is $2, and replaces its record.
+run_and_record() {
+    local start area_status result
+    rm -f "$records/$1"
+    # Built for each area, because the sources may have changed since the previous one.
+    cargo build --release --locked -p quorate -p sim
+
     start=$SECONDS
     # Inside a condition, bash would ignore the failures within the area.
     set +e
-    (set -e; run_area "$area")
+    (set -e; run_area "$1") 2>&1 | tee "$records/$1.log"
     area_status=$?
     set -e
-    if [[ $area_status == 0 ]]; then
-        results[$area]="passed in $((SECONDS - start)) s"
+
+    result="$((SECONDS - start)) s, at $(date -u '+%F %R') UTC"
+    if [[ $area_status != 0 ]]; then
+        echo "$2 FAILED after $result; see $records/$1.log" >"$records/$1"
+    elif [[ $(hash_of "$1") == "$2" ]]; then
+        echo "$2 passed in $result" >"$records/$1"
     else
-        results[$area]="FAILED after $((SECONDS - start)) s"
-        status=1
+        echo "$2 NOT RUN: its inputs changed during the run" >"$records/$1"
     fi
+}
+
+# Prints the result of area $1 for the hash $2.
+result_of() {
+    local hash='' result reason
+    [[ ! -s $records/$1 ]] || read -r hash result <"$records/$1"
+    if [[ $hash == "$2" ]]; then
+        echo "$result"
+        return
+    fi
+    reason=$(obstacle "$1")
+    echo "NOT RUN: ${reason:-no result for the current inputs}"
+}
+
+tests=crates/testing/conformance/tests
+records=$target/long-tests
+mkdir -p "$records"
+
+status=0 has_peers=
+for area in "$@"; do
+    hash=$(hash_of "$area")
+    if [[ $mode != status && -z $(obstacle "$area") ]] && [[ $mode == force || $(result_of "$area" "$hash") != passed* ]]; then
+        [[ -n $has_peers ]] || scripts/install-peers.sh "$QUORATE_PEERS"
+        has_peers=yes
+        printf '\n== %s\n' "$area"
+        run_and_record "$area" "$hash"
+    fi
+
+    results[$area]=$(result_of "$area" "$hash")
+    case ${results[$area]} in
+        passed*) ;;
+        FAILED*) status=1 ;;
+        *) [[ $status == 1 ]] || status=3 ;;
+    esac
 done
 
 printf '\n== summary\n'

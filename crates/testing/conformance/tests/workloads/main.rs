@@ -10,6 +10,7 @@ mod difftest;
 mod edge;
 mod examples;
 mod kill;
+mod long_tests;
 mod mixed;
 mod operator;
 mod site;
