@@ -51,6 +51,7 @@
 #   go-client-3.5/   client                   go-client on etcd's Go client 3.5.21
 #   go-client-3.6/   client                   the same on 3.6.5
 #   rust-VERSION/    cargo, rustc             conda-forge's: the `rust-version` of Cargo.toml
+#   guest/           bin/, vmlinuz, initrd/   Debian's kernel, QEMU and mkfs programs, for scripts/guest.sh
 #   helm-3/          helm                     conda-forge's
 #
 # Usage: scripts/install-peers.sh [FOLDER [PART]]     (default: target/peers, and all parts)
@@ -448,6 +449,40 @@ kubelet() {
         rm -rf debs && chmod +x bin/nft && bin/nft --version && bin/runc --version
 }
 
+# Copies kernel modules and their dependencies into initrd/modules/$1, numbered in loading order.
+guest_modules() {
+    local directory=initrd/modules/$1 order module
+    shift
+    bin/modprobe -C /dev/null -d kernel -S "$(ls kernel/lib/modules)" --show-depends -a "$@" |
+        awk '$1 == "insmod" && !seen[$2]++ { printf "%02d %s\n", NR, $2 }' |
+        while read -r order module; do install -D "$module" "$directory/$order-${module##*/}" || exit; done
+}
+
+guest() {
+    local packages=(qemu-system-{x86,common,data} seabios busybox-static kmod e2fsprogs xfsprogs btrfs-progs) lacking name
+    deb linux-image-amd64 && deb "$(dpkg-deb --field debs/*.deb Depends | cut -d ' ' -f 1)" && mv root kernel || return 1
+    mapfile -t lacking < <(apt-get --simulate --no-install-recommends install "${packages[@]}" | awk '$1 == "Inst" && $2 ~ /^lib/ { print $2 }')
+    deb "${packages[@]}" "${lacking[@]}" && mkdir bin || return 1
+
+    cat >bin/qemu-system-x86_64 <<'END'
+#!/bin/sh
+root=$(dirname "$(readlink -f "$0")")/../root
+export QEMU_MODULE_DIR=$root/usr/lib/x86_64-linux-gnu/qemu
+export LD_LIBRARY_PATH=$root/usr/lib/x86_64-linux-gnu:$root/lib/x86_64-linux-gnu
+PATH=$root/usr/bin:$root/sbin exec "${0##*/}" "$@"
+END
+    chmod +x bin/qemu-system-x86_64
+    for name in depmod modprobe mkfs.{ext4,xfs,btrfs}; do ln -s qemu-system-x86_64 "bin/$name"; done
+    # The package's links are absolute.
+    for name in depmod modprobe; do ln -sf ../bin/kmod "root/sbin/$name"; done
+
+    bin/depmod -b kernel "$(ls kernel/lib/modules)" &&
+        guest_modules common virtio_{pci,blk,net} 9pnet_virtio 9p overlay veth loop || return 1
+    for name in ext4 xfs btrfs; do guest_modules "$name" crc32c_generic "$name" || return 1; done
+    install -D root/bin/busybox initrd/bin/busybox && mv kernel/boot/vmlinuz-* vmlinuz &&
+        rm -rf kernel debs root/usr/share/{doc,locale,man} && bin/qemu-system-x86_64 --version
+}
+
 conda_helm() {
     micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" \
         --override-channels --channel conda-forge --no-deps "kubernetes-helm=$2" &&
@@ -533,6 +568,7 @@ on_request patroni-old 4.0.6/patroni/__init__.py patroni_old
 on_request go-client-3.5 client go_client_3_5 "$clients/go"
 on_request go-client-3.6 client go_client_3_6 "$clients/go"
 on_request "rust-$rust_version" bin/rustc oldest_rust
+on_request guest vmlinuz guest
 on_request helm-3 helm helm_3
 part helm helm helm_4 || say "no micromamba here (optional): the Helm chart is not tested"
 part kube-apiserver kube-apiserver kube_apiserver || say "no micromamba here (optional): the Helm chart is not installed"

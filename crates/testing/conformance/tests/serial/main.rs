@@ -7,6 +7,7 @@ mod availability;
 mod blackbox;
 mod diagnostics;
 mod disk_full;
+mod guest;
 mod hostile;
 mod large_events;
 mod large_responses;
