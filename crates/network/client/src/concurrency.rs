@@ -63,7 +63,7 @@ impl Events for Watch<'_> {
     }
 }
 
-/// A place in a queue. It is given up by [`Waiter::leave`], or with the lease.
+/// A place in a queue. It is given up by [`Waiter::cleanup`], or with the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
     /// What all keys of the queue begin with.
@@ -266,15 +266,6 @@ impl Waiter {
             rev: self.created,
             lease,
         }
-    }
-
-    /// Gives the place up.
-    ///
-    /// # Errors
-    /// The call fails.
-    pub async fn leave(&self, cluster: &impl WatchClient) -> Result<(), Error> {
-        cluster.call(&resignation(&self.key, self.created)).await?;
-        Ok(())
     }
 
     /// The request that gives the place up after a failed wait, unless another call has taken it
