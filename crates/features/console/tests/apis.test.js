@@ -7,6 +7,13 @@ import { cluster, open } from './harness.js';
 const [member] = await cluster(1);
 await fetch(`${member.url}/v2/keys/services/web`, { method: 'PUT', body: new URLSearchParams({ value: '10.0.0.7:80' }) });
 
+test('the cluster page counts the keys of both APIs', async (t) => {
+  const { page, sees, review } = await open(t, `${member.url}/console/`);
+  await sees('v2 keys');
+  assert.match(await page.locator('.verdict .facts').textContent(), /v3 keys0v2 keys1Revision/);
+  await review('both-apis');
+});
+
 test('an empty result leads to the other API', async (t) => {
   const { page, sees, go, review } = await open(t, `${member.url}/console/#/keys`);
   const switchTo = (api) => page.getByRole('link', { name: `Switch to ${api}` }).click();

@@ -152,6 +152,9 @@ pub struct Report {
     pub revision: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
+    /// Keys of the v2 API, if there are any. `keys` counts only those of v3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub v2_keys: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -87,6 +87,7 @@ pub fn report(member: &Member) -> Report {
         applied: Some(view.applied().0),
         revision: Some(view.revision().to_string()),
         keys: Some(view.readable_key_count()),
+        v2_keys: Some(view.v2().key_count()).filter(|count| *count > 0),
         size: Some(now.size),
         quota: Some(member.settings().quota_shown),
         memory: Some(now.memory),

@@ -141,9 +141,13 @@ impl Page {
         let latest = reports().max_by_key(|report| (!report.is_quarantined, report.applied));
         let mut data = vec![cluster.to_string()];
         data.extend(latest.and_then(|it| Some(format!("revision {}", it.revision.as_ref()?))));
-        data.extend(latest.and_then(|it| it.keys).map(|count| match count {
+        let keys = |count: u64| match count {
             1 => "1 key".to_owned(),
             _ => format!("{count} keys"),
+        };
+        data.extend(latest.and_then(|it| match it.v2_keys {
+            Some(v2) => Some(format!("{} in v3, {} in v2", keys(it.keys?), keys(v2))),
+            None => it.keys.map(keys),
         }));
         let alarms = state.overview.alarms.iter().map(|alarm| {
             let member = state

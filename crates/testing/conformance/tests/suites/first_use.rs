@@ -58,6 +58,9 @@ fn an_empty_result_names_the_other_api_only_at_a_terminal() {
     assert_note("etcdctl rm /app/a", 4, "/app/a", 3);
     assert_note("ETCDCTL_API=2 etcdctl get plain", 4, "plain", 3);
 
+    let (_, status) = run("quorate status --command-timeout 60s");
+    assert!(status.contains("3 keys in v3, 2 keys in v2"), "{status}");
+
     for line in [
         // Neither API has the key, or the command has found it.
         "etcdctl get /we",
