@@ -14,13 +14,17 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
         init,
         join,
         status,
+        healthy_report,
         write,
+        written,
         kill,
         degraded,
+        degraded_report,
         restart,
         backup,
         delete,
         undo,
+        undone,
         clean,
     ] = blocks("tutorial.md");
     let [issue, connect] = blocks("connect.md");
@@ -29,13 +33,13 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
         (init, "m1 is ready"),
         (join, "m3 is ready"),
         (status, "Tolerates 1 member failure"),
-        (write, "OK\n/app/color\nblue\n"),
+        (write, written.as_str()),
         (kill, ""),
         (degraded, "exit status 1\n"),
         (restart, ""),
         (backup, "intact"),
         (delete, "2\n"),
-        (undo, "/app/color\nblue\n/app/size\nlarge\n"),
+        (undo, undone.as_str()),
         (issue, ""),
         (connect, "OK\n"),
         (clean, ""),
@@ -50,6 +54,14 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
     assert_eq!(outputs.len(), steps.len(), "{output}");
     for ((block, expected), output) in steps.iter().zip(outputs) {
         assert!(output.contains(expected), "{block}\n{output}");
+    }
+    // The other lines of a report differ between runs.
+    for report in [healthy_report, degraded_report] {
+        let summary = report.lines().find(|line| line.starts_with("The cluster"));
+        assert!(
+            output.contains(summary.expect("a summary")),
+            "{report}\n{output}"
+        );
     }
     machine.insist("! grep -sx quorate /proc/*/comm && test ! -e /quorate-tutorial");
 }

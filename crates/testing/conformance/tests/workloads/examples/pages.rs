@@ -8,8 +8,9 @@ use conformance::server::Server;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     "concepts",
+    "keys",
     "compare-and-swap",
     "watch-cache",
     "registration",
