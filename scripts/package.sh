@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh [deb] [rpm]      (default: both)
 #
-# It builds the static binary first. QUORATE_BIN names a binary to take instead, and QUORATE_FAST=1 makes a larger .deb in less time.
+# It builds the static binary first. QUORATE_BIN names a binary to take instead, and QUORATE_FAST=1 makes larger packages in less time.
 # Before the build it checks the dependencies for known vulnerabilities. QUORATE_SKIP_ADVISORIES=1 builds without that check.
 # QUORATE_LEGAL names a directory with the license notices and the SBOM, which scripts/release.sh adds.
 # The files of the packages are in packaging/, the lists of them in packaging/Cargo.toml and packaging/rpm/.
@@ -83,7 +83,7 @@ for kind in $kinds; do
             "$rpmbuild" --quiet -bb --define "version $version" --define "stage $stage" --define "_topdir $stage/rpmbuild" \
                 --define "_tmppath $stage" --define "_dbpath $stage/rpmdb" --define "_rpmdir $out" \
                 --target "$(cpu "$arch")-linux" --define '_buildhost localhost' \
-                --define 'use_source_date_epoch_as_buildtime 1' \
+                --define 'use_source_date_epoch_as_buildtime 1' ${QUORATE_FAST:+--define 'fast 1'} \
                 --define 'clamp_mtime_to_source_date_epoch 1' \
                 --define '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' rpm/*.spec
             ;;

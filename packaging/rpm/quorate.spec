@@ -3,8 +3,8 @@
 # If one transaction replaces the package etcd, rpm runs our pre and post, then the removal of etcd, which stops and disables the
 # service, and last our posttrans.
 
-# The rpm of CentOS 7 cannot read zstd.
-%global _binary_payload w6.gzdio
+# The rpm of CentOS 7 cannot read zstd. With `fast`, the payload is not compressed.
+%global _binary_payload w%{?fast:0}%{!?fast:6}.gzdio
 %global _build_id_links none
 %global __os_install_post %{nil}
 %global debug_package %{nil}
