@@ -47,13 +47,14 @@ for (const [device, options] of Object.entries(DEVICES)) {
     await page.waitForURL(/\/guarantees\.html/);
     await review('guarantees');
 
-    for (const name of ['concepts', 'clusters', 'backup', 'disaster-recovery']) {
+    for (const name of ['concepts', 'clusters', 'backup', 'disaster-recovery', 'two-machines', 'two-machines.zh-CN']) {
       await page.goto(`${base}${name}.html`);
       const diagram = page.locator('main img').first();
       await diagram.evaluate((image) => image.decode());
       await diagram.scrollIntoViewIfNeeded();
       await review(name);
     }
+    assert.match(await page.locator('main h1:lang(zh-CN)').textContent(), /服务发现/);
     assert.deepEqual(errors, []);
   });
 }

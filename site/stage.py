@@ -50,6 +50,9 @@ def listing(file: Path) -> str:
 
 
 def markdown(source: Path) -> str:
+    if source.name.endswith(".zh-CN.md"):
+        # The book is English. Browsers choose fonts and voices by the language.
+        return f'<div lang="zh-CN">\n\n{source.read_text()}\n</div>\n'
     if source.suffix == ".md":
         return EXAMPLE.sub(lambda link: listing(ROOT / link[1]), source.read_text())
     if source.is_file():
