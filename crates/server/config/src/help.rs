@@ -176,7 +176,7 @@ log files. It changes nothing on disk and is safe while the member runs. Errors 
 | Last line | Exit status | Meaning |
 |---|---|---|
 | `a member would start with it` | 0 | valid, possibly with warnings |
-| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value contains a comment, `$NAME` or an invisible character |
+| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value keeps a [comment](troubleshooting.md#comments-after-values) or contains `$NAME` or an invisible character |
 | `no member would start with it` | 1 | invalid |
 
 If `etcd.service` reads the file, the check runs in the service's working directory and, when run by
