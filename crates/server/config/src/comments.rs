@@ -94,6 +94,12 @@ fn try_load(args: &[String], env: &Env<'_>, file: &EnvFile) -> Result<Config, Ve
 
 /// Whether the comments keep the member from starting, although each value is valid.
 fn cannot_start(passed: &Config, meant: &Config, commented: &[&Variable], env: &Env<'_>) -> bool {
+    if commented
+        .iter()
+        .any(|line| hides_tls_file(line, passed, env))
+    {
+        return true;
+    }
     if has_data(&passed.data_dir, env) {
         return false;
     }
@@ -111,6 +117,18 @@ fn cannot_start(passed: &Config, meant: &Config, commented: &[&Variable], env: &
     !is_listed(passed)
         && is_listed(meant)
         && (passed.data_dir != meant.data_dir || affects_only_bootstrap)
+}
+
+/// Whether a listener needs the file that this line names, and cannot find it with the comment.
+fn hides_tls_file(line: &Variable, config: &Config, env: &Env<'_>) -> bool {
+    let name = line.source.name.trim_start_matches("ETCD_");
+    let (option, listeners) = match name.strip_prefix("PEER_") {
+        Some(option) => (option, &config.urls.listen_peer),
+        None => (name, &config.urls.listen_client),
+    };
+    matches!(option, "CERT_FILE" | "KEY_FILE" | "TRUSTED_CA_FILE")
+        && listeners.iter().any(|url| url.is_tls())
+        && read_error(Path::new(&line.source.text), env) == Some(ErrorKind::NotFound)
 }
 
 /// Whether an earlier start has stored data under the value with its comment.

@@ -129,3 +129,15 @@ fn one_check_lists_all_findings_in_line_order() {
     );
     assert_eq!(code, 1);
 }
+
+#[test]
+fn a_certificate_path_loses_its_comment_only_if_a_listener_needs_it() {
+    for (scheme, keeps_comment) in [("https", false), ("http", true)] {
+        let file = format!(
+            "ETCD_LISTEN_PEER_URLS={scheme}://127.0.0.1:2380\n\
+             ETCD_PEER_CERT_FILE=\"/c\" #remark\nETCD_PEER_KEY_FILE=/k\n"
+        );
+        let tls = start(&file, &[], &[]).expect(&file).peer_tls;
+        assert_eq!(format!("{tls:?}").contains("#remark"), keeps_comment);
+    }
+}
