@@ -42,7 +42,7 @@ def update(values: dict[bytes, bytes]) -> None:
         if command:
             subprocess.run(command, check=True, timeout=60)
         loaded = value
-    except subprocess.SubprocessError as error:
+    except (OSError, subprocess.SubprocessError) as error:
         # Keep following, because the next value may correct this one.
         print("the reload failed:", error, file=sys.stderr)
         loaded = None

@@ -46,5 +46,7 @@ try:
     sys.exit(run(session, command, token))
 except Expired:
     sys.exit("the lease has ended")
+except OSError as error:
+    sys.exit(str(error))
 finally:
     session.close()
