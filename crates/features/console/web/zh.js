@@ -492,7 +492,7 @@ export const findings = {
   'check-renewal': '自动续期失败。请检查该成员的日志、磁盘和时钟。',
   'deploy-client-certificate': '证书已续期，但旧证书可能仍在使用。请部署新文件，并重启或重新加载各客户端。详情见 "quorate cert list"。',
   'issue-client-certificate': '若该客户端不能像 Quorate 的命令那样重新加载文件，请用 "quorate cert issue" 为其签发证书。',
-  'finish-rotation': '请先将新的 ca.crt 分发给使用密码的客户端，再完成轮换。',
+  'finish-rotation': '请先将已续期客户端的 ca.crt 分发给使用密码的客户端，再完成轮换。',
   'rotate-again': '请再次创建新的 CA，然后为客户端续期。',
   'renew-client-certificate': '请续期并部署新文件；若已不再使用，请将其吊销。',
   'renew-certificate': '请替换证书文件。成员无需重启即可重新加载。',

@@ -252,7 +252,7 @@ templates! {
         restart or reload each client. \"quorate cert list\" has the details.",
     IssueClientCertificate => "Unless it reloads its files, as Quorate's commands do, give it a \
         certificate from \"quorate cert issue\".",
-    FinishRotation => "Give clients that use a password the new ca.crt, then finish the rotation.",
+    FinishRotation => "Give clients that use a password the ca.crt of a renewed client, then finish the rotation.",
     RotateAgain => "Create new CAs again, then renew the clients.",
     RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
     ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
