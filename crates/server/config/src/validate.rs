@@ -410,6 +410,12 @@ fn check_timing(given: &Given, mistakes: &mut Vec<Finding>) {
             "--election-timeout[{election_ms}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat_ms}ms]"
         )).or("heartbeat-interval"));
     }
+    if !matches!(given.nanos("disk-stall-timeout"), 0 | 1_000_000_000..) {
+        mistakes.push(Finding::new(
+            "disk-stall-timeout",
+            "--disk-stall-timeout must be 0, or at least 1s",
+        ));
+    }
     if election_ms > 50_000 {
         mistakes.push(Finding::new("election-timeout", format!(
             "--election-timeout[{election_ms}ms] is too long, and should be set less than 50000ms"

@@ -76,6 +76,10 @@ fn rules_between_options_have_the_messages_of_etcd() {
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[201ms]",
         ),
         (
+            &["--disk-stall-timeout=-1s"],
+            "--disk-stall-timeout must be 0, or at least 1s",
+        ),
+        (
             &["--election-timeout=50001"],
             "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
         ),
