@@ -62,6 +62,7 @@ pub(crate) struct Observation {
     pub others_keep_up: bool,
     /// New entries cannot do without the data disk much longer.
     pub needs_data_disk: bool,
+    pub is_backlog_full: bool,
     pub is_sole_voter: bool,
 }
 
@@ -160,12 +161,14 @@ impl StallMonitor {
         let is_overdue = wal.max(data) >= HANDOVER_TIMEOUTS * self.election;
         self.should_hand_over = is_dispensable && (is_urgent || is_overdue);
 
+        // A member that is left behind may be downloading a snapshot.
+        let waits_for_data_disk =
+            seen.is_backlog_full || seen.needs_data_disk && others_work || is_left_behind;
         let states = self.states_after(self.timeout);
         self.report = DiskReport {
             states,
-            // A member that is left behind may be downloading a snapshot.
             blocking: match states.wal {
-                DiskState::Working if seen.needs_data_disk || is_left_behind => states.data,
+                DiskState::Working if waits_for_data_disk => states.data,
                 state => state,
             },
             suspends_quota: cannot_reclaim || is_reclaiming,

@@ -383,6 +383,8 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// The topic of a stalled or full data directory.
+    pub const DATA_DISK: &str = "data-disk";
     /// The topic for [`identity::is_separate`], which has its own kind of finding.
     pub const SEPARATE: &str = "separate-cluster";
 }

@@ -445,8 +445,16 @@ impl<'a> Rules<'a> {
             };
             self.add(rule, about, &[]);
         }
+
+        // A compaction would discard history, and this disk could not reclaim the space.
+        let cannot_reclaim = report.is_disk_full
+            || report.is_disk_stalled
+            || report
+                .notices
+                .iter()
+                .any(|it| it.topic == crate::Notice::DATA_DISK);
         let used = percent(report.size, report.quota);
-        if used >= QUOTA_PERCENT_MAX && !self.has_alarm("NOSPACE") {
+        if used >= QUOTA_PERCENT_MAX && !cannot_reclaim && !self.has_alarm("NOSPACE") {
             self.add((Warning, QuotaNearlyFull, ReclaimSpace), about, &[&used]);
         }
         let used = percent(report.memory, report.memory_limit);

@@ -106,6 +106,7 @@ fn each_member_problem_has_its_finding() {
         (r#""memory":75,"memoryLimit":100"#, "Degraded 1 MemoryHigh"),
         (r#""isMemoryShort":true"#, "Degraded 1 MemoryExhausted"),
         (r#""isDiskFull":true"#, "Degraded 0 DiskFull"),
+        (r#""isDiskFull":true,"size":9,"quota":9"#, "Degraded 0 DiskFull"),
         (r#""isDiskStalled":true"#, "Degraded 0 DiskStalled"),
         (r#""servesPeers":false"#, "Degraded 0 PeerUrlUnreachable"),
         (r#""servesPeers":false,"advertisedPeerURLs":["a"]"#, "Degraded 0 PeerUrlOutdated"),

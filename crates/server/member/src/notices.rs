@@ -47,7 +47,7 @@ impl Topic {
     pub const CLOCK: Topic = Topic::recurring("clock-drift").advice();
     pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
     pub const SLOW_DISK: Topic = Topic::lasting("slow-disk").advice();
-    pub const DATA_DISK: Topic = Topic::lasting("data-disk");
+    pub const DATA_DISK: Topic = Topic::lasting(health::Notice::DATA_DISK);
     pub const DNS: Topic = Topic::lasting("dns");
     pub const SERVICES_USER: Topic = Topic::wait("services-user");
     pub const V2_EXPIRY: Topic = Topic::lasting("v2-expiry");

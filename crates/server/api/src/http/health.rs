@@ -173,7 +173,9 @@ async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
 async fn read(client: &Anonymous, serializable: bool, timeout: Duration) -> Result<(), String> {
     // If no other member can do better, this one stays ready until a write has to wait.
     let member = &client.shard.member;
-    let holds_writes = member.is_disk_stalled() && !member.wal_pending_for().is_zero();
+    let is_wal_stalled = member.raft.disks().states.wal == replica::DiskState::Stalled;
+    let is_idle = is_wal_stalled && member.wal_pending_for().is_zero();
+    let holds_writes = member.is_disk_stalled() && !is_idle;
 
     // Readiness fails, but not liveness: a restart would hang on the same disk.
     if !serializable && (member.raft.rejects_writes() || holds_writes) {

@@ -428,7 +428,7 @@ impl ReplicaDriver {
                 // Only for the log: raft has already begun the transfer.
                 Effect::HandsOver(successor) => tracing::warn!(
                     "transferee-member-id" = id_to_hex(successor.0),
-                    "the disk is slow or stalled while other members are committing: transferring leadership"
+                    "the disk is slow, stalled or full while other members work: transferring leadership"
                 ),
                 Effect::Send(_, message) => {
                     if message.r#type() == MessageType::MsgHeartbeat {
