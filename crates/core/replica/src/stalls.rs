@@ -50,6 +50,8 @@ pub struct DiskReport {
     /// The files may exceed the quota only because the disk could not reclaim space. The other
     /// members enforce it meanwhile.
     pub suspends_quota: bool,
+    /// This member's writes wait without progress, for its own disk or those of the quorum.
+    pub holds_writes: bool,
 }
 
 /// The state of the replica at a tick.
@@ -63,6 +65,7 @@ pub(crate) struct Observation {
     /// New entries cannot do without the data disk much longer.
     pub needs_data_disk: bool,
     pub is_backlog_full: bool,
+    pub pending_proposals: usize,
     pub is_sole_voter: bool,
 }
 
@@ -81,6 +84,9 @@ pub(crate) struct StallMonitor {
     /// A committed index that this member has yet to apply, and for how long it has known that.
     goal: u64,
     behind_for: u64,
+    /// The applied index, and for how long proposals have waited at it.
+    applied: u64,
+    held_for: u64,
 
     suspect_until: u64,
     dispensable_until: u64,
@@ -138,6 +144,8 @@ impl StallMonitor {
             self.states.data != DiskState::Working,
         );
         self.blocked_for = Disks { wal, data };
+        let has_applied = std::mem::replace(&mut self.applied, seen.applied) != seen.applied;
+        self.held_for = count(self.held_for, seen.pending_proposals > 0 && !has_applied);
         let has_caught_up = self.follow_commits(seen);
 
         // An etcd leader reports nothing about the other disks, so their commits count too.
@@ -165,7 +173,14 @@ impl StallMonitor {
         let waits_for_data_disk =
             seen.is_backlog_full || seen.needs_data_disk && others_work || is_left_behind;
         let states = self.states_after(self.timeout);
+        let has_failed = states != Disks::default();
         self.report = DiskReport {
+            holds_writes: self.held_for
+                >= if has_failed {
+                    self.election
+                } else {
+                    self.timeout
+                },
             states,
             blocking: match states.wal {
                 DiskState::Working if waits_for_data_disk => states.data,

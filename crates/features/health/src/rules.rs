@@ -437,7 +437,10 @@ impl<'a> Rules<'a> {
         if report.is_disk_full || report.is_disk_stalled {
             let severity = critical_if(match self.lone_leader() {
                 Some(leader) => !leader.reports(can_append),
-                None => !self.voters_with(can_append).has_quorum(),
+                // A leader hands over only to a quorum whose data disks work too.
+                None => !self
+                    .voters_with(|it| can_append(it) && !lacks_data_disk(it))
+                    .has_quorum(),
             });
             let rule = match report.is_disk_full {
                 true => (severity, DiskFull, FreeDisk),
@@ -447,12 +450,8 @@ impl<'a> Rules<'a> {
         }
 
         // A compaction would discard history, and this disk could not reclaim the space.
-        let cannot_reclaim = report.is_disk_full
-            || report.is_disk_stalled
-            || report
-                .notices
-                .iter()
-                .any(|it| it.topic == crate::Notice::DATA_DISK);
+        let cannot_reclaim =
+            report.is_disk_full || report.is_disk_stalled || lacks_data_disk(report);
         let used = percent(report.size, report.quota);
         if used >= QUOTA_PERCENT_MAX && !cannot_reclaim && !self.has_alarm("NOSPACE") {
             self.add((Warning, QuotaNearlyFull, ReclaimSpace), about, &[&used]);
@@ -540,6 +539,13 @@ impl<'a> Rules<'a> {
             }
         }
     }
+}
+
+fn lacks_data_disk(report: &Report) -> bool {
+    report
+        .notices
+        .iter()
+        .any(|it| it.topic == crate::Notice::DATA_DISK)
 }
 
 /// Whether a voter appends log entries now. A quarantined one does: its log is intact.

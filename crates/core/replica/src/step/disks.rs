@@ -123,6 +123,7 @@ impl Replica {
             // The other half is for the writes in flight, and for the time of a handover.
             needs_data_disk: self.checkpoint.lag_bytes() >= self.backlog_limit / 2,
             is_backlog_full: self.is_backlog_full(),
+            pending_proposals: self.pending.len(),
             is_sole_voter: self.raft_state.is_sole_voter,
         });
         if self.stalls.report() != before {

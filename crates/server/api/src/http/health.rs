@@ -13,7 +13,8 @@ use super::{Query, error, with_type};
 use crate::admission::Anonymous;
 use crate::shard::Shard;
 
-/// Answers `/health`. The member is healthy if it has no alarm, a leader, and a read succeeds.
+/// Answers `/health`. The member is healthy if it has no alarm, a leader, no stalled writes, and a
+/// read succeeds.
 pub(crate) async fn health(client: &Anonymous, query: &Query) -> Response<Body> {
     let serializable = query.get("serializable") == "true";
     let timeout = client.shard.member.settings().request_timeout;
@@ -22,6 +23,10 @@ pub(crate) async fn health(client: &Anonymous, query: &Query) -> Response<Body> 
         Some(reason) => Err(reason),
         None if !serializable && !client.shard.member.raft.has_leader() => {
             Err("RAFT NO LEADER".to_owned())
+        }
+        // Like NOSPACE, this leaves the member ready, because it may still serve reads.
+        None if !serializable && client.shard.member.raft.disks().holds_writes => {
+            Err("WRITES STALLED".to_owned())
         }
         None => read(client, serializable, timeout)
             .await
@@ -171,14 +176,8 @@ async fn run(client: &Anonymous, name: &str) -> Result<(), String> {
 
 /// Does the cheapest possible read.
 async fn read(client: &Anonymous, serializable: bool, timeout: Duration) -> Result<(), String> {
-    // If no other member can do better, this one stays ready until a write has to wait.
-    let member = &client.shard.member;
-    let is_wal_stalled = member.raft.disks().states.wal == replica::DiskState::Stalled;
-    let is_idle = is_wal_stalled && member.wal_pending_for().is_zero();
-    let holds_writes = member.is_disk_stalled() && !is_idle;
-
     // Readiness fails, but not liveness: a restart would hang on the same disk.
-    if !serializable && (member.raft.rejects_writes() || holds_writes) {
+    if !serializable && client.shard.member.raft.rejects_writes() {
         return Err("the disk is stalled or full".to_owned());
     }
     let outcome = tokio::time::timeout(timeout, async {
