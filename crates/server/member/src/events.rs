@@ -254,10 +254,15 @@ pub(crate) fn log_disk_change(member: &Member, health: DiskHealth) {
     }
 }
 
-/// Names a disk that has become stalled or full. Call it before the report is published.
-pub(crate) fn log_disk_report(member: &Member, report: DiskReport) {
-    let before = member.raft.disks().states;
-    if report.states.wal == DiskState::Stalled && before.wal != DiskState::Stalled {
+/// Publishes the report, and names a disk that has become stalled or full.
+pub(crate) fn report_disks(member: &Member, report: DiskReport) {
+    let before = member.raft.disks();
+    member.raft.set_disks(report);
+
+    if report.blocking == DiskState::Full && before.blocking != DiskState::Full {
+        tracing::error!("the disk is full: writes wait for free space; reads continue");
+    }
+    if report.states.wal == DiskState::Stalled && before.states.wal != DiskState::Stalled {
         tracing::warn!("the disk of the WAL is stalled: it completes no writes. Check the disk");
     }
 

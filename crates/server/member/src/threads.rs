@@ -578,34 +578,27 @@ impl LogThread {
             self.member.wal_activity.begin(began);
             let outcome = self.log.run(jobs)?;
             self.member.wal_activity.end();
-            let was_full = is_full;
             self.activity.set_full(&mut is_full, outcome.is_none());
             self.count(metered::take_io_stats());
-            match outcome {
-                None if !was_full => {
-                    tracing::error!("the disk is full: writes wait for free space; reads continue");
+            if let Some(done) = outcome {
+                warn_if_slow(began);
+                if last > 0 {
+                    self.member.stages.pass(Stage::Durable, last, 0);
+                    last = 0;
                 }
-                None => {}
-                Some(done) => {
-                    warn_if_slow(began);
-                    if last > 0 {
-                        self.member.stages.pass(Stage::Durable, last, 0);
-                        last = 0;
-                    }
-                    // Report to the replica before sending the messages that waited for this write.
-                    let persisted = Input::Persisted {
-                        number: done.number,
-                    };
-                    match done.number {
-                        0 => {}
-                        // Write the next jobs first. The replica's own thread runs the step.
-                        _ if !self.inbox.is_empty() => self.replica.leave(persisted),
-                        _ => self.replica.report(persisted),
-                    }
-                    if !done.messages.is_empty() {
-                        for peer in self.member.links.send(done.messages) {
-                            self.replica.leave(Input::PeerUnreachable(MemberId(peer)));
-                        }
+                // Report to the replica before sending the messages that waited for this write.
+                let persisted = Input::Persisted {
+                    number: done.number,
+                };
+                match done.number {
+                    0 => {}
+                    // Write the next jobs first. The replica's own thread runs the step.
+                    _ if !self.inbox.is_empty() => self.replica.leave(persisted),
+                    _ => self.replica.report(persisted),
+                }
+                if !done.messages.is_empty() {
+                    for peer in self.member.links.send(done.messages) {
+                        self.replica.leave(Input::PeerUnreachable(MemberId(peer)));
                     }
                 }
             }

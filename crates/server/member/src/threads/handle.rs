@@ -410,10 +410,7 @@ impl ReplicaDriver {
                     self.witness.observe(&self.member, &status);
                     self.member.raft.set(status);
                 }
-                Effect::Disks(report) => {
-                    events::log_disk_report(&self.member, report);
-                    self.member.raft.set_disks(report);
-                }
+                Effect::Disks(report) => events::report_disks(&self.member, report),
                 Effect::Followers(followers) => self.member.placement.set_followers(followers),
                 Effect::ProposalsDropped(dropped) => self.member.notices().report(
                     Topic::DROPPED_WRITES,
