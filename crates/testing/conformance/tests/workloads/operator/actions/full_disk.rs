@@ -74,7 +74,7 @@ pub fn stall(model: &mut Model, rng: &mut Rng) -> Planned {
                 Rule::KeepsWorking.check(world.write_round_through(&[other]))?;
                 retry(&format!("m{stalled} leaves client service"), || {
                     require(
-                        checks::is_quarantined(&world.keys(stalled, true)),
+                        checks::is_quarantined(&world.keys(stalled, false)),
                         "it serves",
                     )
                 })?;
