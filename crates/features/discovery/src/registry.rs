@@ -319,10 +319,10 @@ mod tests {
         let joined = join(&service, "b", "b=http://10.0.0.8:2380").await;
         let expected = "a=http://10.0.0.9:2380,b=http://10.0.0.8:2380,m2=http://10.0.0.2:2380";
         assert_eq!(joined.map(shown), Ok(expected.to_owned()));
-        // 2, 4 … 256 seconds, four times more the last, and twice the first.
+        // 2, 4 … 256 seconds, four times more the last, and twice the first. Jitter takes up to a fifth.
         let seconds = begun.elapsed().as_secs();
         assert!(
-            (510 + 4 * 256..510 + 4 * 256 + 10).contains(&seconds),
+            ((510 + 4 * 256) * 4 / 5..510 + 4 * 256 + 10).contains(&seconds),
             "{seconds}"
         );
     }

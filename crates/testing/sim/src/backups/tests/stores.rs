@@ -190,17 +190,18 @@ fn a_full_backup_that_does_not_fit_leaves_the_space_to_the_log() {
         .capacity_bytes
         .set(Some(cluster.store.bytes() + 100_000));
     cluster.step(DAY_MS);
-    work(&mut cluster, 300);
+    // With jitter, the sixth pause ends after 252 to 315 seconds.
+    work(&mut cluster, 240);
     assert_complete(&cluster);
     let status = cluster.status(0);
     assert!(
-        status.failures < 8 && status.full_backup_overdue_ms > 290_000,
+        status.failures < 8 && status.full_backup_overdue_ms > 230_000,
         "{status:?}"
     );
     assert!(status.last_error.unwrap().contains("does not fit"));
     assert_eq!(newest(&cluster, HEAD_AND_PART[1]), objects(&cluster)[1]);
     cluster.store.capacity_bytes.set(None);
-    idle(&mut cluster, 60);
+    idle(&mut cluster, 120);
     assert_eq!(
         (full_backups(&cluster), cluster.status(0).last_error),
         (2, None)
