@@ -119,7 +119,7 @@ fn a_second_signal_ends_a_member_at_once_and_its_sockets_go_too() {
 
 #[test]
 fn a_member_that_cannot_write_its_last_checkpoint_ends_all_the_same_and_says_so() {
-    let program = need!("stop without a data directory", programs::quorate());
+    let program = need!("stop without a checkpoint", programs::quorate());
     let mut server = Server::start(&program);
     // Without data the last checkpoint needs no new file.
     let put = pb::PutRequest {
@@ -130,7 +130,10 @@ fn a_member_that_cannot_write_its_last_checkpoint_ends_all_the_same_and_says_so(
         let connection = Grpc::connect(server.socket()).await.expect("a connection");
         let _: pb::PutResponse = connection.call(grpc::PUT, &put).await.expect("put");
     });
-    std::fs::remove_dir_all(server.data_dir()).expect("removed");
+    let no_new_files = std::process::Command::new("prlimit")
+        .args(["--nofile=3", "--pid", &server.pid().unwrap().to_string()])
+        .status();
+    assert!(no_new_files.unwrap().success());
     let begun = Instant::now();
     let ended = server.stop(Signal::TERM).expect("ended");
     let took = begun.elapsed();
