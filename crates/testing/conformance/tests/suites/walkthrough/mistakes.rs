@@ -59,11 +59,12 @@ fn join_first(machines: &[Machine]) {
     }
     for (machine, commands) in others.iter().zip(remedies) {
         println!("{}", machine.insist(&format!("exec 2>&1; {commands}")));
+        // The member starts as a learner, which lists no members until its promotion.
+        machine.wait_for("etcdctl get k | grep from-0");
         assert_eq!(
             machine.insist("etcdctl member list | wc -l").trim(),
             (machine.number + 1).to_string()
         );
-        machine.wait_for("etcdctl get k | grep from-0");
         machine.insist("quorate check-config");
     }
     first.wait_for(&status);
