@@ -27,6 +27,10 @@ const CANCELS_MAX: usize = 1024;
 /// the index is used.
 const COMPARED_MAX: usize = 8;
 
+/// Watchers up to this many slices ahead of others wait for them. At an equal pace they would never
+/// meet, and each group would read the whole history.
+const JOIN_SLICES_MAX: i64 = 8;
+
 /// Limits of one slice from the key index.
 const INDEXED_INTERESTS_MAX: usize = 1024;
 const INDEXED_REVISIONS_MAX: i64 = 1 << 17;
@@ -130,12 +134,10 @@ impl Registry {
         let Some(above) = at_or_above(self.swept.end.saturating_add(1)) else {
             return Some(lowest);
         };
-        // The watchers of the last slice go on at once if that takes them past the next ones, which
+        // The watchers of the last slice go on at once if they will soon pass the next ones, which
         // then join them.
-        let reach = self
-            .swept
-            .end
-            .saturating_add(self.swept.end - self.swept.start);
+        let distance = (self.swept.end - self.swept.start).saturating_mul(JOIN_SLICES_MAX);
+        let reach = self.swept.end.saturating_add(distance);
         if above < reach {
             return at_or_above(self.swept.end);
         }

@@ -163,10 +163,10 @@ fn watchers_far_apart_take_turns_and_none_waits_for_the_whole_way_of_another() {
     assert_eq!(lines(&mut bed, 2), 2);
 }
 
-#[test]
-fn watchers_that_meet_share_one_scan() {
+/// The turns until watchers from each of `starts` have caught up, with ten revisions in a slice.
+fn turns_to_catch_up(revisions: i64, starts: impl Iterator<Item = i64>) -> usize {
     let mut store = Store::new();
-    for n in 2..102 {
+    for n in 2..2 + revisions {
         store.txn(&[put("a", &n.to_string())]);
     }
     let mut bed = Bed::over(
@@ -177,7 +177,7 @@ fn watchers_that_meet_share_one_scan() {
         },
     );
     bed.open(1);
-    for start in 2..102 {
+    for start in starts {
         bed.create(1, from(start, range("a", "b")));
     }
     let mut turns = 0;
@@ -186,10 +186,22 @@ fn watchers_that_meet_share_one_scan() {
         bed.step(Input::Tick);
         turns += 1;
     }
+    turns
+}
+
+#[test]
+fn watchers_that_meet_share_one_scan() {
+    let turns = turns_to_catch_up(100, 2..102);
     assert!(
         turns <= 12,
         "{turns} turns for a hundred watchers and a hundred revisions"
     );
+}
+
+#[test]
+fn watchers_a_few_slices_apart_join() {
+    let turns = turns_to_catch_up(1000, (2..300).step_by(30));
+    assert!(turns <= 110, "{turns} turns for a hundred slices");
 }
 
 #[test]
