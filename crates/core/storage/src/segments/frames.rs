@@ -79,9 +79,7 @@ impl Frames {
         if self.borders.is_empty() {
             return (&[], offset..end);
         }
-        let first = self
-            .borders
-            .partition_point(|at| u64::from(at.plain) <= offset);
+        let first = self.borders_until(offset);
         let is_inside = |at: &&FrameOffset| u64::from(at.plain) < end;
         let last = first + self.borders[first..].iter().take_while(is_inside).count();
         assert!(0 < first && first <= last && last < self.borders.len());
@@ -95,6 +93,24 @@ impl Frames {
             stored.end -= u64::from(tail[1].plain) - end;
         }
         (places, stored)
+    }
+
+    /// The number of borders at or before a plain offset.
+    ///
+    /// Most steps of a binary search over all borders miss the CPU's cache. So this first searches
+    /// near the place where the border would be if all frames had the same size.
+    fn borders_until(&self, offset: u64) -> usize {
+        const NEAR: usize = 24;
+        let is_before = |at: &FrameOffset| u64::from(at.plain) <= offset;
+        let last = self.borders.len() - 1;
+        let end = u64::from(self.borders[last].plain);
+
+        let guess = (offset.min(end) * last as u64 / end) as usize;
+        let (low, high) = (guess.saturating_sub(NEAR), last.min(guess + NEAR));
+        if is_before(&self.borders[low]) && !is_before(&self.borders[high]) {
+            return low + self.borders[low..high].partition_point(is_before);
+        }
+        self.borders.partition_point(is_before)
     }
 
     /// Evicts the units of the page cache that begin within these bytes. A pass over the file thus
@@ -220,5 +236,33 @@ impl<'a> FrameWriter<'a> {
         self.offset += self.pending.len() as u64;
         self.pending.clear();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_border_is_found_however_the_frames_vary() {
+        for count in [1, 2, 50, 300] {
+            for (first_half, second_half) in [(10, 10), (10, 12), (3, 90), (90, 3)] {
+                let size = |at| {
+                    if at < count / 2 {
+                        first_half
+                    } else {
+                        second_half
+                    }
+                };
+                let sizes = Vec::from_iter((0..count).map(|at| (size(at), 1)));
+                let frames = Frames::new(&sizes).unwrap();
+
+                for offset in 0..frames.end().unwrap().0 + 2 {
+                    let is_before = |at: &FrameOffset| u64::from(at.plain) <= offset;
+                    let expected = frames.borders.partition_point(is_before);
+                    assert_eq!(frames.borders_until(offset), expected);
+                }
+            }
+        }
     }
 }
