@@ -97,7 +97,10 @@ function explainer(users) {
 
 /** @param {HTMLElement} element */
 export function show(element) {
-  const action = (/** @type {string} */ text, /** @type {() => Promise<boolean>} */ act, kind = 'quiet') => button(text, async () => (await act()) && refresh(), kind);
+  const action = (/** @type {string} */ text, /** @type {() => Promise<boolean>} */ act, kind = 'quiet') => button(text, async () => {
+    // Not awaited, because the button ignores clicks until this function ends.
+    if (await act()) refresh();
+  }, kind);
   /** @param {import('../dom.js').Child} content @param {string} label @param {() => Promise<boolean>} act */
   const removable = (content, label, act) => h('div', { class: 'row tight' }, content, Object.assign(action('×', act), { ariaLabel: label }));
   const tools = (/** @type {import('../dom.js').Child[]} */ ...buttons) => h('div', { class: 'row end tight' }, buttons);
