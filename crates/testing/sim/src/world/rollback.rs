@@ -112,7 +112,11 @@ impl World {
     fn take_survivor(&mut self) -> Option<Survivor> {
         let member = self.rng.faults.below(self.machines.len() as u64) as usize;
         let wanted = self.ledger.index_last();
-        let is_ready = |life: &Life| life.replica.is_idle() && life.status.applied >= wanted;
+        // An idle replica with unapplied commits is installing a snapshot. The survivor has no
+        // workers to finish that, so it would ignore all messages.
+        let is_ready = |life: &Life| {
+            life.replica.is_idle() && life.status.applied >= wanted.max(life.status.committed)
+        };
         let is_busy = |world: &World| !world.machines[member].life.as_ref().is_some_and(is_ready);
         if !self.run_while(PHASE_US, is_busy) || self.failure.is_some() {
             return None;
