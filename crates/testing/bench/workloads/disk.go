@@ -8,6 +8,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -186,6 +187,32 @@ func evict(cmd *exec.Cmd, dir string) {
 		// An idle member keeps touching a few pages.
 		return cached <= 256<<10
 	})
+}
+
+// preload reads the files below dir into the page cache. Some hosts reclaim idle pages within a
+// minute, even with free memory, and a larger store would then be measured with disk reads.
+func preload(dir string) {
+	check(filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			err = readAll(path)
+		}
+		// The member may delete a file meanwhile.
+		if os.IsNotExist(err) {
+			return nil
+		}
+		return err
+	}))
+}
+
+func readAll(path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	_, err = io.Copy(io.Discard, file)
+	return err
 }
 
 // pageOut reclaims the files below dir that a process has mapped. Dropping caches skips those, and

@@ -116,6 +116,7 @@ func (r *run) repeat(name string, count, workers int, request func(int)) {
 
 // prepare is like measure, for a workload that later ones depend on. It runs even if not selected.
 func (r *run) prepare(name string, count int, unit string, work func()) {
+	preload(filepath.Join(r.dir, r.members[0].name))
 	if r.options.perf != "" && r.isSelected(name) && r.program.isQuorate() && r.members[0].cmd != nil {
 		stop := r.profile(name)
 		defer stop()
