@@ -39,8 +39,16 @@ const ATOMIC_MAX: Size = Size {
     changes: 10_000,
     bytes: 10 << 20,
 };
+const UNLIMITED: Size = Size {
+    changes: u64::MAX,
+    bytes: usize::MAX,
+};
 
 impl Size {
+    fn of(changes: &[Change]) -> Size {
+        changes.iter().fold(Size::default(), Size::with)
+    }
+
     fn with(self, change: &Change) -> Size {
         Size {
             changes: self.changes + 1,
@@ -125,6 +133,8 @@ pub struct Plan {
     changes: Spool<Change>,
     size: Size,
     largest: Change,
+    /// See [`Sender::limit`].
+    limit: Size,
 }
 
 impl Plan {
@@ -134,6 +144,7 @@ impl Plan {
             changes: Spool::new(scratch)?,
             size: Size::default(),
             largest: Change::default(),
+            limit: UNLIMITED,
         })
     }
 
@@ -163,14 +174,16 @@ impl Plan {
     pub async fn fits_one_transaction(&mut self, client: &impl Client) -> Result<bool> {
         if self.size.fits(ATOMIC_MAX) {
             let all = self.changes.read()?.collect::<Result<Vec<_>>>()?;
-            match probe(client, &all).await? {
+            let mut sender = self.sender(client);
+            match sender.probe(&all).await? {
                 None => return Ok(true),
                 Some(Rejection::TooLarge) => {}
-                Some(reason) => return Err(explain(client, &all, reason).await),
+                Some(reason) => return Err(sender.explain(&all, reason).await),
             }
         }
 
-        match probe(client, std::slice::from_ref(&self.largest)).await? {
+        let largest = [self.largest.clone()];
+        match self.sender(client).probe(&largest).await? {
             None => Ok(self.count() == 1),
             Some(reason) => Err(Error::Rejected {
                 key: self.largest.key.clone(),
@@ -203,17 +216,11 @@ impl Plan {
                 value.clear();
             }
 
-            let mut parts = vec![&batch[..]];
-            while let Some(part) = parts.pop() {
-                match probe(client, part).await? {
-                    None => {}
-                    Some(Rejection::TooLarge) if part.len() > 1 => {
-                        let (first, second) = part.split_at(part.len() / 2);
-                        parts.extend([second, first]);
-                    }
-                    Some(reason) => return Err(explain(client, part, reason).await),
-                }
-            }
+            let mode = Mode::StopAtRejection;
+            let mut sender = self.sender(client);
+            sender
+                .submit(&batch, Action::Probe, mode, &mut |_| {})
+                .await?;
 
             tested += batch.len() as u64;
             progress(tested);
@@ -232,9 +239,17 @@ impl Plan {
         report: &mut dyn FnMut(Outcome<'_>),
     ) -> Result<()> {
         for batch in self.batches((mode != Mode::Atomic).then_some(BATCH))? {
-            commit(client, &batch?, mode, report).await?;
+            let mut sender = self.sender(client);
+            sender.submit(&batch?, Action::Commit, mode, report).await?;
         }
         Ok(())
+    }
+
+    fn sender<'a, C>(&'a mut self, client: &'a C) -> Sender<'a, C> {
+        Sender {
+            client,
+            limit: &mut self.limit,
+        }
     }
 
     /// The changes in their order. Each batch has at least one, and further ones up to `limit`.
@@ -256,94 +271,128 @@ impl Plan {
     }
 }
 
-/// Commits a batch at once if it can, or else each half as far as `mode` allows.
-async fn commit(
-    client: &impl Client,
-    batch: &[Change],
-    mode: Mode,
-    report: &mut dyn FnMut(Outcome<'_>),
-) -> Result<()> {
-    let mut parts = vec![batch];
-    while let Some(part) = parts.pop() {
-        let Some(reason) = send(client, part).await? else {
-            report(Outcome::Committed(part.len() as u64));
-            continue;
-        };
+/// The purpose of a transaction.
+#[derive(Clone, Copy)]
+enum Action {
+    Commit,
+    /// Only tests size and permissions.
+    Probe,
+}
 
-        let may_split = match mode {
-            Mode::Atomic => false,
-            Mode::StopAtRejection => reason == Rejection::TooLarge,
-            Mode::SkipRejected => true,
+/// Sends the transactions of a plan.
+struct Sender<'a, C> {
+    client: &'a C,
+    /// The largest size that the cluster may accept, according to its rejections so far.
+    limit: &'a mut Size,
+}
+
+impl<C: Client> Sender<'_, C> {
+    /// Sends a batch at once if it can, or else each half as far as `mode` allows.
+    async fn submit(
+        &mut self,
+        batch: &[Change],
+        action: Action,
+        mode: Mode,
+        report: &mut dyn FnMut(Outcome<'_>),
+    ) -> Result<()> {
+        let mut parts = vec![batch];
+        while let Some(part) = parts.pop() {
+            let can_split = mode != Mode::Atomic && part.len() > 1;
+            let rejection = match action {
+                // The cluster has already rejected a transaction of this size.
+                _ if can_split && !Size::of(part).fits(*self.limit) => Some(Rejection::TooLarge),
+                Action::Commit => self.send(part).await?,
+                Action::Probe => self.probe(part).await?,
+            };
+            let Some(reason) = rejection else {
+                report(Outcome::Committed(part.len() as u64));
+                continue;
+            };
+
+            if can_split && (reason == Rejection::TooLarge || mode == Mode::SkipRejected) {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            } else if mode == Mode::SkipRejected {
+                report(Outcome::Skipped(&part[0], reason));
+            } else {
+                return Err(self.explain(part, reason).await);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the key for which a transaction was rejected, without changing any.
+    async fn explain(&mut self, changes: &[Change], reason: Rejection) -> Error {
+        let mut key = Bytes::from_static(b"one of the keys");
+        for change in changes {
+            match self.is_cause(change, reason).await {
+                Ok(false) => continue,
+                Ok(true) => key = change.key.clone(),
+                // The rejection is certain, and matters more than this error.
+                Err(_) => {}
+            }
+            break;
+        }
+        Error::Rejected { key, reason }
+    }
+
+    async fn is_cause(&mut self, change: &Change, reason: Rejection) -> Result<bool> {
+        if reason != Rejection::Modified {
+            return Ok(self.probe(std::slice::from_ref(change)).await? == Some(reason));
+        }
+        let request = RangeRequest {
+            key: change.key.clone(),
+            keys_only: true,
+            ..RangeRequest::default()
         };
-        if may_split && part.len() > 1 {
-            let (first, second) = part.split_at(part.len() / 2);
-            parts.extend([second, first]);
-        } else if mode == Mode::SkipRejected {
-            report(Outcome::Skipped(&part[0], reason));
+        let found = self.client.call(&request).await?.kvs.pop();
+        Ok(found.map_or(0, |pair| pair.mod_revision) != change.mod_revision)
+    }
+
+    /// Tests size and permissions with a transaction whose comparisons cannot hold, because the API
+    /// does not publish a server's limits. Zeros replace the values, since the request enters the
+    /// log.
+    async fn probe(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
+        let impossible = Vec::from_iter(changes.iter().map(|change| {
+            Change {
+                mod_revision: i64::MAX,
+                value: change
+                    .value
+                    .as_ref()
+                    .map(|value| vec![0; value.len()].into()),
+                ..change.clone()
+            }
+        }));
+        let rejection = self.send(&impossible).await?;
+        Ok(rejection.filter(|reason| *reason != Rejection::Modified))
+    }
+
+    async fn send(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
+        let request = TxnRequest {
+            compare: changes.iter().map(comparison).collect(),
+            success: changes.iter().map(operation).collect(),
+            failure: Vec::new(),
+        };
+        match self.client.call(&request).await {
+            Ok(response) => Ok((!response.succeeded).then_some(Rejection::Modified)),
+            Err(why) if why.is(&error::LEASE_NOT_FOUND) => Ok(Some(Rejection::LeaseExpired)),
+            Err(why) if why.is_too_large() => {
+                self.lower_limit(Size::of(changes), &why);
+                Ok(Some(Rejection::TooLarge))
+            }
+            Err(why) if why.is(&error::PERMISSION_DENIED) => Ok(Some(Rejection::Denied)),
+            Err(why) => Err(why.into()),
+        }
+    }
+
+    /// Lowers only the limit that was exceeded, so that one large value does not reduce the number
+    /// of small changes in later transactions.
+    fn lower_limit(&mut self, rejected: Size, why: &client::Error) {
+        if why.is(&error::TOO_MANY_OPS) {
+            self.limit.changes = self.limit.changes.min(rejected.changes.saturating_sub(1));
         } else {
-            return Err(explain(client, part, reason).await);
+            self.limit.bytes = self.limit.bytes.min(rejected.bytes.saturating_sub(1));
         }
-    }
-    Ok(())
-}
-
-/// Finds the key for which a transaction was rejected, without changing any.
-async fn explain(client: &impl Client, changes: &[Change], reason: Rejection) -> Error {
-    let mut key = Bytes::from_static(b"one of the keys");
-    for change in changes {
-        match is_cause(client, change, reason).await {
-            Ok(false) => continue,
-            Ok(true) => key = change.key.clone(),
-            // The rejection is certain, and matters more than this error.
-            Err(_) => {}
-        }
-        break;
-    }
-    Error::Rejected { key, reason }
-}
-
-async fn is_cause(client: &impl Client, change: &Change, reason: Rejection) -> Result<bool> {
-    if reason != Rejection::Modified {
-        return Ok(probe(client, std::slice::from_ref(change)).await? == Some(reason));
-    }
-    let request = RangeRequest {
-        key: change.key.clone(),
-        keys_only: true,
-        ..RangeRequest::default()
-    };
-    let found = client.call(&request).await?.kvs.pop();
-    Ok(found.map_or(0, |pair| pair.mod_revision) != change.mod_revision)
-}
-
-/// Tests size and permissions with a transaction whose comparisons cannot hold, because the API
-/// does not publish a server's limits. Zeros replace the values, since the request enters the log.
-async fn probe(client: &impl Client, changes: &[Change]) -> Result<Option<Rejection>> {
-    let impossible = Vec::from_iter(changes.iter().map(|change| {
-        Change {
-            mod_revision: i64::MAX,
-            value: change
-                .value
-                .as_ref()
-                .map(|value| vec![0; value.len()].into()),
-            ..change.clone()
-        }
-    }));
-    let rejection = send(client, &impossible).await?;
-    Ok(rejection.filter(|reason| *reason != Rejection::Modified))
-}
-
-async fn send(client: &impl Client, changes: &[Change]) -> Result<Option<Rejection>> {
-    let request = TxnRequest {
-        compare: changes.iter().map(comparison).collect(),
-        success: changes.iter().map(operation).collect(),
-        failure: Vec::new(),
-    };
-    match client.call(&request).await {
-        Ok(response) => Ok((!response.succeeded).then_some(Rejection::Modified)),
-        Err(why) if why.is(&error::LEASE_NOT_FOUND) => Ok(Some(Rejection::LeaseExpired)),
-        Err(why) if why.is_too_large() => Ok(Some(Rejection::TooLarge)),
-        Err(why) if why.is(&error::PERMISSION_DENIED) => Ok(Some(Rejection::Denied)),
-        Err(why) => Err(why.into()),
     }
 }
 
@@ -372,5 +421,150 @@ fn operation(change: &Change) -> RequestOp {
     };
     RequestOp {
         request: Some(request),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use proto::etcdserverpb::{AuthStatusResponse, TxnResponse};
+    use proto::methods::Method;
+
+    use super::*;
+
+    /// A cluster with authentication, which records the number of changes in each transaction.
+    struct Cluster {
+        limit: Size,
+        committed: RefCell<Vec<usize>>,
+        rejected: RefCell<Vec<usize>>,
+    }
+
+    impl Cluster {
+        fn new(changes: u64, bytes: usize) -> Cluster {
+            Cluster {
+                limit: Size { changes, bytes },
+                committed: RefCell::default(),
+                rejected: RefCell::default(),
+            }
+        }
+
+        fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, client::Error> {
+            let changes = request.success.len();
+            let reject = |why: &'static error::RpcError| {
+                self.rejected.borrow_mut().push(changes);
+                Err(client::Error::Status(why.into()))
+            };
+            if changes as u64 > self.limit.changes {
+                return reject(&error::TOO_MANY_OPS);
+            }
+            if request.encoded_len() > self.limit.bytes {
+                return reject(&error::REQUEST_TOO_LARGE);
+            }
+
+            let succeeded = request.compare[0].target_union == Some(TargetUnion::ModRevision(0));
+            if succeeded {
+                self.committed.borrow_mut().push(changes);
+            }
+            Ok(TxnResponse {
+                succeeded,
+                ..TxnResponse::default()
+            })
+        }
+    }
+
+    impl Client for Cluster {
+        async fn call<Q: client::Request>(
+            &self,
+            request: &Q,
+        ) -> Result<Q::Response, client::Error> {
+            let response = if Q::METHOD == Method::Txn {
+                let request = TxnRequest::decode(&request.encode_to_vec()[..]).unwrap();
+                self.txn(&request)?.encode_to_vec()
+            } else {
+                AuthStatusResponse {
+                    enabled: true,
+                    ..AuthStatusResponse::default()
+                }
+                .encode_to_vec()
+            };
+            Ok(Q::Response::decode(&response[..]).unwrap())
+        }
+    }
+
+    fn run<T>(future: impl Future<Output = T>) -> T {
+        match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(output) => output,
+            Poll::Pending => panic!("the cluster never waits"),
+        }
+    }
+
+    /// Creates one key for each size of a value.
+    fn plan_of(scratch: &Path, sizes: impl IntoIterator<Item = usize>) -> Plan {
+        let mut plan = Plan::new(scratch).unwrap();
+        for (number, size) in sizes.into_iter().enumerate() {
+            let change = Change {
+                key: format!("{number:04}").into(),
+                value: Some(vec![b'v'; size].into()),
+                ..Change::default()
+            };
+            plan.add(change).unwrap();
+        }
+        plan
+    }
+
+    #[test]
+    fn the_limit_on_operations_is_learned_once_for_the_check_and_the_execution() {
+        let scratch = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(40, usize::MAX);
+        let mut plan = plan_of(scratch.path(), [1; 3 * 128]);
+
+        run(plan.check_permissions(&cluster, &mut |_| {})).unwrap();
+        assert!(cluster.committed.borrow().is_empty());
+
+        run(plan.execute(&cluster, Mode::StopAtRejection, &mut |_| {})).unwrap();
+        assert_eq!(cluster.rejected.take(), [128, 64]);
+        assert_eq!(cluster.committed.take(), [32; 12]);
+    }
+
+    #[test]
+    fn the_limit_on_bytes_is_learned_once() {
+        let scratch = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(128, 40_000);
+        let plan = plan_of(scratch.path(), [1_000; 3 * 128]);
+
+        run(plan.execute(&cluster, Mode::StopAtRejection, &mut |_| {})).unwrap();
+        assert_eq!(cluster.rejected.take(), [128, 64]);
+        assert_eq!(cluster.committed.take(), [32; 12]);
+    }
+
+    #[test]
+    fn one_oversized_value_does_not_shrink_later_batches() {
+        let scratch = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(128, 40_000);
+        let plan = plan_of(scratch.path(), [50_000].into_iter().chain([1; 255]));
+
+        let mut skipped = Vec::new();
+        let mut report = |outcome: Outcome<'_>| {
+            if let Outcome::Skipped(change, reason) = outcome {
+                skipped.push((change.key.clone(), reason));
+            }
+        };
+        run(plan.execute(&cluster, Mode::SkipRejected, &mut report)).unwrap();
+        assert_eq!(skipped, [(Bytes::from("0000"), Rejection::TooLarge)]);
+        assert_eq!(cluster.committed.take(), [1, 2, 4, 8, 16, 32, 64, 128]);
+    }
+
+    #[test]
+    fn an_atomic_plan_is_never_divided() {
+        let scratch = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(2, usize::MAX);
+        let mut plan = plan_of(scratch.path(), [1; 4]);
+
+        assert!(!run(plan.fits_one_transaction(&cluster)).unwrap());
+        run(plan.execute(&cluster, Mode::Atomic, &mut |_| {})).unwrap_err();
+        assert!(cluster.committed.borrow().is_empty());
     }
 }
