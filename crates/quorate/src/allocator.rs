@@ -11,7 +11,7 @@ use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
     mi_zalloc_aligned,
 };
-use member::allocator_trim::{Churn, Usage};
+use machine::allocator_trim::{Churn, Usage};
 use member::memory::Memory;
 
 /// Every block that is at least as large as this is aligned to it. `MI_MAX_ALIGN_SIZE` in mimalloc's
@@ -110,7 +110,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The allocator returns memory only when something else is freed. A member at rest would keep what a
 /// large compaction has freed, so a thread asks for it. The same thread notices [`Churn`].
 pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
-    member::allocator_trim::set_allocator(|| return_memory(true));
+    machine::allocator_trim::set_allocator(|| return_memory(true));
     let collect = move || {
         let mut churn = Churn::default();
         let mut held = false;
@@ -137,7 +137,7 @@ pub(crate) fn return_memory_at_rest(configured_limit: Option<u64>) {
             if !holds && trimmed.elapsed() >= TRIM_INTERVAL {
                 trimmed = Instant::now();
                 recent_limit = limit();
-                member::allocator_trim::ask();
+                machine::allocator_trim::ask();
             }
         }
     };

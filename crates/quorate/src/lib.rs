@@ -28,6 +28,7 @@
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs, missing_debug_implementations, unreachable_pub)]
+#![warn(rustdoc::private_intra_doc_links)]
 
 mod client;
 mod config;

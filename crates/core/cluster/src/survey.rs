@@ -169,6 +169,12 @@ impl Survey {
             .filter(move |cluster| cluster.id == cluster_id)
     }
 
+    /// The processes that run with this member ID, at any address and in any cluster.
+    pub fn running_as(&self, member_id: u64) -> impl Iterator<Item = (&String, &RemoteCluster)> {
+        self.clusters()
+            .filter(move |(_, found)| found.log.is_some_and(|log| log.member_id == member_id))
+    }
+
     /// The statuses at the listed peer URLs of `member`.
     pub fn of<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a PeerStatus> {
         member.peer_urls().iter().filter_map(|url| self.0.get(url))

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use backup::{Listed, Object, StoreError, StoreErrorKind};
 use bytes::Bytes;
+use machine::atomic_file;
 
 use crate::{Backend, Visit};
 
@@ -210,11 +211,11 @@ impl Directory {
             file.write_all(slice)?;
             file.sync_data()
         });
-        if let Err(why) = written.and_then(|()| fs::rename(&unfinished, &path)) {
+        if let Err(why) = written {
             let _ = fs::remove_file(&unfinished);
             return Err(why);
         }
-        File::open(dir)?.sync_all()
+        Ok(atomic_file::rename(&unfinished, &path)?)
     }
 }
 

@@ -189,7 +189,7 @@ pub trait Host {
     /// encrypted, that takes a temporary key, which must be discarded after the restore test.
     fn keep_readable(&self, is_on: bool);
 
-    /// Runs [`crate::verify`] in a temporary directory.
+    /// Runs [`crate::verify()`] in a temporary directory.
     ///
     /// # Errors
     /// The store has failed, or the member lacks memory or space.

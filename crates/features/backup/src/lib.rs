@@ -7,7 +7,7 @@
 //!
 //! This crate has no clock, no thread, no socket and no key. `archive` implements [`Store`].
 //!
-//! Start with [`Uploader`] for a member, and with [`plan`] and [`restore`] for recovery.
+//! Start with [`Uploader`] for a member, and with [`plan()`] and [`restore`] for recovery.
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
@@ -51,7 +51,7 @@ pub use replay::{Failure, Problem, Progress, RestoreContext, Restored, restore, 
 pub use retention::Retention;
 pub use store::{Contents, Store, StoreError, StoreErrorKind, Unreadable};
 pub use trial::{TRIAL_TERM_MIN, TrialMismatch};
-pub use uploader::{Now, Obstacle, Options, Sizes, Status, Uploader, UploaderEvent};
+pub use uploader::{Now, Obstacle, Options, Settings, Sizes, Status, Uploader, UploaderEvent};
 pub use verify::{Report, Verified, verify};
 pub use waypoints::Waypoint;
 

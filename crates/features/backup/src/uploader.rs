@@ -53,23 +53,13 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// Settings of an [`Uploader`].
+/// The operator's choices for an [`Uploader`]. They come from the options, and are passed whole.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
-    pub cluster_id: u64,
-    /// A random starting value for the IDs of full backups. It also seeds the jitter of retries.
-    pub salt: u32,
-    /// Checksum of the encryption recipients, or 0 without any. A change triggers a full backup.
-    pub recipients: u32,
+pub struct Settings {
     /// Interval between full backups, and between restore tests.
     pub interval_ms: u64,
     /// Time between two uploads of the log, unless much of it is waiting.
     pub upload_interval_ms: u64,
-    /// The repository is a directory, so the same URL may name a different one on each machine.
-    pub is_directory: bool,
-    /// The timeline of this member's last [`UploaderEvent::Began`] or [`UploaderEvent::Continued`], and the term
-    /// in which it led then, if they are known.
-    pub previous_timeline: Option<(Timeline, u64)>,
     pub tests_restores: bool,
     pub retention: Retention,
     /// See [`Policy::explicit_retention`].
@@ -78,6 +68,22 @@ pub struct Options {
     pub allows_unencrypted: bool,
     /// Entries that are no longer in memory are read from the WAL.
     pub reads_wal: bool,
+}
+
+/// The [`Settings`] of an [`Uploader`], and the facts about its cluster and repository.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub cluster_id: u64,
+    /// A random starting value for the IDs of full backups. It also seeds the jitter of retries.
+    pub salt: u32,
+    /// Checksum of the encryption recipients, or 0 without any. A change triggers a full backup.
+    pub recipients: u32,
+    /// The repository is a directory, so the same URL may name a different one on each machine.
+    pub is_directory: bool,
+    /// The timeline of this member's last [`UploaderEvent::Began`] or [`UploaderEvent::Continued`], and the term
+    /// in which it led then, if they are known.
+    pub previous_timeline: Option<(Timeline, u64)>,
+    pub settings: Settings,
     pub sizes: Sizes,
 }
 
@@ -86,8 +92,8 @@ impl Options {
     pub fn policy(&self) -> Policy {
         Policy {
             recipients: self.recipients,
-            retention: self.retention,
-            explicit_retention: self.explicit_retention,
+            retention: self.settings.retention,
+            explicit_retention: self.settings.explicit_retention,
         }
     }
 }
@@ -347,7 +353,7 @@ impl Uploader {
             let is_stale = |last: &Point| {
                 last.index <= self.position
                     || last.time_ms.abs_diff(now.wall_ms)
-                        > STALE_MS + self.options.upload_interval_ms
+                        > STALE_MS + self.options.settings.upload_interval_ms
             };
             self.tail.trim(|bytes, last| bytes > most && is_stale(last));
         }
@@ -408,7 +414,8 @@ impl Uploader {
         if sent == self.tail.last.index || !is_wanted || !is_due {
             return None;
         }
-        (lane.is_busy, lane.not_before) = (true, now.mono_ms + self.options.upload_interval_ms);
+        (lane.is_busy, lane.not_before) =
+            (true, now.mono_ms + self.options.settings.upload_interval_ms);
         let (first_ms, last, entries) = match backlog {
             Some(backlog) => {
                 let last = *backlog.points.last().expect("a backlog has entries");
@@ -528,7 +535,7 @@ impl Uploader {
     }
 
     fn is_slow(&self, now: Now) -> bool {
-        self.behind_ms(now) >= REMIND_MS + self.options.upload_interval_ms
+        self.behind_ms(now) >= REMIND_MS + self.options.settings.upload_interval_ms
     }
 
     fn remind(&mut self, event: UploaderEvent, now: Now) {
@@ -574,7 +581,7 @@ impl Uploader {
             restorable: cursor.and_then(|cursor| cursor.restorable),
             full_backup: cursor.and_then(|cursor| cursor.full_backup),
             behind_ms: self.behind_ms(now),
-            unverified_ms: unverified_ms * u64::from(self.options.tests_restores),
+            unverified_ms: unverified_ms * u64::from(self.options.settings.tests_restores),
             is_verified: verified.is_some(),
             last_error: (self
                 .last_error()
@@ -584,10 +591,11 @@ impl Uploader {
             full_backup_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
             gap: self.schedule.gap.filter(|gap| {
-                now.wall_ms.saturating_sub(gap.until.time_ms) <= self.options.retention.log_ms
+                now.wall_ms.saturating_sub(gap.until.time_ms)
+                    <= self.options.settings.retention.log_ms
             }),
             vanished_before: self.schedule.vanished_before.filter(|point| {
-                now.wall_ms.saturating_sub(point.time_ms) <= self.options.retention.log_ms
+                now.wall_ms.saturating_sub(point.time_ms) <= self.options.settings.retention.log_ms
             }),
             retention_override: self.schedule.retention_override,
             objects: self.schedule.objects,

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use machine::atomic_file;
 use serde::de::DeserializeOwned;
 
 use crate::authority::BACKDATE;
@@ -326,17 +327,9 @@ pub fn write_file(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             File::open(dir.join(".."))?.sync_all()?;
         }
-        let mut file =
-            (File::options().write(true).create_new(true).mode(mode)).open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(dir)?.sync_all()
+        atomic_file::write(&path, &temporary, content, mode)
     };
-    write().map_err(|why| {
-        let _ = fs::remove_file(&temporary);
-        Error::Write(path.into(), why)
-    })
+    write().map_err(|why| Error::Write(path.into(), why))
 }
 
 #[cfg(test)]

@@ -280,15 +280,17 @@ templates! {
     OverrideRestore => "If that restore was a mistake, keep this member's data: stop the \
         restored members, or end the wait on its host.",
     KeepMemberData => "To keep this member's data, stop the members of the other cluster, \
-        and put back any data directories that they have lost. Only if that leaves no quorum, \
-        recover from this member.",
+        put back any data directories that they have lost, and start this cluster's members. Only \
+        if that leaves no quorum, recover from this member.",
     RestoreAll => "To restore the cluster, stop and restore all members, and then start \
         them.",
-    DiscardMemberData => "To keep the other cluster's data instead, replace this member's. \
-        Writes that only it has are lost, except for a copy in aside.N.",
+    DiscardMemberData => "To keep the other cluster's data instead, stop this member and replace \
+        its data. Writes that only it has are lost, except for a copy in aside.N.",
     RetireCopy => "Keep this copy stopped. To inspect it, start it with --force-new-cluster \
         and without --backup-url. To move the member here, stop the original first, and update its \
         peer URLs.",
+    ReplaceCopy => "If the copy has overwritten the data of {0}, replace it with the cluster's \
+        data instead. The copy stays in aside.N.",
     AddAgain => "Keep it stopped, unless it should be a member again. Its old data then \
         stays in aside.N.",
     JoinWithToken => "Keep it stopped, unless it should be a member again. That needs a \
@@ -307,6 +309,7 @@ templates! {
     FinishRecovery => "Run the recovery again to finish it.",
     RepairDisk => "Free space, or repair the disk. The member resumes automatically.",
     FixAndRestart => "Correct the cause that the message names, and start the member.",
+    StartAgain => "Start the member when it should serve again.",
     RestoreTimeline => "If a volume was not mounted, stop the members and mount it. \
         Otherwise return to that timeline on the host of {3}: writes since the restart are lost, \
         except for a copy in aside.N. If you start that member manually, stop it first, and add its \

@@ -125,7 +125,7 @@ impl Installation {
         use Remedy::*;
         match remedy {
             Restart | RestartOrRejoin | RestartOrReplace | RestartOrEmpty | FixAndRestart
-            | PutDataBack => self.lines(Operation::Restart),
+            | StartAgain | PutDataBack => self.lines(Operation::Restart),
             Recover | RecoverPod | StartPeersOrRecover | KeepMemberData | FinishRecovery
             | RecoverManually => self.recover(""),
             RecoverMoved => self.recover(" --moved"),
@@ -134,6 +134,8 @@ impl Installation {
                 self.rejoin(DISCARD, endpoints)
             }
             JoinOneCluster => self.rejoin(DISCARD, &[]),
+            // `join` refuses a copy, because it would take the place of the original.
+            ReplaceCopy => self.offline_rejoin("", endpoints),
             JoinWithToken => self.lines(Operation::Join(" TOKEN --set-aside")),
             ReplaceKeys => self.lines(Operation::Join(&format!(
                 " TOKEN --replace NAME --set-aside{DISCARD}"
@@ -152,10 +154,14 @@ impl Installation {
     }
 
     fn rejoin(&self, flags: &str, endpoints: &[String]) -> Vec<String> {
-        let mut flags = format!(" --set-aside{flags}");
         if self.is_managed() {
-            return self.lines(Operation::Join(&flags));
+            return self.lines(Operation::Join(&format!(" --set-aside{flags}")));
         }
+        self.offline_rejoin(flags, endpoints)
+    }
+
+    fn offline_rejoin(&self, flags: &str, endpoints: &[String]) -> Vec<String> {
+        let mut flags = format!(" --set-aside{flags}");
         // A pod finds the others by their names.
         if !endpoints.is_empty() && self.setup != Setup::StatefulSet {
             flags += &format!(" --endpoints={}", shell_quote(&endpoints.join(",")));

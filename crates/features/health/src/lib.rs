@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod connection_error;
 mod finding;
 mod installation;
 mod legacy_keys;
@@ -21,6 +22,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use connection_error::{ConnectionError, relation_by_tls};
 pub use finding::{Finding, Kind, Remedy, Severity, Tool, shell_quote};
 pub use installation::{Installation, Setup};
 pub use metrics::Metrics;
@@ -30,4 +32,4 @@ pub use overview::{
 };
 pub use probes::{Diagnosis, Failure, Local, MARKER, Probe, Read, diagnose};
 pub use remedy::{Advice, explain, remedy};
-pub use rules::{Assessed, Assessment, Health, assess, relation_by_tls};
+pub use rules::{Assessed, Assessment, Health, assess};

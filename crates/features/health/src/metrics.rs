@@ -1,5 +1,7 @@
 //! Reads `/metrics`, which needs neither a login nor a quorum, and which etcd serves too.
 
+use cluster::state::Reason;
+
 use crate::{Backups, Id, Notice, Report, Witness};
 
 /// A page in the Prometheus text format. Empty if it could not be fetched.
@@ -38,8 +40,17 @@ impl Metrics {
         self.value("process_start_time_seconds")
     }
 
-    pub(crate) fn is_learner(&self) -> bool {
+    /// Whether the member is a learner.
+    pub fn is_learner(&self) -> bool {
         self.is_set("etcd_server_is_learner")
+    }
+
+    /// The reason, if the member is in the state `waiting`.
+    pub(crate) fn waits_for(&self) -> Option<Reason> {
+        let (labels, _) = self.series("quorate_member_state").next()?;
+        let (_, rest) = labels.split_once("reason=\"")?;
+        let reason = Reason::from_name(rest.split('"').next()?);
+        labels.contains("state=\"waiting\"").then_some(reason)
     }
 
     pub(crate) fn is_quorate(&self) -> bool {

@@ -11,10 +11,10 @@ use serde::Serialize;
 use crate::Kind::*;
 use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
-use crate::rules::{is_certificate_error, is_unknown_ca, witness};
+use crate::rules::witness;
 use crate::{
-    Alarm, Assessed, Assessment, Finding, Health, Id, Installation, Member, Metrics, Neighbor,
-    Overview, Relation, Remedy, Report, Waiting, assess,
+    Alarm, Assessed, Assessment, ConnectionError, Finding, Health, Id, Installation, Member,
+    Metrics, Neighbor, Overview, Relation, Remedy, Report, Waiting, assess,
 };
 
 /// An ALPN protocol and a header name. A starting member accepts only connections that begin with it.
@@ -60,16 +60,28 @@ pub enum Failure {
     Timeout,
     LoginTimeout,
     Denied(String),
+    /// The probe could not connect.
+    Connection(Option<ConnectionError>, String),
+    /// Any other error. A gRPC proxy reports its own connection errors this way.
     Other(String),
 }
 
 impl Failure {
+    /// Whether the probe, or a proxy that it reached, has failed to connect for this reason.
+    pub fn is(&self, kind: ConnectionError) -> bool {
+        match self {
+            Failure::Connection(own, _) => *own == Some(kind),
+            Failure::Other(text) => kind.is_in(text),
+            Failure::Timeout | Failure::LoginTimeout | Failure::Denied(_) => false,
+        }
+    }
+
     /// The remedy for an endpoint that has not responded.
     fn remedy(&self) -> Remedy {
         match self {
             Failure::Timeout => CheckReachability,
-            _ if is_certificate_error(self.text()) => CheckClock,
-            _ if is_unknown_ca(self.text()) => TrustCa,
+            _ if self.is(ConnectionError::InvalidCertificate) => CheckClock,
+            _ if self.is(ConnectionError::UnknownCa) => TrustCa,
             _ => CheckConnection,
         }
     }
@@ -78,7 +90,7 @@ impl Failure {
         match self {
             Failure::Timeout => "timed out",
             Failure::LoginTimeout => "logging in timed out",
-            Failure::Denied(text) | Failure::Other(text) => text,
+            Failure::Denied(text) | Failure::Connection(_, text) | Failure::Other(text) => text,
         }
     }
 }
@@ -113,6 +125,24 @@ impl Probe {
     /// Whether the process has said that it serves no clients yet.
     pub fn is_starting(&self) -> bool {
         self.waiting.is_some() || self.own_report().is_some_and(|report| report.is_starting)
+    }
+
+    /// Takes the reason of a waiting member from its metrics, if it has given no other response.
+    /// With authentication its overview needs a login, which a waiting member does not serve.
+    pub fn infer_waiting(&mut self) {
+        let has_responded =
+            self.status.is_some() || self.overview.is_some() || self.waiting.is_some();
+        let Some(reason) = self.metrics.waits_for().filter(|_| !has_responded) else {
+            return;
+        };
+
+        self.waiting = Some(Waiting {
+            state: Some(MemberState::Waiting(reason)),
+            ..reason.summary().to_owned().into()
+        });
+        // The wait explains the failed calls and the missing leader. Neither shows a lost quorum.
+        self.failure = Failure::default();
+        self.metrics = Metrics::default();
     }
 
     fn cluster(&self) -> Option<Id> {
@@ -597,7 +627,7 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         match probe.failure {
             Failure::LoginTimeout => {}
             Failure::Denied(_) => add(AccessDenied, CheckCredentials, &values),
-            _ if probe.waiting.is_some() || probe.local.is_some() => {
+            _ if probe.waiting.is_some() || probe.local.is_some() && !responds => {
                 explanations.extend(probe.unlisted_finding(None))
             }
             _ if !responds && has_leader == Some(false) && probe.metrics.member().is_some() => {}

@@ -48,13 +48,13 @@ pub fn remedy(cause: &Cause, installation: &Installation) -> Advice {
 
 /// The message for a log or an exit: the facts, then the remedy.
 pub fn explain(cause: &Cause, installation: &Installation) -> String {
-    use Remedy::{AwaitStart, FixAndRestart, RepairDisk, StartFounders};
+    use Remedy::{AwaitStart, FixAndRestart, RepairDisk, StartAgain, StartFounders};
 
     // These details already say what to do, and some must end as etcd's messages do.
     let advice = remedy(cause, installation);
     if matches!(
         advice.remedy,
-        AwaitStart | FixAndRestart | RepairDisk | StartFounders
+        AwaitStart | FixAndRestart | RepairDisk | StartAgain | StartFounders
     ) || cause.reason == Reason::Removed
     {
         return cause.detail.clone();
@@ -95,8 +95,10 @@ pub(crate) fn choices(reason: Reason) -> (Remedy, Option<Remedy>) {
         UnfinishedRecovery => (FinishRecovery, None),
 
         NothingToForce | OnlyBackup | Bootstrap | SiblingDirectory | DataUnusable | Locked
-        | DiskFailed | DiskFull | OverQuota | OutOfMemory | Config | Listen | System | Internal
-        | Requested => (FixAndRestart, None),
+        | DiskFailed | DiskFull | OverQuota | OutOfMemory | Config | Listen | System | Internal => {
+            (FixAndRestart, None)
+        }
+        Requested => (StartAgain, None),
         Unknown => (SeeLog, None),
     }
 }

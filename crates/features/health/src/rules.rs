@@ -17,8 +17,8 @@ use crate::Remedy::*;
 use crate::Severity::{Advice, Critical, Warning};
 use crate::remedy::is_conflict;
 use crate::{
-    BackupObstacle, Finding, Id, Installation, Kind, Member, Notice, Overview, Relation, Remedy,
-    Report, Severity, shell_quote,
+    BackupObstacle, ConnectionError, Finding, Id, Installation, Kind, Member, Notice, Overview,
+    Remedy, Report, Severity, shell_quote,
 };
 use peer_urls::has_moved;
 
@@ -395,6 +395,10 @@ impl<'a> Rules<'a> {
         finding.member = Some(member.id);
         if !self.has_quorum() {
             finding = finding.without_quorum();
+        } else if cause.reason == Reason::Copy && member.report.is_none() {
+            // The copy is at the address of a listed member that runs nowhere else.
+            let advice = installation.advise(ReplaceCopy, &finding.values, &cause.endpoints);
+            finding.alternative = Some(Box::new(advice));
         }
         self.result.add(finding);
         true
@@ -411,12 +415,13 @@ impl<'a> Rules<'a> {
                 &[reason],
             );
         }
+        let error = member.error.as_deref().unwrap_or_default();
         let mut alarms = self.overview.alarms.iter();
         let rule = if alarms.any(|alarm| alarm.member == member.id && alarm.is_quarantine) {
             (Warning, Quarantined, Rejoin)
         } else if member.client_urls.is_empty() {
             (Warning, MemberUnstarted, StartOrRemove)
-        } else if member.error.as_deref().is_some_and(is_certificate_error) {
+        } else if ConnectionError::InvalidCertificate.is_in(error) {
             (Warning, MemberUnreachable, CheckClock)
         } else {
             (Warning, MemberUnreachable, RestartOrRejoin)
@@ -448,7 +453,7 @@ impl<'a> Rules<'a> {
         if let Some(error) = &member.error {
             // An open peer connection alone does not show that the member is healthy.
             let severity = report.applied.map_or(Warning, |_| Advice);
-            let remedy = if is_unknown_ca(error) {
+            let remedy = if ConnectionError::UnknownCa.is_in(error) {
                 TrustCa
             } else {
                 CheckClientUrl
@@ -584,7 +589,11 @@ impl<'a> Rules<'a> {
         } else if backups.has_conflicts {
             self.add((Advice, BackupsConflict, SeeLog), about, &[]);
         }
-        if let Some(error) = &backups.error {
+
+        // A follower looks for its leader's uploads, which end with the quorum.
+        let lacks_leader =
+            !self.has_quorum() && !backups.is_uploading && backups.obstacle.is_none();
+        if let Some(error) = backups.error.as_ref().filter(|_| !lacks_leader) {
             let remedy = match backups.obstacle {
                 Some(BackupObstacle::Foreign) => SeparateRepository,
                 Some(BackupObstacle::Paused) => ResumeBackups,
@@ -661,31 +670,6 @@ fn can_acknowledge(voter: &Member) -> bool {
             // Earlier releases report only the causes.
             can_append(report) && report.can_acknowledge.unwrap_or(!report.is_quarantined)
         })
-}
-
-/// Recognizes the TLS errors that a wrong clock causes, in Go's wording.
-pub(crate) fn is_certificate_error(text: &str) -> bool {
-    [
-        "expired or is not yet valid",
-        "expired certificate",
-        "bad certificate",
-    ]
-    .iter()
-    .any(|part| text.contains(part))
-}
-
-/// Recognizes a server certificate that the client does not trust, in Go's wording.
-pub(crate) fn is_unknown_ca(text: &str) -> bool {
-    text.contains("signed by unknown authority")
-}
-
-/// Recognizes a peer that has other CAs, by the TLS error in Go's wording.
-pub fn relation_by_tls(error: &str) -> Option<Relation> {
-    // A client verifies the server first, so it has accepted the sender of this alert.
-    if error.contains("remote error: tls: unknown certificate authority") {
-        return Some(Relation::Distrusting);
-    }
-    is_unknown_ca(error).then_some(Relation::Untrusted)
 }
 
 fn critical_if(stops_writes: bool) -> Severity {

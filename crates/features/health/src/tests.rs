@@ -691,10 +691,13 @@ fn equal_ids_mean_separate_clusters_only_in_different_processes() {
 #[test]
 fn a_connection_error_suggests_no_recovery() {
     let untrusted = "x509: certificate signed by unknown authority";
+    let unknown_ca = Some(crate::ConnectionError::UnknownCa);
     for (failure, hint) in [
         (Failure::Timeout, "firewall"),
         (Failure::Other("connection refused".into()), "is running"),
         (Failure::Other(untrusted.into()), "--cacert"),
+        (Failure::Connection(unknown_ca, "any".into()), "--cacert"),
+        (Failure::Connection(None, untrusted.into()), "is running"),
     ] {
         let probe = Probe {
             failure,
@@ -796,4 +799,13 @@ fn an_empty_directory_is_a_loss_only_if_the_member_has_started() {
 
     probes[0].members[2].client_urls.clear();
     assert_eq!(first_remedy(&probes), Remedy::StartOrRemove);
+}
+
+#[test]
+fn a_follower_without_a_quorum_reports_no_failing_backups() {
+    let members = r#"null,null,{"leader":"0","backups":{"error":"no upload of the leader"}}"#;
+    assert_eq!(
+        summary(&assess(cluster(members), NOW)),
+        "Unavailable - NoQuorum MemberUnreachable MemberUnreachable"
+    );
 }

@@ -97,6 +97,14 @@ pub(crate) fn copy_store(
     Ok(opened)
 }
 
+/// The revision of `from` after its whole log, which is replayed on a copy in `scratch`.
+///
+/// # Errors
+/// The data is corrupt; those of the disk.
+pub fn last_revision(disk: &Arc<dyn Disk>, from: &Layout, scratch: &Path) -> Result<i64, Fault> {
+    Ok(copy_store(disk, from, scratch)?.state.view().revision())
+}
+
 fn copy(disk: &Arc<dyn Disk>, from: &Layout, wal: &mut Wal, store: &Path) -> Result<(), Fault> {
     let Opened {
         mut catalog,

@@ -26,7 +26,7 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::human;
 
-pub use backup::backup;
+pub use backup::{backup, last_revision};
 pub use client_changes::{ClientChange, since as client_changes};
 pub use dependent_tools::{DEPENDENT_TOOLS, DependentTool};
 pub use in_place::migrate_in_place;

@@ -8,7 +8,7 @@ use transport::url::Url;
 use crate::layout::Prefixes;
 use crate::names;
 
-/// The options as they were typed. Each field has the name of its flag.
+/// The options as they were typed. Each field has the name of its flag, without `services-`.
 #[derive(Clone, Debug)]
 pub struct Given {
     pub listen_dns: Vec<String>,
@@ -18,8 +18,9 @@ pub struct Given {
     pub dns_recursor: Vec<String>,
     pub dns_skydns_zone: Vec<String>,
     pub enable_consul_catalog: bool,
-    pub services_datacenter: String,
-    pub services_prefix: String,
+    pub datacenter: String,
+    /// Comma-separated.
+    pub prefix: String,
 }
 
 /// The options, checked.
@@ -73,7 +74,7 @@ impl Settings {
         let skydns: Vec<_> = skydns
             .collect::<Result<_, _>>()
             .map_err(of("dns-skydns-zone"))?;
-        let datacenter = given.services_datacenter.trim().to_ascii_lowercase();
+        let datacenter = given.datacenter.trim().to_ascii_lowercase();
         let wrong = |flag, why: &str| Err(OptionError(flag, why.to_owned()));
         if skydns.contains(&domain) {
             return wrong(
@@ -97,7 +98,7 @@ impl Settings {
         let recursors: Result<_, _> = filled(&given.dns_recursor).map(recursor).collect();
         let ttl_s = given.dns_ttl.as_secs().min(86_400) as u32;
         Ok(Settings {
-            prefixes: Prefixes::parse(&given.services_prefix).map_err(of("services-prefix"))?,
+            prefixes: Prefixes::parse(&given.prefix).map_err(of("services-prefix"))?,
             listen_dns,
             listen_catalog,
             zones: Zones {
@@ -175,8 +176,8 @@ pub(crate) mod tests {
             dns_recursor: Vec::new(),
             dns_skydns_zone: vec!["example.org".to_owned(), "10.in-addr.arpa.".to_owned()],
             enable_consul_catalog: true,
-            services_datacenter: "dc1".to_owned(),
-            services_prefix: "services".to_owned(),
+            datacenter: "dc1".to_owned(),
+            prefix: "services".to_owned(),
         }
     }
 
@@ -221,7 +222,7 @@ pub(crate) mod tests {
             Some("dns-skydns-zone")
         );
         assert_eq!(
-            flag(|given| given.services_prefix = "/".into()),
+            flag(|given| given.prefix = "/".into()),
             Some("services-prefix")
         );
     }

@@ -180,12 +180,12 @@ impl<'a> Trial<'a> {
         name: &str,
         step: impl Fn() -> bool + Send + 'static,
     ) -> Result<(), Error> {
-        let (store, trim_memory) = (self.store.clone(), self.settings.trim_memory);
+        let store = self.store.clone();
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
                 while !store.is_stopping() {
-                    trim_memory();
+                    machine::allocator_trim::give();
                     // Even a busy thread lets the others take the locks.
                     std::thread::sleep(if step() { PAUSE / 100 } else { PAUSE });
                 }
@@ -199,7 +199,7 @@ impl<'a> Trial<'a> {
         loop {
             self.store.check()?;
             self.log_backup_events();
-            (self.settings.trim_memory)();
+            machine::allocator_trim::give();
             sleep(PAUSE).await;
         }
     }

@@ -56,8 +56,6 @@ pub struct Settings {
     pub once: bool,
     pub listen_metrics: Option<client::Url>,
     pub backups: Option<Backups>,
-    /// Lets the calling thread return free memory to the system.
-    pub trim_memory: fn(),
 }
 
 #[derive(Clone)]

@@ -19,6 +19,7 @@ use proto::methods::Method;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout_at};
 use transport::BoxFuture;
+use transport::dial::DialError;
 use transport::grpc::frame;
 use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
@@ -315,6 +316,15 @@ impl Channel {
         Box::pin(self.limited(deadline, self.authenticated(method, framed, deadline)))
     }
 
+    /// Connects ahead of the first call, for callers that distinguish the causes of a failure. Tries
+    /// each endpoint once.
+    ///
+    /// # Errors
+    /// No endpoint can be connected to.
+    pub async fn connect_once(&self) -> Result<(), DialError> {
+        self.try_connect().await.map(drop)
+    }
+
     /// Calls the method at `path`, which need not be etcd's. It does not wait for an endpoint to come
     /// up, and repeats nothing.
     ///
@@ -329,7 +339,8 @@ impl Channel {
         let framed = self.encode(request)?;
         let answer = async {
             let connected = self.try_connect().await;
-            let (connected, _) = connected.map_err(|why| Status::new(Code::Unavailable, why))?;
+            let (connected, _) =
+                connected.map_err(|why| Status::new(Code::Unavailable, why.text))?;
             let mut call = self.send(&connected, path, framed, false, deadline).await?;
             call.only_message().await
         };
@@ -537,7 +548,7 @@ impl Channel {
                         outage.reason = None;
                         return connected;
                     }
-                    Err(why) => outage.reason = Some(why),
+                    Err(why) => outage.reason = Some(why.text),
                 }
                 if deadline.is_none() && begun.elapsed() >= REPORT_AFTER {
                     outage.report_once();
@@ -548,7 +559,7 @@ impl Channel {
     }
 
     /// The present connection, or a new one. Tries each endpoint once.
-    fn try_connect(&self) -> BoxFuture<'_, Result<(Connected, Arc<Link>), String>> {
+    fn try_connect(&self) -> BoxFuture<'_, Result<(Connected, Arc<Link>), DialError>> {
         Box::pin(async move {
             // Held while connecting, so that calls made at the same time share one connection.
             let mut state = self.state.lock().await;
@@ -575,7 +586,7 @@ impl Channel {
                 Err(why) => {
                     // An endpoint may accept connections and speak something else.
                     state.next += 1;
-                    state.unreachable = Some(why.clone());
+                    state.unreachable = Some(why.text.clone());
                     Err(why)
                 }
             }

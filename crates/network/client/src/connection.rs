@@ -12,6 +12,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use proto::error::Code;
 use tokio::sync::mpsc;
+use transport::dial::DialError;
 use transport::grpc::status::Status;
 
 use crate::body::Body;
@@ -125,7 +126,7 @@ pub(crate) fn dial(
     endpoint: Endpoint,
     options: &Options,
     pings_when_idle: bool,
-) -> Pin<Box<dyn Future<Output = Result<Connected, String>> + Send>> {
+) -> Pin<Box<dyn Future<Output = Result<Connected, DialError>> + Send>> {
     let (keepalive, bytes_max) = (options.keepalive, options.message_bytes_max.1);
     let connections = connections.clone();
     let open = open(connections, endpoint, keepalive, bytes_max, pings_when_idle);
@@ -139,9 +140,9 @@ async fn open(
     (every, timeout): (Duration, Duration),
     response_bytes_max: usize,
     pings_when_idle: bool,
-) -> Result<Connected, String> {
+) -> Result<Connected, DialError> {
     let stream = connections.connect(&endpoint).await;
-    let stream = stream.map_err(|why| transport::go_errors::of_io(&why))?;
+    let stream = stream.map_err(|why| DialError::from(&why))?;
     let mut settings = http2::Builder::new(TokioExecutor::new());
     settings
         .timer(TokioTimer::new())
@@ -167,12 +168,22 @@ async fn open(
     }));
     let why = match tokio::time::timeout(GREETING_MAX, greeting).await {
         Ok(Ok(Ok(true))) => None,
-        Ok(Ok(Ok(false))) => Some("this port does not serve gRPC".to_owned()),
-        Ok(Ok(Err(why))) => Some(format!("error reading server preface: {why}")),
-        _ => Some("connection closed before server preface received".to_owned()),
+        Ok(Ok(Ok(false))) => Some("this port does not serve gRPC".to_owned().into()),
+        Ok(Ok(Err(why))) => Some(DialError {
+            text: format!("error reading server preface: {why}"),
+            ..why
+        }),
+        _ => Some(
+            "connection closed before server preface received"
+                .to_owned()
+                .into(),
+        ),
     };
     if let Some(why) = why {
-        return Err(format!("{endpoint}: {why}"));
+        return Err(DialError {
+            text: format!("{endpoint}: {why}"),
+            ..why
+        });
     }
     let scheme = if connections.is_secure(&endpoint) {
         "https"

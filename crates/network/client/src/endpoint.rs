@@ -258,19 +258,21 @@ impl Connections {
 ///
 /// # Errors
 /// No endpoint can be opened; the reason is that of the last one that is an address.
-pub(crate) async fn first_open<T: Send + 'static, F>(
+pub(crate) async fn first_open<T, E, F>(
     endpoints: &[Endpoint],
     first: usize,
     head_start: Duration,
     open: impl Fn(Endpoint) -> F,
-) -> Result<(usize, T), String>
+) -> Result<(usize, T), E>
 where
-    F: Future<Output = Result<T, String>> + Send + 'static,
+    T: Send + 'static,
+    E: From<String> + Send + 'static,
+    F: Future<Output = Result<T, E>> + Send + 'static,
 {
     let count = endpoints.len();
     let mut waiting = (0..count).map(|turn| (first + turn) % count);
     let mut opening = JoinSet::new();
-    let mut why = String::new();
+    let mut why = None;
     loop {
         let next = waiting.next();
         if let Some(index) = next {
@@ -281,12 +283,12 @@ where
             done = opening.join_next() => match done {
                 Some(Ok((index, Ok(opened)))) => return Ok((index, opened)),
                 Some(Ok((index, Err(error)))) => {
-                    if why.is_empty() || endpoints[index].mistake().is_none() {
-                        why = error;
+                    if why.is_none() || endpoints[index].mistake().is_none() {
+                        why = Some(error);
                     }
                 }
-                Some(Err(error)) => why = error.to_string(),
-                None => return Err(why),
+                Some(Err(error)) => why = Some(E::from(error.to_string())),
+                None => return Err(why.unwrap_or_else(|| E::from(String::new()))),
             },
             () = tokio::time::sleep(head_start), if next.is_some() => {}
         }

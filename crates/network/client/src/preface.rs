@@ -9,14 +9,14 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
-use transport::go_errors;
+use transport::dial::DialError;
 
 /// The type in a frame's header, which begins with three bytes of length.
 const TYPE_AT: usize = 3;
 const SETTINGS: u8 = 4;
 
 /// Whether the server's first frame is valid HTTP/2, or the connection error that preceded it.
-pub type PrefaceResult = Result<bool, String>;
+pub type PrefaceResult = Result<bool, DialError>;
 
 /// Wraps a connection, and reports whether the server starts with an HTTP/2 preface.
 pub struct PrefaceStream<S> {
@@ -48,7 +48,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceStream<S> {
         if let Err(why) = ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
             // With TLS 1.3 the server rejects a certificate only now.
             if let Some(report) = self.report.take() {
-                let _ = report.send(Err(go_errors::of_io(&why)));
+                let _ = report.send(Err(DialError::from(&why)));
             }
             return Poll::Ready(Err(why));
         }

@@ -368,7 +368,8 @@ impl Relay {
         Box::pin(async move {
             let open = |to| dial(&self.connections, to, &self.options, self.pings_when_idle);
             let mut endpoints = self.endpoints();
-            let (index, connected) = first_open(&endpoints, first, HEAD_START, open).await?;
+            let opened = first_open(&endpoints, first, HEAD_START, open).await;
+            let (index, connected) = opened.map_err(|why| why.text)?;
             Ok((index, connected, endpoints.swap_remove(index)))
         })
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rustix::net::sockopt;
+use rustls::AlertDescription;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
@@ -31,6 +32,56 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
 /// Time for one address of a name before the next one is tried, too. Source: Go's `FallbackDelay`.
 const HEAD_START: Duration = Duration::from_millis(300);
+
+/// The reason that a connection was not established.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct DialError {
+    /// `None` for the causes that no caller distinguishes.
+    pub kind: Option<DialErrorKind>,
+    /// In Go's wording.
+    pub text: String,
+}
+
+/// The causes of a [`DialError`] that callers distinguish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DialErrorKind {
+    /// No process listens at the address.
+    Refused,
+    /// No trusted CA has signed the server's certificate.
+    UnknownCa,
+    /// A certificate of either side has expired or is not yet valid.
+    Expired,
+    /// The server has sent the alert `bad_certificate`, which does not name the defect.
+    BadCertificate,
+}
+
+impl From<String> for DialError {
+    fn from(text: String) -> Self {
+        DialError { kind: None, text }
+    }
+}
+
+impl From<&io::Error> for DialError {
+    fn from(why: &io::Error) -> Self {
+        let inner = why.get_ref();
+        if let Some(refusal) = inner.and_then(|inner| inner.downcast_ref::<DialError>()) {
+            return refusal.clone();
+        }
+
+        let kind = match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::AlertReceived(AlertDescription::CertificateExpired)) => {
+                Some(DialErrorKind::Expired)
+            }
+            Some(rustls::Error::AlertReceived(AlertDescription::BadCertificate)) => {
+                Some(DialErrorKind::BadCertificate)
+            }
+            _ => (why.kind() == io::ErrorKind::ConnectionRefused).then_some(DialErrorKind::Refused),
+        };
+        let text = go_errors::of_io(why);
+        DialError { kind, text }
+    }
+}
 
 /// Sets the options of a TCP connection: send at once, and detect a dead peer.
 ///
@@ -184,6 +235,33 @@ fn failed(url: &Url, doing: &str, why: &io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dial_error_has_the_kind_of_its_cause() {
+        use DialErrorKind::{BadCertificate, Expired, Refused, UnknownCa};
+
+        let url = Url::parse("http://127.0.0.1:1").unwrap();
+        let system = |errno: rustix::io::Errno| failed(&url, "connect: ", &errno.into());
+        let alert = |alert| io::Error::other(rustls::Error::AlertReceived(alert));
+        let refusal = io::Error::other(DialError {
+            kind: Some(UnknownCa),
+            text: "untrusted".to_owned(),
+        });
+        for (error, kind) in [
+            (system(rustix::io::Errno::CONNREFUSED), Some(Refused)),
+            (system(rustix::io::Errno::HOSTUNREACH), None),
+            (alert(AlertDescription::CertificateExpired), Some(Expired)),
+            (
+                alert(AlertDescription::BadCertificate),
+                Some(BadCertificate),
+            ),
+            (alert(AlertDescription::UnknownCA), None),
+            (refusal, Some(UnknownCa)),
+        ] {
+            let text = go_errors::of_io(&error);
+            assert_eq!(DialError::from(&error), DialError { kind, text });
+        }
+    }
 
     #[tokio::test]
     async fn who_cannot_be_reached_is_told_in_gos_words() {

@@ -1,5 +1,5 @@
-//! Building blocks of all command-line tools: [`flags`], the parser ([`mod@line`]), help in the format
-//! of etcd's tools ([`usage`]), [`output`] and [`CommandError`]. It defines no command.
+//! Building blocks of all command-line tools: [`flags`], the parser ([`command_line`]), help in the
+//! format of etcd's tools ([`usage`]), [`output`] and [`CommandError`]. It defines no command.
 
 #![forbid(unsafe_code)]
 

@@ -108,8 +108,8 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         dns_recursor: list("dns-recursor"),
         dns_skydns_zone: list("dns-skydns-zone"),
         enable_consul_catalog: given.is_on("enable-consul-catalog"),
-        services_datacenter: text("services-datacenter"),
-        services_prefix: given.list("services-prefix").join(","),
+        datacenter: text("services-datacenter"),
+        prefix: given.list("services-prefix").join(","),
     });
     let settings = settings.map_err(|why| CommandError::bad_args(why.to_string()))?;
     let cluster = Session::new(given)?.options;

@@ -153,7 +153,8 @@ fn loss_of(config: &Config, aside: &Path, current: &Process) -> Option<Loss> {
             ..Process::default()
         },
     };
-    Loss::of(
+    target::loss(
+        &old,
         &own,
         target::extent(&old),
         target::has_diverged(&old),

@@ -46,6 +46,7 @@ use crate::table::{Action, Invocation, Row, Syntax};
 use backups::{Backups, Repository};
 use build::Former;
 pub(crate) use build::random;
+use report::CommandLine;
 
 /// Election timeouts within which a leader without a quorum steps down, and its followers notice.
 const LEADER_TIMEOUTS: u64 = 5;
@@ -156,6 +157,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let repository = is_read.then(|| local_member.as_user(|| Repository::new(config, identities)));
     let recovery = Recovery {
         given: call.given,
+        line: CommandLine::new(call.words),
         point,
         snapshot,
         local_member: &local_member,
@@ -184,6 +186,7 @@ fn read_flags(given: &ArgMatches) -> Result<Vec<Identity>, String> {
 
 struct Recovery<'a> {
     given: &'a ArgMatches,
+    line: CommandLine,
     local_member: &'a LocalMember,
     peers: Peers,
     /// Parsed once, because a time may be relative.
@@ -354,6 +357,8 @@ impl Recovery<'_> {
         self.conclude(&Former {
             members: configured_members(config),
             is_in_place: false,
+            is_listed: false,
+            has_unshared_writes: false,
             is_drill: built.is_some_and(|own| !cluster::identity::is_recovered(own.cluster_id)),
         })
     }
@@ -418,7 +423,16 @@ impl Recovery<'_> {
         let explain = |why| report::refusal(self.local_member, &facts, &why);
         facts.check().map_err(explain)?;
 
-        let list = |repository| Backups::list(repository, &facts, self.point);
+        // A diverged member is recovered for its own data, unless the operator has named a source.
+        let names_source = facts.ignores_local || facts.rewinds || self.point.timeline.is_some();
+        let diverged_at = facts
+            .local
+            .stored()
+            .filter(|_| !names_source && crate::rejoin::target::has_diverged(config))
+            .map(|stored| stored.last);
+
+        let list =
+            |repository| Backups::list(repository, &facts, self.point, diverged_at, &self.line);
         let mut backups = self.repository.as_ref().map(list).transpose()?;
         if prints {
             report::backups(config, backups.as_ref());
@@ -429,6 +443,9 @@ impl Recovery<'_> {
             None => backups.as_ref().and_then(Backups::position),
         };
         let choice = recover::choose(&facts, newest).map_err(explain)?;
+        if choice == Choice::Backup && diverged_at.is_some() {
+            return Err(report::diverged_from_backups(&self.line));
+        }
         if let (Choice::Backup, Some(backups), None) = (choice, &mut backups, &self.snapshot) {
             backups.source.allows_unverified = self.given.is_on("allow-unverified");
             if facts.rewinds && prints {

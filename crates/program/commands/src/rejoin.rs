@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ::cluster::admission::{self, Candidate, Capacity};
-use ::cluster::identity::Process;
+use ::cluster::identity::{Process, Relation, relate};
 use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
 use client::{TlsOptions, Url, Vantage, dialable};
@@ -162,11 +162,28 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
     // Without history IDs, only the options show that this directory is not the listed member's.
     let is_separate =
         arguments.sets_aside && local_member.as_user(|| Ok(data_dir::is_separate(config)))?;
+    // A copy of another member's directory has overwritten the listed member's. The original must
+    // run, because otherwise --data-dir may name the only data of that member by mistake.
+    let is_overwritten = arguments.sets_aside
+        && !found.is_in_use
+        && surroundings.original().is_some()
+        && plan::own_member(config, &listing)?.is_some();
     let directory = Found {
-        identity: found.identity.filter(|_| !is_separate && !is_other_history),
+        identity: found
+            .identity
+            .filter(|_| !is_separate && !is_other_history && !is_overwritten),
         ..found
     };
     let step = plan::choose(config, &directory, answers, &listing, arguments.sets_aside)?;
+
+    // A copy of the member's data may complete the quorum from another member's address.
+    if let Step::Replace(Some(old)) = step
+        && let Some((url, _)) = survey
+            .running_as(old)
+            .find(|(_, other)| other.id == listing.cluster_id)
+    {
+        return Err(Error::Elsewhere(old, url.clone()));
+    }
 
     let mut work = Work {
         local_member,
@@ -276,18 +293,17 @@ pub(crate) fn connect(
     }
 
     if endpoints.is_empty() {
-        // Calls must not alternate between separate clusters that have the same ID.
+        // Calls must not alternate between separate clusters, which may have the same ID.
         let first = known[0];
-        let is_twin = |other: &&::cluster::RemoteCluster| {
+        let is_separate = |other: &&::cluster::RemoteCluster| {
             let is_shared = other
                 .members
                 .iter()
                 .any(|it| first.member_at(it.peer_urls()).is_some());
             let is_disjoint = !is_shared && !other.members.is_empty() && !first.members.is_empty();
-            other.id == first.id
-                && (is_disjoint || !first.process().shares_history_with(&other.process()))
+            is_disjoint || !first.process().shares_history_with(&other.process())
         };
-        if known.iter().any(is_twin) {
+        if known.iter().any(is_separate) {
             return Err(Error::SeparateClusters);
         }
 
@@ -306,6 +322,14 @@ pub(crate) fn connect(
     // After a recovery, former members may still run beside the one that the endpoints name.
     if !arguments.endpoints.is_empty() && known.iter().any(|one| one.id == listing.cluster_id) {
         return Ok((cluster, listing));
+    }
+
+    // An unrelated cluster on a former member's host does not show that the endpoints are wrong.
+    if let Some(me) = &surroundings.own {
+        known.retain(|other| {
+            other.member_at(&texts(own)).is_some()
+                || relate(me, &other.process()) != Relation::Unrelated
+        });
     }
     match known.iter().find(|other| other.id != listing.cluster_id) {
         None => Ok((cluster, listing)),

@@ -120,15 +120,9 @@ fn backups(call: &Invocation<'_>) -> Result<Option<Backups>, String> {
         cluster_id: 0,
         salt: 0,
         recipients: settings.archive.recipients_sum(),
-        interval_ms: settings.interval.as_millis() as u64,
-        upload_interval_ms: settings.upload_interval.as_millis() as u64,
         is_directory: matches!(settings.archive.location(), archive::Location::Directory(_)),
         previous_timeline: None,
-        tests_restores: settings.tests_restores,
-        retention: settings.retention,
-        explicit_retention: settings.explicit_retention,
-        allows_unencrypted: settings.allows_unencrypted,
-        reads_wal: settings.wal_bytes_max > 0,
+        settings: settings.uploader,
         sizes: backup::Sizes::default(),
     };
     Ok(Some(Backups {
@@ -166,7 +160,6 @@ fn settings(call: &Invocation<'_>) -> Result<Settings, CommandError> {
         listen_metrics,
         backups: backups(call).map_err(CommandError::bad_args)?,
         source: Session::new(given)?.without_send_limit().options,
-        trim_memory: member::allocator_trim::give,
     })
 }
 
@@ -205,7 +198,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         .enable_all()
         .build();
     let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
-    runtime.spawn(member::allocator_trim::give_when_asked());
+    runtime.spawn(machine::allocator_trim::give_when_asked());
     let result = runtime.block_on(async {
         let mut signals = Signals::catch()?;
         let stop = std::pin::pin!(signals.next());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use futures_util::future::Either;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{HeaderMap, HeaderValue};
 use member::Error;
 use member::Member;
@@ -105,7 +105,8 @@ impl Call {
 
     /// Begins the call's span, if the trace that these headers name is sampled.
     pub(crate) fn traced(mut self, headers: &HeaderMap) -> Self {
-        self.trace = Trace::begin(self.member(), self.method, headers);
+        let traces = self.shard.traces.as_deref();
+        self.trace = traces.and_then(|traces| Trace::begin(traces, self.method, headers));
         self
     }
 
@@ -148,17 +149,17 @@ impl Call {
     }
 
     /// Runs `work` until the deadline. Work that finishes at once needs no timer.
-    pub(crate) async fn in_time<T>(
+    pub(crate) fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        match self.deadline {
-            None => work.await,
-            Some(deadline) => {
-                let outcome = tokio::time::timeout_at(deadline, work).await;
-                outcome.unwrap_or_else(|_| Err(Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)))
-            }
-        }
+    ) -> impl Future<Output = Result<T, Error>> {
+        // An `async fn` would store `work` twice.
+        let Some(deadline) = self.deadline else {
+            return work.left_future();
+        };
+        tokio::time::timeout_at(deadline, work)
+            .unwrap_or_else(|_| Err(Error::from(&error::CONTEXT_DEADLINE_EXCEEDED)))
+            .right_future()
     }
 
     /// Admits the only request of a call.
@@ -345,8 +346,14 @@ pub(crate) mod tests {
     /// Makes a call to a member that has no leader and whose threads do not run.
     pub(crate) fn call(method: Method, headers: &[(&'static str, &str)]) -> Call {
         let parts = member::testing::parts();
-        let shard =
-            crate::Api::new(parts.member, parts.inboxes.hubs(), 1).shard(0, Default::default());
+        let shard = crate::Api::new(
+            parts.member,
+            Default::default(),
+            None,
+            parts.inboxes.hubs(),
+            1,
+        )
+        .shard(0, Default::default());
         let caller = Caller::new(Protocols::Both, Default::default());
         let header = |(name, value): &(&'static str, &str)| {
             let value = HeaderValue::from_bytes(value.as_bytes()).expect("a value");

@@ -23,8 +23,11 @@ mod observe;
 mod route;
 mod service;
 mod services;
+mod settings;
 mod shard;
 mod startup;
 mod users;
 
+pub use observe::traces::Traces;
 pub use service::Api;
+pub use settings::Settings;

@@ -79,7 +79,7 @@ impl LocalClient {
             let deadline = Instant::now() + CLEANUP_TIMEOUT;
             while let Err(why) = route::unary(&call, message.clone()).await {
                 // A lock call that is retried on an etcd member does not disarm a late cleanup.
-                let has_etcd = member.links.are_all_quorate() == Some(false);
+                let has_etcd = member.has_etcd_peer();
                 if !is_temporary(&why) || has_etcd || Instant::now() >= deadline {
                     return;
                 }

@@ -21,7 +21,8 @@ use crate::services::{
 use crate::services::{range, read_only_txn};
 
 /// The pending response of a method. It is boxed, so that each call needs only the memory of its
-/// own method and not that of the largest one.
+/// own method and not that of the largest one. Keep those of frequent methods within 1 KiB, the
+/// limit of mimalloc's fast path.
 pub(crate) type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Error>> + 'a>>;
 
 /// Answers a unary method.

@@ -12,6 +12,8 @@ use transport::grpc::refusals::is_grpc;
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport};
 
 use crate::admission::{Budgets, Limits};
+use crate::observe::traces::Traces;
+use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::{grpc, http, startup};
 
@@ -19,16 +21,26 @@ use crate::{grpc, http, startup};
 #[derive(Clone)]
 pub struct Api {
     member: Arc<Member>,
+    settings: Settings,
+    traces: Option<Arc<Traces>>,
     hubs: Arc<Hubs>,
     budgets: Arc<Budgets>,
     threads: usize,
 }
 
 impl Api {
-    pub fn new(member: Arc<Member>, hubs: Arc<Hubs>, threads: usize) -> Api {
+    pub fn new(
+        member: Arc<Member>,
+        settings: Settings,
+        traces: Option<Arc<Traces>>,
+        hubs: Arc<Hubs>,
+        threads: usize,
+    ) -> Api {
         Api {
             budgets: Budgets::new(&member),
             member,
+            settings,
+            traces,
             hubs,
             threads,
         }
@@ -59,6 +71,8 @@ impl Api {
         );
         Shard::new(
             self.member.clone(),
+            self.settings.clone(),
+            self.traces.clone(),
             number,
             self.hubs.clone(),
             deliveries,
@@ -83,7 +97,7 @@ impl Handler for Service {
             return Box::pin(std::future::pending());
         }
 
-        if startup::blocks(&self.0.member, &head, &caller) {
+        if startup::blocks(&self.0, &head, &caller) {
             return Box::pin(async move {
                 let Some(rejection) = startup::wait(&self.0.member, &head).await else {
                     return self.handle(head, body, caller).await;
@@ -118,13 +132,12 @@ impl Handler for Service {
 
     fn is_denied(&self, remote: &transport::listen::Remote) -> bool {
         let member = &self.0.member;
-        let settings = member.settings();
-        match (&settings.managed, &remote.certificate) {
+        match (&member.settings().managed, &remote.certificate) {
             (Some(managed), Some(names)) => managed.is_revoked(&names.serial),
             (None, Some(_)) => false,
             // Without authentication, nothing would ask this client for a password.
             (_, None) => {
-                settings.client_cert_optional
+                self.0.settings.client_cert_optional
                     && remote.is_tls
                     && !member.view.load().auth().is_enabled()
             }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use machine::allocator_trim;
 use member::Consumer;
 use member::calls::hubs::Hubs;
 use member::calls::watching::{self, Streams};
 use member::calls::{self, Calls};
 use member::metrics::{CallMetrics, CountedRange, RequestType};
-use member::{Error, Member, Overload, allocator_trim, audit};
+use member::{Error, Member, Overload, audit};
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::InternalRaftRequest;
 use replica::{Input, Reply, Request};
@@ -22,11 +23,14 @@ use tokio::sync::Notify;
 
 use crate::admission::{Client, Cost, Limits, Permit, admit};
 use crate::leadership::Leadership;
+use crate::observe::traces::Traces;
+use crate::settings::Settings;
 use crate::users::Users;
 
 /// Access of one connection thread to the member.
 pub(crate) struct Shard {
     pub member: Arc<Member>,
+    pub settings: Settings,
     number: usize,
     calls: Rc<Calls>,
     pub watches: Rc<Streams>,
@@ -38,6 +42,8 @@ pub(crate) struct Shard {
     pub traffic: Arc<top::Recorder>,
     /// Lines for the audit log, if there is one.
     pub audit: Option<Rc<audit::Batch>>,
+    /// `None` if tracing is disabled.
+    pub traces: Option<Arc<Traces>>,
     /// Notified when requests wait for [`Member::flush`].
     enqueued: Rc<Notify>,
 }
@@ -46,6 +52,8 @@ impl Shard {
     /// `number` is the index of the thread and of its mailboxes.
     pub(crate) fn new(
         member: Arc<Member>,
+        settings: Settings,
+        traces: Option<Arc<Traces>>,
         number: usize,
         hubs: Arc<Hubs>,
         deliveries: Arc<watching::Mailbox>,
@@ -56,6 +64,8 @@ impl Shard {
             traffic: member.metrics.attribution.recorder(),
             audit: member.audit.clone().map(audit::Batch::new),
             member,
+            settings,
+            traces,
             number,
             calls: Calls::new(number),
             watches: Streams::new(number, hubs, deliveries),
@@ -71,7 +81,7 @@ impl Shard {
     /// require a leader when it is lost, and lets streams check their watchers when permissions
     /// change or the member goes out of service.
     pub(crate) async fn run(self: Rc<Self>, answers: Arc<calls::Mailbox>) {
-        // Each write may wake these three, so they are tasks of their own. They end with the thread.
+        // Each write may wake these four, so they are tasks of their own. They end with the thread.
         let calls = self.calls.clone();
         tokio::task::spawn_local(async move {
             loop {
@@ -90,10 +100,11 @@ impl Shard {
             }
         });
         tokio::task::spawn_local(self.watches.clone().receive());
+        let watches = self.watches.clone();
+        tokio::task::spawn_local(async move { watches.return_credit().await });
 
         tokio::task::spawn_local(allocator_trim::give_when_asked());
 
-        let credit = self.watches.return_credit();
         let leadership = self.leadership.run(&self.member);
         let review = async {
             let mut changes = self.member.credentials.changes();
@@ -128,9 +139,7 @@ impl Shard {
             }
         };
 
-        tokio::join!(
-            credit, leadership, review, service, closing, budgets, users, audit
-        );
+        tokio::join!(leadership, review, service, closing, budgets, users, audit);
     }
 
     /// Sends a request to the replica and waits for the answer.

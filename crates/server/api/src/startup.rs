@@ -13,19 +13,22 @@ use transport::grpc::refusals::{is_grpc, refuse};
 use transport::grpc::status::Status;
 use transport::{Caller, Protocols};
 
+use crate::shard::Shard;
+
 /// Whether a request must [`wait`]. `/metrics`, `/livez` and the overview are exempt, and the probes
 /// of the metrics port report the state by themselves.
-pub(crate) fn blocks(member: &Member, head: &Parts, caller: &Caller) -> bool {
-    !member.allows(Consumer::Clients)
+pub(crate) fn blocks(shard: &Shard, head: &Parts, caller: &Caller) -> bool {
+    !shard.member.allows(Consumer::Clients)
         && caller.remote.address.is_some()
         && caller.protocols != Protocols::Metrics
         && !matches!(head.uri.path(), "/metrics" | "/livez")
-        && !(is_overview(head) && can_authorize(member))
+        && !(is_overview(head) && can_authorize(shard))
 }
 
 /// Whether this member can decide who may see the overview. Authentication can falsely appear
 /// disabled until the member has received and replayed its log.
-fn can_authorize(member: &Member) -> bool {
+fn can_authorize(shard: &Shard) -> bool {
+    let member = &shard.member;
     let view = member.view.load();
     let has_joined = view
         .members()
@@ -34,7 +37,7 @@ fn can_authorize(member: &Member) -> bool {
     let raft = member.raft.get();
     let is_current = has_joined && raft.term > 0 && view.applied().0 >= raft.committed;
 
-    view.auth().is_enabled() || is_current && !member.settings().has_root_password
+    view.auth().is_enabled() || is_current && !shard.settings.has_root_password
 }
 
 /// Waits until clients are served, or returns a rejection if that may take long.

@@ -68,8 +68,8 @@ pub struct Config {
     pub nospace_heals: bool,
     /// To whom the console is served.
     pub console: Console,
-    /// DNS and the catalog.
-    pub services: Services,
+    /// DNS and the catalog, as they were given. The start checks them.
+    pub services: services::Given,
     pub backups: crate::Backups,
     pub witness: crate::Witness,
     /// Keepalive of client connections.
@@ -278,6 +278,9 @@ pub struct Auth {
     /// Empty: none was given.
     pub root_password: String,
     pub root_password_file: Option<PathBuf>,
+    /// The user of DNS and the catalog. It may have the password behind a colon.
+    pub services_user: String,
+    pub services_password: String,
 }
 
 impl std::fmt::Debug for Auth {
@@ -354,33 +357,6 @@ impl Default for Config {
     fn default() -> Self {
         Config::new(Given::default(), &|| None, &mut Report::default())
             .expect("the defaults are a valid configuration")
-    }
-}
-
-/// The options of DNS and the catalog as they were given. The start checks them.
-#[derive(Clone)]
-pub struct Services {
-    pub listen_dns: Vec<String>,
-    pub dns_domain: String,
-    pub dns_ttl: Duration,
-    pub dns_recursor: Vec<String>,
-    pub dns_skydns_zone: Vec<String>,
-    pub listen_catalog: String,
-    pub enable_consul_catalog: bool,
-    pub datacenter: String,
-    /// Comma-separated.
-    pub prefix: String,
-    /// It may have the password behind a colon.
-    pub user: String,
-    pub password: String,
-}
-
-impl std::fmt::Debug for Services {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Services")
-            .field("listen_dns", &self.listen_dns)
-            .field("listen_catalog", &self.listen_catalog)
-            .finish_non_exhaustive()
     }
 }
 
@@ -705,8 +681,8 @@ fn quota(given: &Given, notes: &mut Vec<LogRecord>) -> Option<u64> {
     })
 }
 
-fn services(given: &Given) -> Services {
-    Services {
+fn services(given: &Given) -> services::Given {
+    services::Given {
         listen_dns: given.list("listen-dns"),
         dns_domain: given.text("dns-domain"),
         dns_ttl: positive(given, "dns-ttl").unwrap_or_default(),
@@ -716,8 +692,6 @@ fn services(given: &Given) -> Services {
         enable_consul_catalog: given.flag("enable-consul-catalog"),
         datacenter: given.text("services-datacenter"),
         prefix: given.list("services-prefix").join(","),
-        user: given.text("services-user"),
-        password: given.text("services-password"),
     }
 }
 
@@ -799,6 +773,8 @@ fn auth(given: &Given, notes: &mut Vec<LogRecord>) -> Auth {
         token_ttl_s: given.uint("auth-token-ttl"),
         root_password: given.text("root-password"),
         root_password_file: path(given, "root-password-file"),
+        services_user: given.text("services-user"),
+        services_password: given.text("services-password"),
     }
 }
 

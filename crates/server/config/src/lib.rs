@@ -53,7 +53,7 @@ pub use cluster::{initial_cluster, same_urls};
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
     Auth, AutoCompaction, Bootstrap, Checks, Config, Console, InitialCheck, Keepalive, Limits,
-    Monitoring, QUOTA_BYTES_DEFAULT, Raft, Services, SocketOptions, Tracing, Urls,
+    Monitoring, QUOTA_BYTES_DEFAULT, Raft, SocketOptions, Tracing, Urls,
 };
 pub use embedded::read_embedded;
 pub use finding::{Finding, Report};

@@ -1,22 +1,13 @@
 //! Validates the backup options. Sends no request, so an unreachable repository never blocks
 //! startup.
 
-use std::ops::RangeInclusive;
 use std::path::{Path, absolute};
-use std::time::Duration;
 
 use archive::{Access, Archive, Location, Recipient};
-use backup::Retention;
 use config::Config;
 use member::backups::Settings;
 use services::OptionError;
 use storage::datadir::Layout;
-
-const UPLOAD_INTERVALS: RangeInclusive<Duration> =
-    Duration::from_millis(100)..=Duration::from_secs(3_600);
-
-/// A start reads the whole WAL, and the uploader has a limited number of waypoints.
-const WAL_BYTES_MAX: u64 = 2 << 30;
 
 /// Validates the backup options. `None`: backups are off.
 pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
@@ -41,29 +32,9 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
 
     let recipients = Recipient::read_all(&given.recipients);
     let recipients = recipients.map_err(|why| OptionError("backup-recipients", why))?;
-
-    let interval = given
-        .interval
-        .filter(|time| *time >= Duration::from_secs(1));
-    let interval = interval.ok_or(OptionError(
-        "backup-interval",
-        "it must be at least 1s".into(),
-    ))?;
-    let upload_interval = given
-        .upload_interval
-        .filter(|time| UPLOAD_INTERVALS.contains(time));
-    let upload_interval = upload_interval.ok_or(OptionError(
-        "backup-upload-interval",
-        "it must be between 100ms and 1h".into(),
-    ))?;
-    let keep_log =
-        (given.keep_log).ok_or(OptionError("backup-keep-log", "it is negative".into()))?;
-    if given.wal_bytes_max > WAL_BYTES_MAX {
-        return Err(OptionError(
-            "backup-max-wal-bytes",
-            "it must be at most 2GiB".into(),
-        ));
-    }
+    let uploader = given
+        .uploader
+        .map_err(|(option, why)| OptionError(option, why.to_owned()))?;
 
     let access = access(config);
     let (archive, mistake) = match Archive::writer(location.clone(), &access, recipients.clone()) {
@@ -78,17 +49,9 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     Ok(Some(Settings {
         archive,
         mistake,
-        interval,
-        upload_interval,
+        uploader,
+        upload_interval: given.upload_interval.unwrap_or_default(),
         member_dir: crate::member_dir(config),
-        tests_restores: given.verifies,
-        retention: Retention::from_periods([
-            keep_log.as_millis() as u64,
-            given.keep_daily,
-            given.keep_weekly,
-        ]),
-        explicit_retention: given.explicit_retention,
-        allows_unencrypted: given.allows_unencrypted,
         wal_dir: Layout::new(&config.data_dir, config.wal_dir.clone()).wal_dir(),
         wal_bytes_max: given.wal_bytes_max,
     }))

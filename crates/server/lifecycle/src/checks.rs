@@ -2,14 +2,13 @@
 //!
 //! To add a check, add a row to [`CHECKS`]. It must not write to disk or contact another member.
 
+use api::Traces;
 use config::Config;
 use member::auth::TokenKind;
-use member::cluster::root_password;
 use member::roster::Roster;
-use member::traces::Traces;
 use services::OptionError;
 
-use super::{StartError, backups, service_discovery, settings};
+use super::{StartError, backups, root_password, service_discovery, settings};
 
 /// The values that the checks have loaded. The field of a failed check keeps its default.
 #[derive(Default)]

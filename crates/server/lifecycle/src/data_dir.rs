@@ -212,20 +212,16 @@ pub fn process(
     }
 }
 
-/// The stored member's history, as far as its files are readable. The log is read only if the last
-/// checkpoint has no ID.
+/// The stored member's history, as far as its files are readable.
 pub fn history(config: &Config) -> Option<History> {
     let layout = layout(config);
     let store = Catalog::inspect(&OsDisk, &layout.store_dir()).ok()?;
-    let checkpointed = state::history::stored(store.as_ref(), &[]);
-    checkpointed
-        .filter(|history| !history.is_pending())
-        .or_else(|| {
-            let log = wal::read(&OsDisk, &layout.wal_dir())
-                .ok()
-                .filter(|log| log.last_index > 0)?;
-            state::history::stored(store.as_ref(), &log.entries)
-        })
+
+    // A forced start after the last checkpoint has begun a history that only the log names.
+    match wal::read(&OsDisk, &layout.wal_dir()) {
+        Ok(log) if log.last_index > 0 => state::history::stored(store.as_ref(), &log.entries),
+        _ => state::history::stored(store.as_ref(), &[]).filter(|history| !history.is_pending()),
+    }
 }
 
 fn read(config: &Config) -> Result<Option<Stored>, Fault> {

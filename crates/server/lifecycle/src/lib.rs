@@ -11,6 +11,7 @@
 #![warn(unreachable_pub)]
 
 mod backups;
+mod bootstrap;
 mod certificates;
 mod checks;
 mod control;
@@ -29,6 +30,7 @@ mod preflight;
 pub mod recover;
 pub mod registration;
 mod repair;
+pub mod root_password;
 mod running;
 mod service_discovery;
 mod settings;
@@ -40,6 +42,7 @@ mod stop_marker;
 mod supervisor;
 
 pub use backups::settings as backup_settings;
+pub use bootstrap::old_etcd_among;
 pub use certificates::load as load_certificates;
 pub use control::Control;
 pub use dry_run_disk::DryRunDisk;

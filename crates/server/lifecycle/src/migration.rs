@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::Config;
-use member::cluster::bootstrap::old_etcd_among;
 use member::peer::client::PeerClient;
 use migrate::Source;
 use state::membership::id_to_hex;
@@ -15,6 +14,7 @@ use storage::fault::{Fault, FaultKind};
 use storage::{human, wal};
 use tokio::runtime::Runtime;
 
+use super::bootstrap::old_etcd_among;
 use super::{Control, StartError};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);

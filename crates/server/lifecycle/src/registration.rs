@@ -69,9 +69,10 @@ impl Registration {
     }
 }
 
-/// The peer URLs at which to look for this machine's cluster without its data.
+/// The peer URLs at which to look for this machine's cluster if its data is missing or corrupt.
 pub fn known_urls(config: &Config) -> Vec<String> {
     let mut urls = Registration::read(config).unwrap_or_default().peer_urls;
+    urls.extend(crate::startup::markers(config).last_known.peer_urls);
     urls.extend(crate::pod::peer_urls(config));
     let configured = config.bootstrap.initial_cluster.values().flatten();
     urls.extend(

@@ -5,10 +5,11 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::Traces;
 use cluster::state::{Cause, Reason, Step};
 use config::Config;
 use member::Member;
-use member::cluster::{addresses, auto, comparison, root_password};
+use member::cluster::{addresses, auto, comparison};
 use member::notices::Topic;
 use member::peer::Peers;
 use member::threads::Threads;
@@ -26,7 +27,7 @@ use super::log_messages::{log_closing, log_ready, log_removed, urls};
 use super::service_discovery::ServiceDiscovery;
 use super::startup::{Guard, fence};
 use super::supervisor::Supervisor;
-use super::{Control, stop_marker};
+use super::{Control, root_password, stop_marker};
 
 /// Time limits of a graceful stop: for open calls, then for the last checkpoint.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -79,6 +80,7 @@ pub struct Running {
     pub(super) transport: Transport,
     pub(super) peers: Peers,
     pub(super) threads: Threads,
+    pub(super) traces: Option<Arc<Traces>>,
     pub(super) data: Data,
 }
 
@@ -237,7 +239,7 @@ impl Running {
         let end = self.runtime.block_on(async {
             tokio::select! {
                 () = self.control.stop_requested() => End::Requested,
-                () = member.removed.notified() => End::Removed,
+                () = member.until_removed() => End::Removed,
                 fault = self.threads.fault() => match fault.kind() {
                     FaultKind::Reopen => End::Restart(fault.into()),
                     FaultKind::Identity => {
@@ -284,6 +286,12 @@ impl Running {
         member.state().set_stopping();
         drop(self.service_discovery);
 
+        let close_records = || {
+            member.close_records();
+            if let Some(traces) = &self.traces {
+                traces.close();
+            }
+        };
         match end {
             End::Requested => {}
             End::Removed => log_removed(&config),
@@ -291,7 +299,7 @@ impl Running {
             End::Fault(_) | End::Restart(_) | End::DataGone(_) => {
                 member.state().set_stopped(end.cause());
                 threads.abort();
-                member.close_records();
+                close_records();
                 stop_marker::write(&config, &end.cause());
                 return StoppedMember {
                     threads,
@@ -303,13 +311,8 @@ impl Running {
         }
 
         log_closing(&config, "closing etcd server");
-        let flush_backups = || {
-            if let Some(backups) = &member.backups {
-                backups.flush(|| member.raft.get());
-            }
-        };
         // Flush before the leadership transfer, because the next leader may be stopping too.
-        flush_backups();
+        member.flush_backups();
 
         let is_requested = matches!(end, End::Requested);
         let scaled_down = if is_requested {
@@ -336,13 +339,13 @@ impl Running {
             self.runtime.block_on(async {
                 tokio::select! {
                     () = auto::scale_down::linger(member, set) => hand_over(member).await,
-                    () = member.removed.notified() => {}
+                    () = member.until_removed() => {}
                     fault = threads.fault() => tracing::error!("{fault}"),
                 }
             });
         }
 
-        flush_backups();
+        member.flush_backups();
         self.peers.stop();
 
         // Some restore runbooks replace the directory without waiting for the process to exit.
@@ -356,7 +359,7 @@ impl Running {
             );
         }
 
-        member.close_records();
+        close_records();
         member.state().set_stopped(end.cause());
         stop_marker::write(&config, &end.cause());
         log_closing(&config, "closed etcd server");

@@ -9,7 +9,7 @@ use cluster::state::Consumer;
 use config::Config;
 use member::Member;
 use member::notices::Topic;
-use services::{Given, Host, Limits, OptionError, Ports, Server, Settings, Source};
+use services::{Host, Limits, OptionError, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
 
@@ -20,24 +20,14 @@ const REFUSED: &str = "DNS and the catalog may read no services; set --services-
 
 /// The checked options. `None`: both are disabled.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
-    let given = config.services.clone();
-    let settings = Settings::new(&Given {
-        listen_dns: given.listen_dns,
-        listen_catalog: given.listen_catalog,
-        dns_domain: given.dns_domain,
-        dns_ttl: given.dns_ttl,
-        dns_recursor: given.dns_recursor,
-        dns_skydns_zone: given.dns_skydns_zone,
-        enable_consul_catalog: given.enable_consul_catalog,
-        services_datacenter: given.datacenter,
-        services_prefix: given.prefix,
-    })?;
+    let settings = Settings::new(&config.services)?;
     credentials(config)?;
     Ok(settings.listens().then_some(settings))
 }
 
 fn credentials(config: &Config) -> Result<Credentials, OptionError> {
-    let (user, password) = (&*config.services.user, &*config.services.password);
+    let user = config.auth.services_user.as_str();
+    let password = config.auth.services_password.as_str();
     let (name, password) = match (user, password) {
         ("", "") => return Ok(Credentials::None),
         ("", _) => {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use config::Config;
 use member::Settings;
 use member::auth::{self, TokenKind};
-use member::cluster::bootstrap::Bootstrapped;
 use member::memory::{self, Memory};
 use replica::boot;
 use replica::duties::{self, AutoCompaction};
@@ -17,6 +16,8 @@ use state::quota;
 use storage::datadir::{Layout, Permissions};
 use storage::segments::SegmentsOptions;
 use storage::wal;
+
+use crate::bootstrap::Bootstrapped;
 
 /// Files reserved for other uses than client connections. Source: upstream `reservedInternalFDNum`.
 pub(super) const FILES_RESERVED: u64 = 150;
@@ -157,12 +158,6 @@ pub(super) fn draw() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// One and a half election timeouts, in whole seconds, rounded up. Source: upstream `minTTL`.
-pub(super) fn lease_ttl_min_s(config: &Config) -> i64 {
-    let ms = 3 * config.raft.election_ticks() as u64 * config.raft.heartbeat_ms / 2;
-    i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
-}
-
 pub(super) fn auto_compaction(config: &Config) -> AutoCompaction {
     match config.auto_compaction {
         None => AutoCompaction::Off,
@@ -188,8 +183,6 @@ pub(super) fn settings(
         roster,
         notices,
         state,
-        // The caller sets this, after the password file is read.
-        has_root_password: false,
         installation: crate::installation::of(config, Some(std::process::id())),
         advertised_peer_urls: if config.names_peer_urls() {
             crate::installation::peer_urls(config)
@@ -213,18 +206,11 @@ pub(super) fn settings(
             leader_priority: config.raft.leader_priority,
             read_replica: config.raft.read_replica,
         },
-        lease_ttl_min_s: lease_ttl_min_s(config),
         version_for_peers: config.version_for_peers,
         enable_v2: config.enable_v2,
-        grpc_gateway: config.grpc_gateway,
         host_whitelist: config.host_whitelist.clone(),
         cors: config.cors.clone(),
-        console: config.console,
-        services_prefix: config.services.prefix.clone(),
-        pprof: config.monitoring.pprof,
-        extensive: config.monitoring.extensive,
         warning_apply: config.monitoring.warning_apply,
-        warning_unary_request: config.monitoring.warning_unary_request,
         nospace_heals: config.nospace_heals,
         feature_gates: config.feature_gates.clone(),
         auth: auth::Options {
@@ -234,9 +220,7 @@ pub(super) fn settings(
             token_bytes,
         },
         managed,
-        client_cert_optional: config.client_tls.anonymous == transport::tls::Anonymous::Anybody,
         member_dir: config.data_dir.join("member"),
-        command_line: config.command_line.clone(),
     }
 }
 

@@ -16,7 +16,6 @@ use member::backups::Backups;
 use member::calls;
 use member::calls::hubs::Hubs;
 use member::calls::watching;
-use member::cluster::bootstrap::{self, BootstrapError};
 use member::cluster::{auto, corruption, monitor};
 use member::intent::Intent;
 use member::memory::Memory;
@@ -34,6 +33,7 @@ use storage::datadir::Layout;
 use storage::disk::{OsDisk, OsDiskUnsynced};
 use tokio::runtime::Runtime;
 
+use super::bootstrap::{self, BootstrapError};
 use super::checks::{CHECKS, Checked};
 use super::leadership::elect_early;
 use super::listeners::Sockets;
@@ -194,31 +194,27 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
             txn_ops_max: config.limits.txn_ops_max,
             quota_bytes: config.quota_bytes,
         },
-        settings: member::Settings {
-            has_root_password: checked.root_password.is_some(),
-            ..settings(
-                &config,
-                tokens,
-                memory.clone(),
-                checked.managed,
-                roster,
-                notices,
-                control.state.clone(),
-            )
-        },
+        settings: settings(
+            &config,
+            tokens,
+            memory.clone(),
+            checked.managed,
+            roster,
+            notices,
+            control.state.clone(),
+        ),
         view: booted.apply.published().view,
         core: inboxes.core(),
         peer_client,
         tls,
         audit,
         backups,
-        traces: checked.traces,
     });
     member.refresh_state();
     member::cluster::quota::at_start(&member, &booted.members);
     for corruption in &repaired {
         member.metrics.corrupt_files.inc();
-        log_repair(&member, corruption);
+        log_repair(&member.metrics, corruption);
     }
 
     let peer_options = peer::Options::new(&config, dialer, beginning.remotes.clone());
@@ -233,7 +229,15 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         Peers::start(peer_options, member.clone(), snapshots, sockets.peers).map_err(no_thread)?;
 
     let options = transport_options(&config, shards, files, &memory);
-    let api = Api::new(member.clone(), queues.hubs, options.threads);
+    let api_settings = api::Settings::new(&config, checked.root_password.is_some());
+    let traces = checked.traces.map(Arc::new);
+    let api = Api::new(
+        member.clone(),
+        api_settings,
+        traces.clone(),
+        queues.hubs,
+        options.threads,
+    );
     let transport = api.start(&options, queues.answers, queues.deliveries);
     let transport = transport.map_err(no_thread)?;
 
@@ -255,6 +259,7 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         transport,
         peers,
         threads,
+        traces,
         data,
     };
 

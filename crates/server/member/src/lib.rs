@@ -8,7 +8,6 @@
 
 #![warn(unreachable_pub)]
 
-pub mod allocator_trim;
 pub mod audit;
 pub mod auth;
 pub mod backend_file;
@@ -23,7 +22,7 @@ pub mod managed;
 mod member;
 pub mod memory;
 pub mod metrics;
-pub mod neighbors;
+mod neighbors;
 pub mod notices;
 pub mod overview;
 mod own_status;
@@ -40,7 +39,6 @@ pub mod stages;
 pub mod testing;
 pub mod threads;
 pub mod top_report;
-pub mod traces;
 mod verdict;
 pub mod witness_state;
 

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
 use cluster::Voters;
+use cluster::conflict::Neighbor;
 use cluster::state::{Cause, Consumer};
 use config::{FeatureGates, VERSION_ETCD};
+use contain::Boundary;
 use prost::Message;
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::{
@@ -27,7 +29,7 @@ use transport::tls::TlsIdentities;
 
 use crate::audit::AuditLog;
 use crate::auth::{self, Credentials};
-use crate::backups::Backups;
+use crate::backups::{self, Backups};
 use crate::calls::Outcome;
 use crate::calls::internal_calls::InternalCalls;
 use crate::calls::long_calls::LongCalls;
@@ -36,13 +38,13 @@ use crate::metrics::{Metrics, RequestType};
 use crate::neighbors::Neighbors;
 use crate::notices::Notices;
 use crate::peer::client::PeerClient;
+use crate::peer::metrics::PeerMetrics;
 use crate::peer::queues::PeerQueues;
 use crate::peer_versions::PeerVersions;
 use crate::placement::{Placement, Preferences};
 use crate::published_state::PublishedState;
 use crate::recent_digests::RecentDigests;
-use crate::stages::Stages;
-use crate::traces::Traces;
+use crate::stages::{Split, Stages};
 use crate::witness_state::WitnessState;
 use gate::RaftGate;
 pub use raft_status::RaftStatus;
@@ -71,7 +73,7 @@ impl Limits {
     }
 }
 
-/// Configured values that requests of clients show or depend on.
+/// Configured values that the member reads. Those that only the client API reads are in `api`.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Memory that this program may use.
@@ -88,29 +90,16 @@ pub struct Settings {
     /// This member adds learners only up to this number.
     pub learners_max: usize,
     pub preferences: Preferences,
-    /// Shortest TTL in seconds. Shorter ones are raised to this when this member grants a lease.
-    pub lease_ttl_min_s: i64,
     /// Version advertised to peers. `None`: our own, or the cluster's if that is lower.
     pub version_for_peers: Option<Version>,
     /// Whether the v2 API is served.
     pub enable_v2: bool,
-    /// Whether the v3 API is served as JSON.
-    pub grpc_gateway: bool,
     /// Host names that plain HTTP/1 requests may use. Empty, or with `*`: any.
     pub host_whitelist: Vec<String>,
     /// Origins of web pages that may read responses. Empty, or with `*`: any.
     pub cors: Vec<String>,
-    /// Whether profiles are served, and the level of the log may be changed.
-    pub pprof: bool,
-    pub console: config::Console,
-    /// The prefix of the keys of services, for the console.
-    pub services_prefix: String,
-    /// Whether the duration of calls is recorded for each method.
-    pub extensive: bool,
     /// Batches and ranges that take longer than this are logged.
     pub warning_apply: Duration,
-    /// Unary calls that take longer than this are logged.
-    pub warning_unary_request: Duration,
     /// Whether the alarm NOSPACE ends by itself.
     pub nospace_heals: bool,
     /// Enabled features.
@@ -132,12 +121,8 @@ pub struct Settings {
     pub roster: Option<Arc<crate::roster::Roster>>,
     /// The sources of credentials for the witness's store.
     pub witness_access: witness::Access,
-    /// Whether a password may stand in for a client certificate.
-    pub client_cert_optional: bool,
     /// Directory of this member's data, for the log.
     pub member_dir: PathBuf,
-    /// The whole configuration, for `/debug/vars`.
-    pub command_line: Vec<String>,
     /// Shared with the startup, which reports problems before the member exists.
     pub notices: Arc<Notices>,
     /// Also shared with the startup.
@@ -147,8 +132,6 @@ pub struct Settings {
     pub advertised_peer_urls: Vec<String>,
     /// Other hosts can connect to a client port without a certificate.
     pub has_open_port: bool,
-    /// The startup enables authentication before it admits clients.
-    pub has_root_password: bool,
 }
 
 impl Default for Settings {
@@ -162,18 +145,11 @@ impl Default for Settings {
             waits: config::Waits::default(),
             learners_max: 1,
             preferences: Preferences::default(),
-            lease_ttl_min_s: state::lease::TTL_MIN_S,
             version_for_peers: None,
             enable_v2: true,
-            grpc_gateway: true,
             host_whitelist: Vec::new(),
             cors: Vec::new(),
-            pprof: false,
-            console: config::Console::Auto,
-            services_prefix: "services".to_owned(),
-            extensive: false,
             warning_apply: Duration::from_millis(100),
-            warning_unary_request: Duration::from_millis(300),
             nospace_heals: true,
             feature_gates: FeatureGates::default(),
             auth: auth::Options::default(),
@@ -185,15 +161,12 @@ impl Default for Settings {
             shared: Default::default(),
             inherited: Default::default(),
             witness_access: witness::Access::default(),
-            client_cert_optional: false,
             member_dir: PathBuf::new(),
-            command_line: Vec::new(),
             notices: Arc::default(),
             state: Arc::default(),
             installation: health::Installation::default(),
             advertised_peer_urls: Vec::new(),
             has_open_port: false,
-            has_root_password: false,
         }
     }
 }
@@ -239,7 +212,6 @@ pub struct Parts {
     pub tls: Arc<TlsIdentities>,
     pub audit: Option<Arc<AuditLog>>,
     pub backups: Option<Arc<Backups>>,
-    pub traces: Option<Traces>,
 }
 
 /// Sends events to a watcher of v2 keys. Make the channel for [`v2_watch::BUFFERED_MAX`] events. If
@@ -258,7 +230,7 @@ pub struct Member {
     pub member_id: u64,
     /// The start time of this member.
     pub started: SystemTime,
-    pub ids: Arc<RequestIds>,
+    pub(crate) ids: Arc<RequestIds>,
     pub limits: Limits,
     /// The newest state that may be read.
     pub view: ArcSwap<ReadView>,
@@ -274,41 +246,38 @@ pub struct Member {
     /// Passwords and tokens of users.
     pub credentials: Credentials,
     /// Queues for messages to the other members.
-    pub links: Arc<PeerQueues>,
-    pub peer_versions: PeerVersions,
+    pub(crate) links: Arc<PeerQueues>,
+    pub(crate) peer_versions: PeerVersions,
     pub witness: WitnessState,
     pub placement: Placement,
-    pub marks: RecentDigests,
+    pub(crate) marks: RecentDigests,
     pub(crate) verdicts: Verdicts,
     pub gate: RaftGate,
     pub(crate) wal_activity: WalActivity,
-    pub neighbors: Neighbors,
+    pub(crate) neighbors: Neighbors,
     pub(crate) own_history: state::history::Own,
     /// Sends requests to other members.
     pub peer_client: PeerClient,
     /// Requests to the replica that do not come from a connection thread.
-    pub internal_calls: InternalCalls,
+    pub(crate) internal_calls: InternalCalls,
     /// Notified when this member learns that it was removed from its cluster.
-    pub removed: Notify,
+    removed: Notify,
     /// TLS files, for the metrics.
     pub tls: Arc<TlsIdentities>,
-    /// Notified when the replica needs to know whether the other members remember this one. The
-    /// answer is [`Input::PriorMembership`].
-    pub prior_membership_wanted: Notify,
+    /// See [`Member::until_prior_membership_wanted`].
+    pub(crate) prior_membership_wanted: Notify,
     /// Log of the clients' calls. `None` if auditing is disabled.
     pub audit: Option<Arc<AuditLog>>,
     /// `None` if backups are disabled.
-    pub backups: Option<Arc<Backups>>,
-    /// Spans of the clients' calls. `None` if tracing is disabled.
-    pub traces: Option<Traces>,
+    pub(crate) backups: Option<Arc<Backups>>,
     /// Times of the newest log entries, which explain slow requests.
-    pub stages: Stages,
+    pub(crate) stages: Stages,
     settings: Settings,
     core: Arc<dyn ReplicaPort>,
     /// Whether a downgrade of the cluster was cancelled since this member started.
-    pub downgrade_cancelled: AtomicBool,
+    pub(crate) downgrade_cancelled: AtomicBool,
     /// False for a learner, and for a new voter until the data has fitted its quota.
-    pub may_raise_nospace: AtomicBool,
+    pub(crate) may_raise_nospace: AtomicBool,
 }
 
 impl Member {
@@ -355,7 +324,6 @@ impl Member {
             prior_membership_wanted: Notify::new(),
             audit: parts.audit,
             backups: parts.backups,
-            traces: parts.traces,
             stages: Stages::default(),
             settings: parts.settings,
             core: parts.core,
@@ -377,6 +345,16 @@ impl Member {
     pub fn runs_quorate(&self, id: u64) -> Option<bool> {
         let is_connected_quorate = self.links.is_quorate(id).then_some(true);
         is_connected_quorate.or_else(|| self.peer_versions.is_quorate(id))
+    }
+
+    /// Whether a peer's connection has shown that it runs etcd.
+    pub fn has_etcd_peer(&self) -> bool {
+        self.links.are_all_quorate() == Some(false)
+    }
+
+    /// The ID of each peer, whether it is connected, and the counters of its traffic.
+    pub fn peer_traffic(&self) -> Vec<(u64, bool, Arc<PeerMetrics>)> {
+        self.links.counts()
     }
 
     /// Whether a disk keeps this member from acknowledging entries, or soon will.
@@ -542,14 +520,35 @@ impl Member {
         request.filter(|_| self.may_renumber_v2())
     }
 
-    /// Flushes and closes the audit log and the traces, and stops the backups. Takes at most two
-    /// seconds.
+    /// `None` if backups are disabled.
+    pub fn backup_status(&self) -> Option<backups::Status> {
+        self.backups.as_ref().map(|backups| backups.status())
+    }
+
+    /// Blocks for a limited time, until the backups have this member's last entries.
+    pub fn flush_backups(&self) {
+        if let Some(backups) = &self.backups {
+            backups.flush(|| self.raft.get());
+        }
+    }
+
+    /// The panic boundaries of the optional features that this member uses.
+    pub fn boundaries(&self) -> impl Iterator<Item = &Boundary> {
+        let managed = self.settings.managed.as_ref();
+        let boundaries = [
+            self.backups.as_ref().map(|backups| backups.boundary()),
+            managed.map(|managed| &managed.boundary),
+            self.raft.get().witness.map(|_| &self.witness.boundary),
+            Some(&self.metrics.console),
+            Some(&self.metrics.services),
+        ];
+        boundaries.into_iter().flatten()
+    }
+
+    /// Flushes and closes the audit log, and stops the backups. Takes at most two seconds.
     pub fn close_records(&self) {
         self.backups.as_ref().inspect(|backups| backups.close());
         self.audit.as_ref().inspect(|audit| audit.close());
-        if let Some(traces) = &self.traces {
-            traces.close();
-        }
     }
 
     /// Configured values.
@@ -622,6 +621,18 @@ impl Member {
             auth_revision: caller.revision,
         });
         (id, request.encode_to_vec())
+    }
+
+    /// An ID for a lease whose client has chosen none. It is not negative, but may be 0.
+    pub fn next_lease_id(&self) -> i64 {
+        (self.ids.next() & i64::MAX as u64) as i64
+    }
+
+    /// Splits the time of a write that began at `begun` and has the log entry `index` into its
+    /// stages. `None`: the times of its batch are no longer known.
+    pub fn split_write(&self, begun: Instant, index: u64) -> Option<Split> {
+        let leader = Some(self.raft.get().leader).filter(|leader| *leader != self.member_id);
+        self.stages.split(begun, index, leader.unwrap_or(0))
     }
 
     /// The duration of another member's uninterrupted connection. `None` if it is not
@@ -717,6 +728,22 @@ impl Member {
         self.removed.notify_one();
     }
 
+    /// Waits until this member learns that it was removed. Only one waiting task is woken.
+    pub async fn until_removed(&self) {
+        self.removed.notified().await;
+    }
+
+    /// Records the other clusters that the last survey has found, for the member's report.
+    pub fn set_neighbors(&self, found: Vec<Neighbor>) {
+        self.neighbors.found.store(Arc::new(found));
+    }
+
+    /// Waits until the replica needs to know whether the other members remember this one. Pass the
+    /// answer to [`Member::report`] as [`Input::PriorMembership`].
+    pub async fn until_prior_membership_wanted(&self) {
+        self.prior_membership_wanted.notified().await;
+    }
+
     /// Makes the header of a response.
     #[inline]
     pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
@@ -744,6 +771,11 @@ impl Member {
     /// Whether the quota has room for a request of this cost, or is suspended.
     pub fn fits_quota(&self, cost: u64) -> bool {
         self.is_below_quota(cost) || self.raft.disks().suspends_quota
+    }
+
+    /// Whether a write that exceeds this member's quota may raise NOSPACE for the whole cluster.
+    pub fn may_raise_nospace(&self) -> bool {
+        self.may_raise_nospace.load(Ordering::Relaxed)
     }
 
     /// Whether the files and `cost` more bytes are smaller than the quota.

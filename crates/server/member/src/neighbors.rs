@@ -8,11 +8,11 @@ use cluster::conflict::Neighbor;
 use cluster::identity::Ancestry;
 use storage::disk::OsDisk;
 
-pub struct Neighbors {
+pub(crate) struct Neighbors {
     /// Empty on a member that has joined; see `Member::ancestry`.
     pub(crate) ancestry: Ancestry,
     /// The result of the last survey.
-    pub found: ArcSwap<Vec<Neighbor>>,
+    pub(crate) found: ArcSwap<Vec<Neighbor>>,
     /// The count of failed handshakes on the peer port, as of 10 to 20 seconds ago.
     pub(crate) earlier_tls_failures: AtomicU64,
 }

@@ -20,7 +20,7 @@ pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries different
 
 /// A peer's server and release, classified by its support for v2 entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerVersion {
+pub(crate) enum PeerVersion {
     Quorate,
     /// A release that skips entries which renumber the v2 store.
     EarlyQuorate,
@@ -49,7 +49,7 @@ impl PeerVersion {
 }
 
 /// The last known version of each peer, by member ID.
-pub struct PeerVersions {
+pub(crate) struct PeerVersions {
     /// This member's etcd release, if it was migrated before the cluster had a version.
     pub migrated_from: Option<Version>,
     member_dir: PathBuf,
@@ -60,7 +60,7 @@ pub struct PeerVersions {
 
 impl PeerVersions {
     /// Reads the stored versions: one line for each member, with its id and program.
-    pub fn load(member_dir: PathBuf) -> PeerVersions {
+    pub(crate) fn load(member_dir: PathBuf) -> PeerVersions {
         let saved = MarkerFile::Peers
             .read(&OsDisk, &member_dir)
             .map(Option::unwrap_or_default)
@@ -87,7 +87,12 @@ impl PeerVersions {
 
     /// Records the program of a peer, and forgets members that are no longer peers. Returns whether
     /// [`PeerVersions::save`] is due.
-    pub fn note(&self, id: u64, program: PeerVersion, is_peer: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn note(
+        &self,
+        id: u64,
+        program: PeerVersion,
+        is_peer: impl Fn(u64) -> bool,
+    ) -> bool {
         let before = self.known.rcu(|known| {
             let mut known = BTreeMap::clone(known);
             known.retain(|id, _| is_peer(*id));
@@ -98,7 +103,7 @@ impl PeerVersions {
     }
 
     /// Writes the versions to disk if they have changed. Blocks.
-    pub fn save(&self) {
+    pub(crate) fn save(&self) {
         let mut saved = self.saved.lock().expect("no thread panics while it saves");
         let line = |(id, program): (&u64, &PeerVersion)| format!("{id:x} {}\n", program.name());
         let text: String = self.known.load().iter().map(line).collect();
@@ -115,7 +120,7 @@ impl PeerVersions {
     }
 
     /// Whether this peer runs Quorate. `None`: it has never connected.
-    pub fn is_quorate(&self, id: u64) -> Option<bool> {
+    pub(crate) fn is_quorate(&self, id: u64) -> Option<bool> {
         let program = *self.known.load().get(&id)?;
         Some(matches!(
             program,
@@ -124,13 +129,13 @@ impl PeerVersions {
     }
 
     /// Whether this peer is known to run etcd up to 3.5.
-    pub fn is_etcd_with_v2(&self, id: u64) -> bool {
+    pub(crate) fn is_etcd_with_v2(&self, id: u64) -> bool {
         self.known.load().get(&id) == Some(&PeerVersion::EtcdWithV2)
     }
 
     /// Whether this peer applies entries that renumber the v2 store. One that has never connected is
     /// assumed to.
-    pub fn renumbers(&self, id: u64) -> bool {
+    pub(crate) fn renumbers(&self, id: u64) -> bool {
         matches!(
             self.known.load().get(&id),
             None | Some(PeerVersion::Quorate)
@@ -138,7 +143,7 @@ impl PeerVersions {
     }
 
     /// The reason why this peer forbids writes of v2 keys, in a cluster of this minor version.
-    pub fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
+    pub(crate) fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
         let runs = match self.known.load().get(&id) {
             Some(PeerVersion::Quorate | PeerVersion::EarlyQuorate) => return None,
             Some(PeerVersion::EtcdWithoutV2) => "runs etcd 3.6 or newer",

@@ -12,7 +12,7 @@ const MARKS_MAX: usize = 8;
 
 /// The digests at the latest comparison marks, with their Raft indexes, oldest first.
 #[derive(Default)]
-pub struct RecentDigests(watch::Sender<VecDeque<(u64, Hashing)>>);
+pub(crate) struct RecentDigests(watch::Sender<VecDeque<(u64, Hashing)>>);
 
 enum Hashing {
     /// Not hashed yet. It keeps the data as of the mark in memory.
@@ -22,7 +22,7 @@ enum Hashing {
 
 impl RecentDigests {
     /// Takes the marks among the facts of a batch. Does not block.
-    pub fn add(&self, facts: &[Fact]) {
+    pub(crate) fn add(&self, facts: &[Fact]) {
         for fact in facts {
             let Fact::Marked(mark) = fact else { continue };
             self.0.send_modify(|marks| {
@@ -35,7 +35,7 @@ impl RecentDigests {
     }
 
     /// Computes the digests, one at a time, on another thread.
-    pub async fn hash_for_ever(&self) {
+    pub(crate) async fn hash_for_ever(&self) {
         let waiting = |marks: &VecDeque<(u64, Hashing)>| {
             marks.iter().rev().find_map(|(_, hashing)| match hashing {
                 Hashing::Waiting(mark) => Some(mark.clone()),
@@ -57,7 +57,7 @@ impl RecentDigests {
     }
 
     /// Waits for the digest at a mark. The caller needs a time limit: a snapshot can skip the mark.
-    pub async fn digest(&self, index: u64) -> Option<Digest> {
+    pub(crate) async fn digest(&self, index: u64) -> Option<Digest> {
         let done = |marks: &VecDeque<(u64, Hashing)>| {
             marks.iter().find_map(|mark| match mark {
                 (at, Hashing::Done(digest)) if *at == index => Some(*digest),

@@ -50,7 +50,6 @@ pub fn parts() -> Parts {
         tls,
         audit: None,
         backups: None,
-        traces: None,
     });
     Parts {
         booted,

@@ -48,6 +48,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
+use machine::allocator_trim;
 use replica::housekeeping::{self, SWEEP_VERSIONS, Scheduler};
 use replica::watch;
 use replica::workers::{
@@ -60,7 +61,6 @@ use storage::fault::{Fault, FaultKind};
 use storage::wal::{Spare, SpareJob};
 use tokio::sync::oneshot;
 
-use crate::allocator_trim;
 use crate::calls::Mailbox;
 use crate::calls::hubs::{HubInput, Hubs};
 use crate::calls::inbox::Inbox;
@@ -703,17 +703,17 @@ fn run_store(
                 allocator_trim::count_checkpoint();
                 catalog_corruption
                     .take()
-                    .inspect(|corruption| log_repair(member, corruption));
+                    .inspect(|corruption| log_repair(&member.metrics, corruption));
             }
             StoreDone::Scrubbed(corruption) => {
                 corruption
                     .as_ref()
-                    .inspect(|corruption| scrub::log_corruption(member, corruption));
+                    .inspect(|corruption| scrub::log_corruption(&member.metrics, corruption));
                 catalog_corruption = corruption.clone().or(catalog_corruption);
             }
             StoreDone::Rewrite(done) => done
                 .repaired()
-                .for_each(|corruption| log_repair(member, corruption)),
+                .for_each(|corruption| log_repair(&member.metrics, corruption)),
             StoreDone::RewriteAbandoned(fault) if fault.is_corruption() => tracing::error!(
                 damage = fault.finding(),
                 "no other member has provided an intact copy; retrying soon. Reading this record stops the member. If no member has a copy, restore from a snapshot or with `quorate backup restore`"

@@ -19,7 +19,7 @@ pub struct WitnessState {
     pub requests: Counter,
     /// Requests that failed for a reason other than a conflict.
     pub failures: Counter,
-    pub boundary: Boundary,
+    pub(crate) boundary: Boundary,
     /// Held while this member adds or removes the witness.
     pub(crate) changing: tokio::sync::Mutex<()>,
     access: Access,

@@ -4,13 +4,13 @@
 //! |---|---|
 //! | [`Boundary::run`], [`Boundary::run_async`] | the call returns [`Panicked`]; it is logged and counted |
 //! | a thread after [`Boundary::adopt_thread`] | the task or the thread ends; it is printed and counted |
-//! | [`core`] or [`core_async`] within one of these, and anywhere else | the process aborts, before any unwinding |
+//! | [`core()`] or [`core_async`] within one of these, and anywhere else | the process aborts, before any unwinding |
 //!
 //! The last two rows need [`abort_on_other_panics`], which only the program calls. Without it, as in an
 //! embedded member, other panics unwind as usual, and no boundary catches those of the core.
 //!
 //! After a panic the caller must discard or rebuild what the feature was changing. Code inside a
-//! boundary takes no lock of the core, except through [`core`].
+//! boundary takes no lock of the core, except through [`core()`].
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
@@ -215,7 +215,7 @@ pub fn core<T>(work: impl FnOnce() -> T) -> T {
     outcome.unwrap_or_else(|payload| resume_unwind(Box::new(CorePanic(payload))))
 }
 
-/// Like [`core`], for each poll of a future.
+/// Like [`core()`], for each poll of a future.
 pub async fn core_async<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     poll_fn(|cx| core(|| work.as_mut().poll(cx))).await

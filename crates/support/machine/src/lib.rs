@@ -4,6 +4,8 @@
 //! `docs/platforms.md` lists the differences that users see.
 #![deny(unsafe_code)]
 
+pub mod allocator_trim;
+pub mod atomic_file;
 pub mod host;
 pub mod kernel;
 pub mod memory;

@@ -67,6 +67,15 @@ pub(super) fn copy(options: &Options, me: u64, original_url: &str) -> Cause {
     Cause::new(Reason::Copy, detail)
 }
 
+pub(super) fn overtaken(options: &Options, me: u64, copy_url: &str) -> Cause {
+    let detail = format!(
+        "member {me:x} is running at {copy_url}, on a copy of its data that is now newer. Stop that \
+         process, and replace {} with its data directory",
+        options.data_dir
+    );
+    Cause::new(Reason::DataUnusable, detail)
+}
+
 pub(super) fn copy_by_witness() -> Cause {
     let detail = "another process is serving alone as this member and updating the witness, so this data is a copy";
     Cause::new(Reason::Copy, detail)

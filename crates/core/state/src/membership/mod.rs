@@ -195,7 +195,7 @@ pub fn v2_store(members: &Membership, version: Option<&str>, v2: &v2::View) -> V
     v2_store::write(members, version, v2)
 }
 
-/// Reads members and removed ids from a document written by [`v2_store`] or by etcd. An empty
+/// Reads members and removed ids from a document written by [`v2_store()`] or by etcd. An empty
 /// document has none; a later etcd may send that.
 pub(crate) fn from_v2_store(document: &[u8]) -> Result<Reported, String> {
     match document {

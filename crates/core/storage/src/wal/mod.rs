@@ -8,7 +8,7 @@
 //!
 //! It never retries a failed write or sync: from then on every call returns the same fault. It
 //! never guesses about corruption: it truncates a torn tail, and otherwise refuses to open and
-//! reports the location ([`salvage`] and [`replace`] repair it). It never reads a clock and never
+//! reports the location ([`salvage`] and [`replace()`] repair it). It never reads a clock and never
 //! starts a thread: the caller runs the preparation of a spare segment ([`SpareJob`]) elsewhere.
 //!
 //! # How it hangs together

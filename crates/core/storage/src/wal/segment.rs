@@ -84,7 +84,7 @@ fn hex(digits: &str) -> Option<u64> {
 }
 
 /// Prepares a spare segment: allocates a file, fills it with zeros and syncs it, slice by slice.
-/// Takes longer than writing [`Options::segment_bytes`], so run it on its own thread (in the
+/// Takes longer than writing [`super::Options::segment_bytes`], so run it on its own thread (in the
 /// simulator: a virtual task).
 pub struct SpareJob {
     pub(super) disk: Arc<dyn Disk>,

@@ -2,6 +2,7 @@
 //! and other writers, and plans the cleanup.
 
 use state::ReadView;
+use state::history::Event;
 
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
@@ -10,7 +11,7 @@ use crate::policy::Pause;
 use crate::recent_uploads::RepositoryScan;
 use crate::trial::Claim;
 use crate::{
-    Conflict, DAY_MS, History, Inventory, Kind, Policy, Problem, Retention, Span, Timeline,
+    Conflict, DAY_MS, History, Inventory, Kind, Point, Policy, Problem, Retention, Span, Timeline,
 };
 
 /// Time between listings while a shorter retention awaits the agreement of all voters.
@@ -78,6 +79,10 @@ impl Uploader {
         let writer = Writer {
             cluster_id: self.options.cluster_id,
             history_id: self.history_id(),
+            predates_id: self
+                .view
+                .history()
+                .is_some_and(|own| own.event == Event::Upgrade),
             current: self.state.cursor().map(|cursor| cursor.timeline),
             previous: previous.map(|(timeline, _)| timeline),
             is_sole_member: self.is_sole_member(),
@@ -136,7 +141,7 @@ impl Uploader {
                 .check_encryption(others, inventory, timeline)
             {
                 Ok(()) => {}
-                Err(Pause::NoKey) if self.options.allows_unencrypted => {}
+                Err(Pause::NoKey) if self.options.settings.allows_unencrypted => {}
                 Err(why) => {
                     self.stop_uploading(now);
                     return Err(Obstacle::Paused(why.text()));
@@ -286,8 +291,9 @@ impl Uploader {
         self.schedule.lost = None;
         for (&other, history) in &inventory.timelines {
             if let Some(end) = history.restorable()
-                && let Some(conflict) =
-                    inventory.conflict((timeline, Span { from, to }), (other, end))
+                && let Some(conflict) = inventory
+                    .conflict((timeline, Span { from, to }), (other, end))
+                    .or_else(|| self.lost_by_force(history, end))
             {
                 self.schedule.conflicts.push((other, conflict));
                 // After several empty starts, the longest timeline has the real data.
@@ -303,6 +309,21 @@ impl Uploader {
                 }
             }
         }
+    }
+
+    /// Detects a parent's timeline with writes that a forced start has lost. The names of the objects
+    /// do not show that if the cluster has caught up with `end` before its first backup.
+    fn lost_by_force(&self, other: &History, end: Point) -> Option<Conflict> {
+        let own = self
+            .view
+            .history()
+            .filter(|own| own.event == Event::Force)?;
+
+        // An earlier fork may be a restore, which has given up the later writes on purpose.
+        let source = own.parents.first()?;
+        let is_source = other.owners().any(|owner| owner == source.id);
+        (is_source && source.revision < end.revision && !other.is_discarded())
+            .then_some(Conflict::StartedOver)
     }
 
     fn plan_cleanup(

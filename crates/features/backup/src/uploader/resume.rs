@@ -54,7 +54,7 @@ impl Uploader {
             let points = self
                 .waypoints
                 .next_segment(after.index, self.tail.last.index, bytes_max);
-            if self.options.reads_wal && !points.is_empty() {
+            if self.options.settings.reads_wal && !points.is_empty() {
                 return Some(Backlog { after, points });
             }
             self.abandon_backlog(now);

@@ -40,7 +40,7 @@ impl Uploader {
 
     fn next_work(&mut self, now: Now) -> Option<Work> {
         // Logs a gap before a full backup can close it.
-        if !self.options.reads_wal && !self.uploads.is_busy {
+        if !self.options.settings.reads_wal && !self.uploads.is_busy {
             self.next_backlog(now);
         }
 
@@ -74,10 +74,11 @@ impl Uploader {
             .full_backup
             .map_or(0, |full_backup| full_backup.index);
         let is_older = |since: u64, age| now.mono_ms.saturating_sub(since) >= age;
-        let is_unproven =
-            |age| options.tests_restores && cursor.verified_ms.is_none_or(|t| is_older(t, age));
-        let wants_restore_test =
-            is_unproven(options.interval_ms) && now.mono_ms >= schedule.restore_test_not_before;
+        let is_unproven = |age| {
+            options.settings.tests_restores && cursor.verified_ms.is_none_or(|t| is_older(t, age))
+        };
+        let wants_restore_test = is_unproven(options.settings.interval_ms)
+            && now.mono_ms >= schedule.restore_test_not_before;
         let is_changed = self.tail.changed > full_backup;
         let log_bytes = self.tail.total_bytes - schedule.full_backup_stored.1;
         let is_long = log_bytes
@@ -88,7 +89,8 @@ impl Uploader {
         let wants_full_backup = !cursor.is_streaming()
             || cursor.full_backup_recipients != options.recipients
             || is_changed
-                && (is_long || is_older(schedule.full_backup_stored.0, options.interval_ms))
+                && (is_long
+                    || is_older(schedule.full_backup_stored.0, options.settings.interval_ms))
             || wants_restore_test
                 && !schedule.is_fresh
                 && (is_changed || cursor.verified < full_backup);
@@ -105,7 +107,7 @@ impl Uploader {
             });
         }
         if wants_full_backup && now.mono_ms >= schedule.full_backup_not_before {
-            let needs_restore_test = is_unproven(options.interval_ms / 2);
+            let needs_restore_test = is_unproven(options.settings.interval_ms / 2);
             (schedule.basing, schedule.is_fresh) =
                 ((self.tail.total_bytes, needs_restore_test), false);
             self.tail.close();
@@ -125,7 +127,7 @@ impl Uploader {
             .1
             .saturating_sub(schedule.full_backup_stored.0);
         let pause = pause.clamp(HASHES_AFTER_MS.0, HASHES_AFTER_MS.1);
-        let pause = pause.max(options.upload_interval_ms);
+        let pause = pause.max(options.settings.upload_interval_ms);
         let is_unhashed = self.tail.changed > schedule.hashed.0.max(full_backup);
         if is_unhashed && cursor.is_streaming() && is_older(schedule.hashed.1, pause) {
             (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
@@ -229,7 +231,9 @@ impl Uploader {
         let cursor = self.state.cursor_mut().expect("a result of this epoch");
         cursor.lost(problem.good, self.tail.last.index);
         (cursor.corruption, cursor.verified) = (Some(problem.clone()), 0);
-        cursor.verified_ms = cursor.verified_ms.filter(|_| !self.options.tests_restores);
+        cursor.verified_ms = cursor
+            .verified_ms
+            .filter(|_| !self.options.settings.tests_restores);
         self.schedule.intact_from = self.tail.last.index;
         self.schedule.corrupt(now);
         self.counts.corruptions += 1;
@@ -256,7 +260,9 @@ impl Uploader {
         cursor.full_backup_stored(at);
         (schedule.overdue, schedule.wasted_full_backups) = (None, 0);
         cursor.full_backup_recipients = self.options.recipients;
-        cursor.corruption.take_if(|_| !self.options.tests_restores);
+        cursor
+            .corruption
+            .take_if(|_| !self.options.settings.tests_restores);
         (schedule.full_backup_stored, schedule.is_fresh) =
             ((schedule.began, schedule.basing.0), schedule.basing.1);
         schedule.hashed = (at.index, schedule.began);

@@ -25,6 +25,8 @@ pub(super) enum Tip {
 pub(super) struct Writer {
     pub(super) cluster_id: u64,
     pub(super) history_id: Option<u64>,
+    /// The cluster is older than that ID. It may have had another, which members of etcd have lost.
+    pub(super) predates_id: bool,
     /// The timeline that it is writing now.
     pub(super) current: Option<Timeline>,
     /// The last timeline that it wrote, also before a restart.
@@ -76,6 +78,9 @@ pub(super) fn tips(inventory: &Inventory, tail: &mut Tail, writer: Writer) -> Ve
             _ if timeline.cluster_id != writer.cluster_id && history.is_discarded() => {
                 Tip::Discarded
             }
+            // Getting an ID does not change the log, so the evidence from the log still counts.
+            Tip::Matches if writer.predates_id => Tip::Matches,
+            Tip::Older if writer.predates_id && is_known => Tip::Older,
             _ if !history.may_belong_to(writer.history_id) => Tip::OtherHistory,
             // After a race of two claims, or without an ID of its own, the writer needs evidence.
             Tip::Empty | Tip::Older if is_claimed_by_other && !is_known => Tip::Differs,
@@ -154,6 +159,7 @@ mod tests {
     const WRITER: Writer = Writer {
         cluster_id: 7,
         history_id: None,
+        predates_id: false,
         current: None,
         previous: None,
         is_sole_member: false,

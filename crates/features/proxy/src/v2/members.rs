@@ -3,14 +3,15 @@
 //! `cluster` in the proxy's folder holds `{"PeerURLs":[…]}`, as etcd writes it. At the next start it
 //! wins over discovery and `--initial-cluster`, which may be years old.
 
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use client::{Vantage, dialable};
 use discovery::{registry, srv, v2};
+use machine::atomic_file;
 use serde::{Deserialize, Serialize};
 use transport::url::Url;
 
@@ -174,11 +175,8 @@ impl Members {
         let cluster = Cluster {
             peer_urls: peer_urls.iter().map(ToString::to_string).collect(),
         };
-        let aside = self.file.with_extension("bak");
-        let mut file = File::create(&aside)?;
-        file.write_all(serde_json::to_string(&cluster)?.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(aside, &self.file)
+        let json = serde_json::to_vec(&cluster)?;
+        atomic_file::write(&self.file, &self.file.with_extension("bak"), &json, 0o666)
     }
 }
 

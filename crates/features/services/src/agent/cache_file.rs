@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use go::{quote, unquote};
+use machine::atomic_file;
 
 use crate::directory::{Api, Directory, Key, Lifetime};
 use crate::follow::Mirror;
@@ -191,11 +192,7 @@ fn create(path: &Path) -> io::Result<File> {
 /// After a crash the file is the old one or the new one.
 fn replace(folder: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = folder.join(format!("{NAME}.new"));
-    let mut file = create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(new, folder.join(NAME))?;
-    File::open(folder)?.sync_all()
+    atomic_file::write(&folder.join(NAME), &new, bytes, 0o600)
 }
 
 fn encode(copy: &Copy) -> String {

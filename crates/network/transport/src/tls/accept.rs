@@ -10,6 +10,7 @@
 //! 5. For members and for metrics, the certificate must be valid for the address that the
 //!    connection comes from.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,9 +122,14 @@ impl Acceptor {
                 self.side.counts.succeeded.inc();
                 Some(secured)
             }
-            Ok(Err(HandshakeError { why, names })) => {
+            Ok(Err(error)) => {
                 self.side.counts.failed.inc();
-                self.side.log_rejected(from, names.as_ref(), &why);
+                match error {
+                    HandshakeError::Closed => self.side.log_closed(from),
+                    HandshakeError::Rejected { why, names } => {
+                        self.side.log_rejected(from, names.as_ref(), &why);
+                    }
+                }
                 if let Some(mut socket) = failed {
                     // The client may have sent its first request already. If we closed the
                     // connection now, it would be reset, and the client could not read the alert.
@@ -155,7 +161,7 @@ impl Acceptor {
             None => TlsAcceptor::from(config).accept(socket),
             Some(joining) => {
                 let begun = Box::pin(LazyConfigAcceptor::new(Default::default(), socket)).await;
-                let begun = begun.map_err(|why| go_errors::of_io(&why))?;
+                let begun = begun?;
                 let is_joining = (begun.client_hello().alpn())
                     .is_some_and(|offered| offered.eq([JOIN_PROTOCOL]));
                 begun.into_stream(if is_joining { joining } else { config })
@@ -164,7 +170,10 @@ impl Acceptor {
         let (stream, refusal) = with_refusal(accept.into_fallible()).await;
         let stream = stream.map_err(|(why, socket)| {
             *failed = Some(socket);
-            HandshakeError::from(refusal.unwrap_or_else(|| go_errors::of_io(&why)))
+            refusal.map_or_else(
+                || HandshakeError::from(why),
+                |refusal| HandshakeError::from(refusal.text),
+            )
         })?;
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates.and_then(|certificates| certificates.first());
@@ -181,7 +190,7 @@ impl Acceptor {
             && let Err(why) = names.check_address(from.ip()).await
         {
             let names = Some(names.clone());
-            return Err(HandshakeError { why, names });
+            return Err(HandshakeError::Rejected { why, names });
         }
         drop(permit);
         let remote = Remote {
@@ -194,13 +203,26 @@ impl Acceptor {
     }
 }
 
-struct HandshakeError {
-    why: String,
-    names: Option<Names>,
+enum HandshakeError {
+    /// The client has closed the connection, as a TCP health check does.
+    Closed,
+    Rejected {
+        why: String,
+        names: Option<Names>,
+    },
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => HandshakeError::Closed,
+            _ => go_errors::of_io(&error).into(),
+        }
+    }
 }
 
 impl From<String> for HandshakeError {
     fn from(why: String) -> Self {
-        HandshakeError { why, names: None }
+        HandshakeError::Rejected { why, names: None }
     }
 }

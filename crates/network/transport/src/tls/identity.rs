@@ -382,18 +382,18 @@ impl TlsIdentity {
         }
     }
 
+    /// Logs a connection that the client has closed during the handshake, at the debug level.
+    pub(super) fn log_closed(&self, from: Option<SocketAddr>) {
+        tracing::debug!(
+            "remote-addr" = remote_text(from),
+            error = go_errors::EOF,
+            "{}",
+            self.rejected_where()
+        );
+    }
+
     /// Logs a rejected connection, up to [`REJECTED_MAX`] per window.
     pub(super) fn log_rejected(&self, from: Option<SocketAddr>, names: Option<&Names>, why: &str) {
-        let from = from.map_or_else(|| "@".to_owned(), |from| from.to_string());
-        if why == go_errors::EOF {
-            tracing::debug!(
-                "remote-addr" = from,
-                error = why,
-                "{}",
-                self.rejected_where()
-            );
-            return;
-        }
         let Some(unreported) = self.may_tell_rejected() else {
             return;
         };
@@ -402,7 +402,7 @@ impl TlsIdentity {
             (addresses.join(","), names.hosts.join(","))
         });
         tracing::warn!(
-            "remote-addr" = from,
+            "remote-addr" = remote_text(from),
             "ip-addresses" = addresses,
             "dns-names" = hosts,
             error = why,
@@ -435,6 +435,11 @@ impl TlsIdentity {
         rejected.reported += 1;
         Some(std::mem::take(&mut rejected.unreported))
     }
+}
+
+/// Go shows the client of a Unix socket as `@`.
+fn remote_text(from: Option<SocketAddr>) -> String {
+    from.map_or_else(|| "@".to_owned(), |from| from.to_string())
 }
 
 /// Adds the certificate to serve with. Returns whether it is a generated one.

@@ -75,7 +75,7 @@ impl Review {
                 return "its access was revoked".to_owned();
             }
             if let (Err(why), refusal) = with_refusal(async { self.verify() }).await {
-                return refusal.unwrap_or_else(|| why.to_string());
+                return refusal.map_or_else(|| why.to_string(), |refusal| refusal.text);
             }
         }
     }

@@ -17,6 +17,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::hosts::{Names, check_host};
+use crate::dial::{DialError, DialErrorKind};
 use pki::x509::{self, Certificate, Invalid, Options, Roots, Usage};
 
 /// The error for which rustls sends the alert `bad_certificate`.
@@ -25,18 +26,18 @@ const BAD_CERTIFICATE: CertificateError = CertificateError::BadEncoding;
 tokio::task_local! {
     /// Why the current handshake refuses a certificate. The error of a verifier chooses the alert,
     /// and those for Go's alerts have no room for a text.
-    static REFUSAL: Cell<Option<String>>;
+    static REFUSAL: Cell<Option<DialError>>;
 }
 
 /// Runs a handshake. Also returns the reason, if we have refused the other end's certificate.
-pub async fn with_refusal<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
+pub async fn with_refusal<T>(handshake: impl Future<Output = T>) -> (T, Option<DialError>) {
     let run = async { (handshake.await, REFUSAL.with(Cell::take)) };
     REFUSAL.scope(Cell::new(None), run).await
 }
 
 /// Keeps the reason for [`with_refusal`]. The other end only receives the alert.
-fn refuse(alert: CertificateError, why: String) -> Error {
-    let _ = REFUSAL.try_with(|refusal| refusal.set(Some(why)));
+fn refuse(alert: CertificateError, why: impl Into<DialError>) -> Error {
+    let _ = REFUSAL.try_with(|refusal| refusal.set(Some(why.into())));
     alert.into()
 }
 
@@ -205,10 +206,13 @@ impl ClientCertVerifier for ClientVerifier {
             now,
             algorithms: self.provider.signature_verification_algorithms.all,
         };
-        x509::verify(&leaf, &intermediates, options).map_err(|invalid| match invalid {
-            Invalid::UnknownAuthority(why) => unverified(CertificateError::UnknownIssuer, &why),
-            Invalid::Expired(why) => unverified(CertificateError::Expired, &why),
-            Invalid::Other(why) => unverified(BAD_CERTIFICATE, &why),
+        x509::verify(&leaf, &intermediates, options).map_err(|invalid| {
+            let alert = match invalid {
+                Invalid::UnknownAuthority(_) => CertificateError::UnknownIssuer,
+                Invalid::Expired(_) => CertificateError::Expired,
+                Invalid::Other(_) => BAD_CERTIFICATE,
+            };
+            unverified(alert, invalid)
         })?;
         self.rules.check(&leaf, &intermediates)?;
         Ok(ClientCertVerified::assertion())
@@ -279,12 +283,7 @@ impl ServerCertVerifier for ServerVerifier {
                 .and_then(|()| check_host(&leaf, &server.to_str()).map_err(Invalid::Other))
                 .and_then(|()| x509::verify(&leaf, &intermediates, options));
             // A client of Go sends the same alert for all faults.
-            if let Err(
-                Invalid::UnknownAuthority(why) | Invalid::Expired(why) | Invalid::Other(why),
-            ) = verified
-            {
-                return Err(unverified(BAD_CERTIFICATE, &why));
-            }
+            verified.map_err(|invalid| unverified(BAD_CERTIFICATE, invalid))?;
         }
         self.rules.check(&leaf, &intermediates)?;
         Ok(ServerCertVerified::assertion())
@@ -334,8 +333,14 @@ fn parse<'a>(
     Ok((leaf, intermediates.collect::<Result<_, _>>()?))
 }
 
-fn unverified(alert: CertificateError, why: &str) -> Error {
-    refuse(alert, format!("tls: failed to verify certificate: {why}"))
+fn unverified(alert: CertificateError, invalid: Invalid) -> Error {
+    let (kind, why) = match invalid {
+        Invalid::UnknownAuthority(why) => (Some(DialErrorKind::UnknownCa), why),
+        Invalid::Expired(why) => (Some(DialErrorKind::Expired), why),
+        Invalid::Other(why) => (None, why),
+    };
+    let text = format!("tls: failed to verify certificate: {why}");
+    refuse(alert, DialError { kind, text })
 }
 
 /// Checks the signature with which the other end proves that it has the certificate's key. The

@@ -1,6 +1,6 @@
 //! Writes a restored point in the file format of `etcdctl snapshot save`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -10,6 +10,7 @@ use backup::Plan;
 use cli::{Progress, say};
 use cluster::restore::Request;
 use ctl::backend::{self, Visit};
+use machine::atomic_file;
 use sha2::{Digest as _, Sha256};
 use state::ReadView;
 use storage::bolt::Planner;
@@ -48,8 +49,7 @@ pub(super) fn write(
         io::copy(&mut new_file, &mut hash)?;
         new_file.write_all(&hash.finalize())?;
         new_file.sync_all()?;
-        fs::rename(&new, file)?;
-        File::open(parent_of(file))?.sync_all()
+        atomic_file::rename(&new, file).map_err(io::Error::from)
     };
     finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
 

@@ -8,6 +8,7 @@ use cluster::Position;
 use cluster::recover::Facts;
 use config::Config;
 
+use super::report::CommandLine;
 use crate::backup::source::Source;
 use crate::backup::times::show;
 
@@ -53,17 +54,20 @@ fn unreadable(why: String) -> String {
 }
 
 impl Backups {
+    /// `diverged_at` is the end of this member's log, if its cluster has lost entries of that log.
     pub(super) fn list(
         repository: &Repository,
         facts: &Facts,
         mut point: RestoreTarget,
+        diverged_at: Option<Position>,
+        line: &CommandLine,
     ) -> Result<Backups, String> {
         let source = Source::list(repository.archive.clone(), repository.has_identity);
         let source = source.map_err(unreadable)?;
 
         let mut timeline = match point.timeline {
             Some(number) => Some(numbered(&source.inventory, number, facts)?),
-            None => current(&source.inventory, facts)?,
+            None => current(&source.inventory, facts, diverged_at, line)?,
         };
         if point.target != TargetPoint::Newest && point.timeline.is_none() {
             timeline = Some(containing(&source.inventory, point, facts)?);
@@ -80,6 +84,15 @@ impl Backups {
 
     pub(super) fn history(&self) -> Option<&History> {
         self.source.inventory.timelines.get(&self.timeline?)
+    }
+
+    /// Whether another cluster has continued after the chosen timeline.
+    pub(super) fn has_successor(&self) -> bool {
+        self.timeline.is_some_and(|timeline| {
+            successors(&self.source.inventory, timeline)
+                .next()
+                .is_some()
+        })
     }
 
     /// The newest point that can be restored.
@@ -180,7 +193,12 @@ fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Timelin
 }
 
 /// The timeline that the cluster wrote last. If the cluster ID is unknown, any cluster counts.
-fn current(inventory: &Inventory, facts: &Facts) -> Result<Option<Timeline>, String> {
+fn current(
+    inventory: &Inventory,
+    facts: &Facts,
+    diverged_at: Option<Position>,
+    line: &CommandLine,
+) -> Result<Option<Timeline>, String> {
     let cluster_id = facts.cluster_id();
     // A member that restarted empty has a new history, and `--from-backup` asks for the former one.
     let history_id = facts.history_id().filter(|_| !facts.ignores_local);
@@ -196,37 +214,80 @@ fn current(inventory: &Inventory, facts: &Facts) -> Result<Option<Timeline>, Str
         timeline: None,
         occurrence: None,
     };
-    if let Err(why @ (Refusal::AmbiguousTimeline(_) | Refusal::Newer(..))) =
-        backup::plan(&own, restore_target)
-    {
-        return Err(why.text(&show));
+    let mut rolled_back = None;
+    match backup::plan(&own, restore_target) {
+        Err(Refusal::AmbiguousTimeline(ends)) => {
+            let Some(theirs) = diverged_at.and_then(|last| after_rollback(&ends, last)) else {
+                let timelines: Vec<_> = ends.iter().map(|(timeline, _)| *timeline).collect();
+                let why = Refusal::AmbiguousTimeline(ends);
+                return Err(with_commands(&why, &timelines, line));
+            };
+            own.timelines.remove(&theirs);
+            rolled_back = Some(theirs);
+        }
+        Err(why @ Refusal::Newer(_, _, older)) => return Err(with_commands(&why, &[older], line)),
+        _ => {}
     }
 
-    let Some((&timeline, history)) = own.timelines.last_key_value() else {
+    let Some((&timeline, _)) = own.timelines.last_key_value() else {
         return Ok(None);
     };
+    let successor = successors(inventory, timeline).find(|other| Some(*other) != rolled_back);
+    let Some(successor) = successor else {
+        return Ok(Some(timeline));
+    };
 
+    let newest = inventory
+        .newest(successor..)
+        .map_or(successor, |(last, _)| last);
+    let from_backup = if facts.ignores_local {
+        ""
+    } else {
+        "--from-backup "
+    };
+    Err(format!(
+        "the backups show that this cluster was already recovered, restored or started without its \
+         data: cluster {:x} has continued in timeline {}.\n  \
+         If that cluster runs and has the right data, join it: quorate rejoin --set-aside --endpoints=URL\n  \
+         If it is lost too, restore its data: {}\n  \
+         If it was a test or a mistake, give up its writes: {}",
+        successor.cluster_id,
+        successor.number,
+        line.with(&format!("{from_backup}--timeline {}", newest.number)),
+        line.with(&format!("--timeline {}", timeline.number)),
+    ))
+}
+
+/// The later timelines that have replaced `timeline`, or have newer writes.
+fn successors(inventory: &Inventory, timeline: Timeline) -> impl Iterator<Item = Timeline> {
     let written = |history: &History| history.tip().map(|tip| tip.time_ms);
-    let mut later = inventory
-        .timelines
-        .range(timeline..)
-        .skip(1)
-        .filter(|(_, its)| !its.is_discarded());
-    let successor = later
-        .find(|(other, its)| timeline.is_replaced_by(**other) || written(its) > written(history));
-    match successor {
-        None => Ok(Some(timeline)),
-        Some((successor, _)) => Err(format!(
-            "the backups show that this cluster was already recovered or restored, as cluster {:x}.\n  \
-             If that cluster runs, join it: quorate rejoin --set-aside --endpoints=URL\n  \
-             If it is lost too, add: --from-backup --timeline {}\n  \
-             If it was a test or a mistake, add: --timeline {}",
-            successor.cluster_id,
-            inventory
-                .newest(*successor..)
-                .map_or(*successor, |(last, _)| last)
-                .number,
-            timeline.number
-        )),
-    }
+    let end = inventory.timelines.get(&timeline).and_then(written);
+
+    let later = inventory.timelines.range(timeline..).skip(1);
+    later
+        .filter(|(_, its)| !its.is_discarded())
+        .filter(move |(other, its)| timeline.is_replaced_by(**other) || written(its) > end)
+        .map(|(other, _)| *other)
+}
+
+/// Of two conflicting timelines, the one that the rolled-back members have begun. `None` unless the
+/// log of the diverged member, which ends at `last`, makes the other timeline unnecessary.
+fn after_rollback(ends: &[(Timeline, Point)], last: Position) -> Option<Timeline> {
+    let [(_, end), (later, _)] = ends else {
+        return None;
+    };
+    (end.term <= last.term && end.index <= last.index).then_some(*later)
+}
+
+/// The refusal, followed by the command that chooses each timeline.
+fn with_commands(why: &Refusal, timelines: &[Timeline], line: &CommandLine) -> String {
+    let commands: Vec<_> = timelines
+        .iter()
+        .map(|timeline| line.with(&format!("--timeline {}", timeline.number)))
+        .collect();
+    format!(
+        "{}\nTo continue, run:\n  {}",
+        why.text(&show),
+        commands.join("\nor:\n  ")
+    )
 }

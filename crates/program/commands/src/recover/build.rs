@@ -28,8 +28,12 @@ pub(super) struct Former {
     pub(super) members: Vec<Member>,
     /// See [`Origin::is_in_place`].
     pub(super) is_in_place: bool,
+    /// The old cluster lists this member's address.
+    pub(super) is_listed: bool,
     /// The old cluster is known, and this member has not taken a place in it.
     pub(super) is_drill: bool,
+    /// See [`report::unshared_writes`].
+    pub(super) has_unshared_writes: bool,
 }
 
 /// Creates the recovered member in `new`. `first` is the assessment that the operator confirmed,
@@ -111,14 +115,17 @@ pub(super) fn member(
     }
 
     members.retain(|member| member.id != id);
+    let unshared = report::unshared_writes(config, &facts, backups.as_ref(), choice);
     Ok(Former {
         members,
         is_in_place,
+        is_listed: facts.is_listed(),
         is_drill: !is_in_place && facts.knows_members(),
+        has_unshared_writes: unshared.is_some(),
     })
 }
 
-/// Runs the checks of [`member`] in a dry run, if only the backup can name the other members.
+/// Runs the checks of [`member()`] in a dry run, if only the backup can name the other members.
 pub(super) fn rehearse(recovery: &Recovery<'_>, assessment: &Assessment) -> Result<(), String> {
     let mut facts = assessment.facts.clone();
     let (false, Some(backups), None) = (

@@ -1,6 +1,7 @@
 //! The texts of `quorate recover`: findings, possible losses, refusals and next steps.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 
 use backup::TargetPoint;
 use cli::{harmless, say};
@@ -19,6 +20,22 @@ use super::snapshot::Contents;
 use crate::backup::times::show;
 use crate::rejoin::local::LocalMember;
 use crate::rejoin::texts;
+
+/// The operator's arguments, for a refusal that prints the next command.
+pub(super) struct CommandLine(Vec<String>);
+
+impl CommandLine {
+    pub(super) fn new(words: &[OsString]) -> CommandLine {
+        let quote = |word: &OsString| health::shell_quote(&harmless(&word.to_string_lossy()));
+        CommandLine(words.iter().map(quote).collect())
+    }
+
+    /// The same command with further flags.
+    pub(super) fn with(&self, flags: &str) -> String {
+        let line = format!("quorate recover {flags} {}", self.0.join(" "));
+        line.trim_end().to_owned()
+    }
+}
 
 fn name(member: &Member) -> String {
     match member.name.as_str() {
@@ -167,7 +184,7 @@ pub(super) fn plan(
     }
 
     say!("\nWhat may be lost:");
-    if let Some(writes) = unshared_writes(config, facts, backups.filter(|_| used.is_none())) {
+    if let Some(writes) = unshared_writes(config, facts, backups, choice) {
         say!("  {writes} To give them up, the other members need --discard-writes.");
     }
     if facts.rewinds {
@@ -187,6 +204,9 @@ pub(super) fn plan(
 
     if let Some(witness) = witness {
         say!("  {}", harmless(&witness.losses(end)));
+    }
+    if used.is_none() && crate::rejoin::target::has_diverged(config) {
+        say!("  The writes that only this member has, because it has diverged from its cluster.");
     }
     if let Some(stored) = stored.filter(|stored| stored.last.index > end) {
         say!("  This member's log, which continues to {}.", stored.last);
@@ -227,10 +247,11 @@ pub(super) fn elsewhere() {
 }
 
 /// Writes that the recovery loses even if they precede the point at which its data ends.
-fn unshared_writes(
+pub(super) fn unshared_writes(
     config: &Config,
     facts: &Facts,
-    source: Option<&Backups>,
+    backups: Option<&Backups>,
+    choice: &Choice,
 ) -> Option<&'static str> {
     if crate::rejoin::target::has_diverged(config) {
         return Some(
@@ -238,11 +259,18 @@ fn unshared_writes(
         );
     }
 
-    let timeline = source?.history()?;
+    let backups = backups?;
+    let timeline = backups.history()?;
     let own = facts.process()?.history.filter(|own| !own.is_pending())?;
     let mut related = own.parents.iter().map(|parent| parent.id).chain([own.id]);
-    (!related.any(|id| timeline.may_belong_to(Some(id))))
-        .then_some("All writes of the current cluster, because the backups are of another history.")
+    if *choice != Choice::Local && !related.any(|id| timeline.may_belong_to(Some(id))) {
+        return Some(
+            "All writes of the current cluster, because the backups are of another history.",
+        );
+    }
+
+    (!facts.rewinds && backups.has_successor())
+        .then_some("All writes of the cluster that has continued in a later backup timeline.")
 }
 
 fn losses_after_point(facts: &Facts, point: TargetPoint) {
@@ -361,6 +389,18 @@ pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) 
     }
 }
 
+/// The refusal for a diverged member whose backups end after its log.
+pub(super) fn diverged_from_backups(line: &CommandLine) -> String {
+    format!(
+        "this member has diverged from its cluster. The backups end later, but may lack the writes \
+         that only this member has.\n  \
+         To keep this member's data: {}\n  \
+         To give it up for the backups: {}",
+        line.with("--skip-backups"),
+        line.with("--from-backup")
+    )
+}
+
 fn rejoin_command(endpoints: &[String]) -> String {
     let list = health::shell_quote(&harmless(&endpoints.join(",")));
     format!("quorate rejoin --set-aside --endpoints={list}")
@@ -405,8 +445,8 @@ pub(super) fn next_steps(
 
     let own_urls = texts(&config.urls.advertise_peer);
     // `join` takes no endpoints, and finds this member at its listed address.
-    let joins = rewinds && former.is_in_place && config.managed_dir.is_some();
-    let command = if joins {
+    let joins = former.is_listed && config.managed_dir.is_some();
+    let mut command = if joins {
         "quorate join --set-aside".to_owned()
     } else {
         rejoin_command(&dialable(
@@ -415,6 +455,9 @@ pub(super) fn next_steps(
             Vantage::Peer,
         ))
     };
+    if former.has_unshared_writes {
+        command += " --discard-writes";
+    }
 
     let others = former
         .members

@@ -40,6 +40,10 @@ pub(crate) enum Error {
     DirectoryChanged,
     #[error("the member is alive: it responds at {0}. To replace it anyway, stop it first")]
     Alive(String),
+    #[error(
+        "member {0:x} is running at {1}, which is not its address. Stop that process, and move its data directory here"
+    )]
+    Elsewhere(u64, String),
     #[error("member {0:x} is running, but not from {1}; run this on its machine, with its options")]
     Copy(u64, PathBuf),
     #[error("etcd.service is running or about to restart; run `systemctl stop etcd` first")]

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use cluster::Survey;
 use config::{Config, Report};
+use lifecycle::old_etcd_among;
 use lifecycle::registration::known_urls;
-use member::cluster::bootstrap::old_etcd_among;
 use member::peer::client::PeerClient;
 use member::peer::client::survey::{Query, urls_of};
 use member::peer::dial;

@@ -1,10 +1,11 @@
 //! Checks that a member does not silently lose writes when it discards its data.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::Store as _;
 use cli::say;
-use cluster::identity::{History, Process, Relation, relate};
+use cluster::identity::{Event, History, Process, Relation, relate};
 use cluster::loss::Loss;
 use cluster::state::Reason;
 use cluster::{RemoteCluster, Survey, Voters};
@@ -12,11 +13,16 @@ use config::Config;
 use lifecycle::data_dir::{self, Found};
 use lifecycle::registration::Registration;
 use state::extent::Extent;
+use state::membership::Member;
 use storage::datadir::Layout;
-use storage::disk::{Disk, OsDisk};
+use storage::disk::{Disk, OsDisk, OsDiskUnsynced};
 
 use super::error::Error;
 use super::steps::Peers;
+use crate::backup::scratch::Scratch;
+
+/// Time for the other members to elect a leader, and to apply what this one has committed.
+const APPLY_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) fn discard_flag() -> clap::Arg {
     cli::flags::switch(
@@ -34,6 +40,46 @@ pub(crate) fn extent(config: &Config) -> Option<Extent> {
     (0..2).find_map(|_| Extent::read(&disk, &layout).ok())
 }
 
+/// Like [`Loss::of`], but also requires consent for writes whose loss the operator was never shown.
+pub(crate) fn loss(
+    config: &Config,
+    own: &Process,
+    extent: Option<Extent>,
+    has_diverged: bool,
+    target: &Process,
+) -> Option<Loss> {
+    let mut loss = Loss::of(own, extent, has_diverged, target)?;
+    if let Some(fork) = unconfirmed_fork(own, target).filter(|_| !loss.needs_consent) {
+        // The extent also counts transactions that changed nothing, so it proves no loss.
+        loss.needs_consent = extent.is_some_and(|extent| extent.revision > fork)
+            && last_revision(config).is_none_or(|last| last > fork);
+    }
+    Some(loss)
+}
+
+/// The revision at which `target` or one of its ancestors left the history of `own`, unless a restore
+/// or recovery is known to have done that. A forced start does not show what it loses.
+fn unconfirmed_fork(own: &Process, target: &Process) -> Option<i64> {
+    let history = target.history.as_ref()?;
+    let own_id = own.history_id()?;
+
+    // A history records only its own event, and not those of its parents.
+    let is_confirmed = if history.parents.first()?.id == own_id {
+        history.event != Event::Force
+    } else {
+        relate(own, target) == Relation::Successor
+    };
+    history.fork_from(own_id).filter(|_| !is_confirmed)
+}
+
+/// Replays the member's log on a temporary copy of its data. `None`: that has failed.
+fn last_revision(config: &Config) -> Option<i64> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDiskUnsynced);
+    let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
+    let scratch = Scratch::temporary().ok()?;
+    migrate::last_revision(&disk, &layout, &scratch.dir).ok()
+}
+
 /// See [`Loss::of`].
 pub(crate) fn has_diverged(config: &Config) -> bool {
     lifecycle::local_member(config)
@@ -48,7 +94,10 @@ pub(crate) struct Surroundings {
     /// Read from the store, which has it even if the log, and thus the member's identity, is lost.
     history: Option<History>,
     extent: Option<Extent>,
+    /// The stored commit index, or 0 without usable data.
+    committed: u64,
     has_diverged: bool,
+    config: Config,
 }
 
 impl Surroundings {
@@ -57,27 +106,50 @@ impl Surroundings {
         found: &Found,
         peers: &Peers,
     ) -> Result<Surroundings, String> {
-        let mut members = found.content(config).members().to_vec();
+        let survey =
+            || Surroundings::with(config, found, |members| peers.positions(config, members));
+        let first = survey()?;
+        if !first.quorum_lacks(first.committed) {
+            return Ok(first);
+        }
+
+        // A member that has not run since the others were rolled back has no record of that.
+        std::thread::sleep(APPLY_WAIT);
+        let mut second = survey()?;
+        second.has_diverged |= second.quorum_lacks(first.committed);
+        Ok(second)
+    }
+
+    /// `survey` receives the members that the data directory knows.
+    pub(crate) fn with(
+        config: &Config,
+        found: &Found,
+        survey: impl FnOnce(&[Member]) -> Result<Survey, String>,
+    ) -> Result<Surroundings, String> {
+        let content = found.content(config);
+        let mut members = content.members().to_vec();
         let history = data_dir::history(config);
         let stored = found
             .identity
             .map(|stored| data_dir::process(config, stored, &members, history.clone()));
         let own = stored.or_else(|| Registration::read(config)?.member);
 
-        members.push(state::membership::Member {
+        members.push(Member {
             peer_urls: own.as_ref().map(|own| own.ancestry.former_urls.clone()),
             ..Default::default()
         });
         Ok(Surroundings {
+            config: config.clone(),
             own,
             history,
+            committed: content.stored().map_or(0, |stored| stored.committed),
             has_diverged: found.has_data && has_diverged(config),
             extent: if found.has_data {
                 extent(config)
             } else {
                 Some(Extent::default())
             },
-            survey: peers.positions(config, &members)?,
+            survey: survey(&members)?,
         })
     }
 
@@ -114,6 +186,14 @@ impl Surroundings {
         targets
     }
 
+    /// The peer URL of a running process of the member that this machine is or was.
+    pub(crate) fn original(&self) -> Option<&String> {
+        let own = self.own.as_ref()?;
+        let mut running = self.survey.running_as(own.member_id);
+        let (url, _) = running.find(|(_, other)| own.shares_history_with(&other.process()))?;
+        Some(url)
+    }
+
     /// Whether `target` commits entries without the member at `own_urls`.
     pub(crate) fn works_without(&self, target: &RemoteCluster, own_urls: &[String]) -> bool {
         let survey = self.survey.within_history(&target.process());
@@ -126,6 +206,22 @@ impl Surroundings {
             .has_quorum()
     }
 
+    /// Whether the other members of this history have a quorum, and none of them has reached `index`.
+    fn quorum_lacks(&self, index: u64) -> bool {
+        let Some(own) = self.own.as_ref().filter(|own| own.history_id().is_some()) else {
+            return false;
+        };
+        let own_urls = super::texts(&self.config.urls.advertise_peer);
+        let mut peers = self.targets(&own_urls);
+        peers.retain(|peer| own.shares_history_with(&peer.process()));
+
+        let is_behind = |peer: &&RemoteCluster| {
+            peer.log
+                .is_some_and(|log| !log.is_replaying && log.last.index < index)
+        };
+        peers.iter().all(is_behind) && peers.iter().any(|peer| self.works_without(peer, &own_urls))
+    }
+
     /// The writes that this machine loses by joining `target`.
     pub(crate) fn loss(&self, target: &Process) -> Option<Loss> {
         let own = self.own.clone().unwrap_or_else(|| Process {
@@ -133,7 +229,7 @@ impl Surroundings {
             history: self.history.clone(),
             ..Process::default()
         });
-        Loss::of(&own, self.extent, self.has_diverged, target)
+        loss(&self.config, &own, self.extent, self.has_diverged, target)
     }
 
     /// Says what joining `target` loses, and refuses if that needs `--discard-writes`.

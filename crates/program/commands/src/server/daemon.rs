@@ -1,11 +1,12 @@
 //! Runs a member as the whole process: signals stop it, the service manager learns that it is ready,
 //! and its end decides the exit code.
 
+use std::cell::Cell;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use backoff::Backoff;
-use cluster::state::Cause;
+use cluster::state::{Cause, Reason};
 use config::{Config, Console};
 use lifecycle::{End, StartError, explain, pod};
 use machine::service_manager;
@@ -48,8 +49,8 @@ pub(crate) fn run(config: &Config) -> ExitCode {
                 (Some(fault), backoff.pause())
             }
         };
-        member::allocator_trim::ask();
-        member::allocator_trim::give();
+        machine::allocator_trim::ask();
+        machine::allocator_trim::give();
         if pod::is_pod(config) {
             match pod::stand_by(config, &signals.control, fault.as_ref(), pause) {
                 Ok(()) => {}
@@ -70,6 +71,10 @@ enum Next {
 
 fn run_once(config: &Config, signals: &Signals) -> Next {
     let name = || signals::name(signals.first());
+    // The data lacks a removal that only a peer has reported. Read this before the start clears it.
+    let last_stop = lifecycle::local_member(config).cause;
+    let is_known_removed = Cell::new(last_stop.is_some_and(|why| why.reason == Reason::Removed));
+
     let running = match lifecycle::start(config.clone(), signals.control.clone()) {
         Ok(running) => running,
         Err(StartError::Stopped) if !signals.control.is_final() => return Next::Start,
@@ -91,6 +96,7 @@ fn run_once(config: &Config, signals: &Signals) -> Next {
     let end = running.serve(
         None,
         Box::new(|| {
+            is_known_removed.set(false);
             service_manager::tell_ready();
             // `quorate init` and `quorate join` print their own summary.
             if config.managed_dir.is_none() {
@@ -124,6 +130,7 @@ fn run_once(config: &Config, signals: &Signals) -> Next {
     signals.control.remove_socket_files();
     Next::Exit(match end {
         End::Requested => signals::die_by(signals.first()),
+        End::Removed if is_known_removed.get() => fatal(lifecycle::REMOVED.to_owned()),
         End::Removed => ExitCode::SUCCESS,
         End::Fault(why) | End::Restart(why) => fatal(explain(config, &why)),
         End::DataGone(why) => {

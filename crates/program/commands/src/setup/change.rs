@@ -24,17 +24,8 @@ use crate::unit::systemctl;
 fn survey(config: &Config) -> Result<Surroundings, String> {
     let found = data_dir::inspect(config)?;
     let surroundings = Surroundings::survey(config, &found, &Peers::new(config)?)?;
-    let original = surroundings.survey.clusters().find(|(_, other)| {
-        surroundings
-            .own
-            .as_ref()
-            .zip(other.log)
-            .is_some_and(|(own, log)| {
-                own.member_id == log.member_id && own.shares_history_with(&other.process())
-            })
-    });
-    match original {
-        Some((url, _)) if !found.is_in_use => Err(format!(
+    match surroundings.original() {
+        Some(url) if !found.is_in_use => Err(format!(
             "this member is running at {url}, so this directory is a copy. Stop the original first"
         )),
         _ => Ok(surroundings),

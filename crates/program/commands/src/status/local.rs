@@ -4,16 +4,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use client::{Endpoint, Vantage, dialable};
+use cluster::identity::{Ancestry, Process, relate};
+use cluster::state::{Cause, Reason};
 use config::{Config, Env};
 use ctl::session::Session;
-use health::{Failure, Id, Member, Probe, Setup, shell_quote};
+use health::{ConnectionError, Failure, Id, Member, Probe, Setup, shell_quote};
+use lifecycle::data_dir;
 use lifecycle::registration::known_urls;
 use machine::user::User;
-use member::peer::client::survey::Query;
+use member::peer::client::survey::{Query, urls_of};
+use storage::disk::OsDisk;
 
 use super::probe::Prober;
 use crate::rejoin::local::as_user;
 use crate::rejoin::steps::Peers;
+use crate::rejoin::target::Surroundings;
 use crate::setup::read_config;
 use crate::unit::Unit;
 
@@ -89,6 +94,25 @@ pub(super) fn probe(
         local.installation.setup = Setup::StaticPod;
     }
 
+    let is_stopped = |probe: &Probe| is_local(probe) && probe.failure.is(ConnectionError::Refused);
+    let found = as_user(owner.as_ref(), || {
+        let context = match &local.cause {
+            Some(cause) if matches!(cause.reason, Reason::Removed | Reason::Replaced) => {
+                cause.to_string()
+            }
+            None if probes.iter().any(is_stopped) && is_recovered(&config) => {
+                "its data comes from a recovery, so starting it would stop any cluster that the \
+                 recovery has replaced. Another cluster is running"
+                    .to_owned()
+            }
+            _ => return Ok(None),
+        };
+        conflict(&config, &context, &local.peer_urls, left() / 4)
+    });
+    if let Ok(Some(conflict)) = found {
+        local.cause = Some(conflict);
+    }
+
     if probes.iter().all(|probe| probe.members.is_empty()) && left() >= TIME_MIN {
         let mut found = as_user(owner.as_ref(), || {
             peers(&config, &local.peer_urls, left() / 4)
@@ -119,11 +143,12 @@ fn default_config() -> Option<Config> {
     Some(config)
 }
 
-/// Whether a given endpoint has no process, or one without data. Other errors do not count, because
-/// the client may be their cause.
+/// Whether a given endpoint has no process, one without data, or a learner that has rejected the
+/// login. Other errors do not count, because the client may be their cause.
 fn is_down(probe: &Probe) -> bool {
+    let has_error = matches!(probe.failure, Failure::Connection(..) | Failure::Other(_));
     let is_refused =
-        matches!(&probe.failure, Failure::Other(why) if why.contains("connection refused"));
+        probe.failure.is(ConnectionError::Refused) || has_error && probe.metrics.is_learner();
     probe.advertiser.is_none()
         && probe.member().is_none()
         && (is_refused || probe.waiting.is_some())
@@ -147,6 +172,44 @@ fn is_endpoint_of(config: &Config, endpoint: &str) -> bool {
     })
 }
 
+fn is_recovered(config: &Config) -> bool {
+    let ancestry = Ancestry::read(&OsDisk, &lifecycle::member_dir(config));
+    !ancestry.replaced.is_empty()
+}
+
+/// Reports a conflict of two histories, if a rejoin would need `--discard-writes`. The member may
+/// not know of it: `--force-new-cluster` on a stale peer looks like an ordinary removal, and the
+/// old cluster can resume while a recovered member is stopped.
+fn conflict(
+    config: &Config,
+    context: &str,
+    own_urls: &[String],
+    timeout: Duration,
+) -> Result<Option<Cause>, String> {
+    let peers = Peers::new(config)?;
+    let surroundings = Surroundings::with(config, &data_dir::inspect(config)?, |members| {
+        let urls = [known_urls(config), urls_of(members)].concat();
+        peers.survey(urls, Query::within(timeout))
+    })?;
+
+    // Members that a recovery has left without a quorum are no alternative to it.
+    let mut targets = surroundings.targets(own_urls);
+    targets.retain(|target| {
+        let is_older = |own: &Process| relate(own, &target.process()).is_older();
+        target.may_have_leader() || !surroundings.own.as_ref().is_some_and(is_older)
+    });
+
+    Ok(targets.into_iter().find_map(|target| {
+        let loss = surroundings
+            .loss(&target.process())
+            .filter(|loss| loss.needs_consent)?;
+        let members = target.members.iter();
+        let urls = members.flat_map(|it| dialable(&it.client_urls, it.peer_urls(), Vantage::Peer));
+        let cause = Cause::new(Reason::OtherHistory, format!("{context}, and {loss}"));
+        Some(cause.with_endpoints(urls.collect()))
+    }))
+}
+
 /// The members that the known peers list.
 fn peers(config: &Config, own_urls: &[String], timeout: Duration) -> Result<Vec<Member>, String> {
     let survey = Peers::new(config)?.survey(known_urls(config), Query::within(timeout))?;
@@ -156,6 +219,8 @@ fn peers(config: &Config, own_urls: &[String], timeout: Duration) -> Result<Vec<
     });
     let members = own
         .flat_map(|(_, cluster)| &cluster.members)
+        // A learner accepts only a token, which it gets when a voter's member list leads to it.
+        .filter(|member| !(member.is_learner && member.peer_urls() == own_urls))
         .map(|member| Member {
             id: Id(member.id),
             dial_urls: dialable(&member.client_urls, member.peer_urls(), Vantage::Peer),

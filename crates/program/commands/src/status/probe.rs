@@ -10,12 +10,14 @@ use bytes::Bytes;
 use client::{
     Channel, Connections, Credentials, Endpoint, Options, Request, Url, Vantage, dialable,
 };
+use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all, join3};
-use health::{Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
+use health::{ConnectionError, Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
 use pki::x509::Certificate;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use tokio::time::Instant;
+use transport::dial::{DialError, DialErrorKind};
 use transport::grpc::status::Status;
 use transport::http_client::Connection;
 
@@ -143,10 +145,15 @@ impl<'a> Target<'a> {
         let metrics = async {
             let page = self.get("/metrics", None).await.unwrap_or_default();
             self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
-        };
+        }
+        .shared();
         let until_starting = async {
             tokio::time::sleep(STARTING_AFTER).await;
             self.fetch_overview().await;
+            if !self.record().is_starting() {
+                metrics.clone().await;
+                self.record().infer_waiting();
+            }
             if !self.record().is_starting() {
                 std::future::pending::<()>().await;
             }
@@ -169,7 +176,9 @@ impl<'a> Target<'a> {
             }
         };
 
-        join(metrics, details).await;
+        join(metrics.clone(), details).await;
+        // A member that began to wait after its start rejects the calls immediately.
+        self.record().infer_waiting();
     }
 
     async fn list_members(&self) {
@@ -262,12 +271,12 @@ impl<'a> Target<'a> {
                 Some(Read::Served)
             }
             // Permissions on keys are checked after the quorum has confirmed the read.
-            Err(why) if is_denial(&why) => Some(Read::Served),
-            Err(why) if why.message == proto::error::OUT_OF_SERVICE.text => {
+            Err(why) if why.is_denial() => Some(Read::Served),
+            Err(CallError::Status(why)) if why.message == proto::error::OUT_OF_SERVICE.text => {
                 Some(Read::OutOfService)
             }
             // The CORRUPT alarm has its own finding.
-            Err(why) if why.code == Code::DataLoss => None,
+            Err(CallError::Status(why)) if why.code == Code::DataLoss => None,
             Err(_) => Some(Read::Failed),
         };
         self.record().read = read;
@@ -288,7 +297,7 @@ impl<'a> Target<'a> {
     /// Makes a call, and logs in only if the server requires it. Records a failure in the probe.
     async fn call_with_login<Q: Request>(&self, request: &Q) -> Option<Q::Response> {
         let mut response = self.call(request).await;
-        if response.as_ref().is_err_and(is_denial)
+        if response.as_ref().is_err_and(CallError::is_denial)
             && let Credentials::User { name, password } = &self.round.prober.options.credentials
         {
             let (name, password) = (name.clone(), password.clone());
@@ -299,33 +308,29 @@ impl<'a> Target<'a> {
                     self.set_token(login.token);
                     self.call(request).await
                 }
-                Err(why) if why.message.starts_with(error::TIMEOUT.text) => return None,
+                Err(CallError::Status(why)) if why.message.starts_with(error::TIMEOUT.text) => {
+                    return None;
+                }
                 Err(why) => Err(why),
             };
         }
 
-        let record = |why: Status| {
-            let failure = if is_denial(&why) {
-                Failure::Denied
-            } else {
-                Failure::Other
-            };
-            self.record().failure = failure(why.message.into_owned());
-        };
+        let record = |why: CallError| self.record().failure = why.into_failure();
         response.map_err(record).ok()
     }
 
     /// Makes a single attempt, so that a refused connection is reported immediately.
-    async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, Status> {
+    async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, CallError> {
         let channel = Channel::new(Options {
             endpoints: vec![self.endpoint.clone()],
             credentials: self.token().map_or(Credentials::None, Credentials::Token),
             ..self.round.prober.options.clone()
         });
-        let channel = channel.map_err(Status::internal)?;
-        Ok(channel
-            .unary_once(Q::METHOD.info().path, request, None)
-            .await?)
+        let channel = channel.map_err(|why| CallError::Status(Status::internal(why)))?;
+        channel.connect_once().await.map_err(CallError::Dial)?;
+
+        let response = channel.unary_once(Q::METHOD.info().path, request, None);
+        response.await.map_err(|why| CallError::Status(why.into()))
     }
 
     /// Fetches an optional page, and records when the server's certificate expires.
@@ -349,6 +354,36 @@ impl<'a> Target<'a> {
         let has_content = response.status().is_success()
             || response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
         has_content.then(|| response.into_body())
+    }
+}
+
+/// The reason that a call has no response.
+enum CallError {
+    Dial(DialError),
+    Status(Status),
+}
+
+impl CallError {
+    fn is_denial(&self) -> bool {
+        matches!(self, CallError::Status(why) if is_denial(why))
+    }
+
+    fn into_failure(self) -> Failure {
+        match self {
+            CallError::Dial(why) => Failure::Connection(why.kind.map(connection_error), why.text),
+            CallError::Status(why) if is_denial(&why) => Failure::Denied(why.message.into_owned()),
+            CallError::Status(why) => Failure::Other(why.message.into_owned()),
+        }
+    }
+}
+
+fn connection_error(kind: DialErrorKind) -> ConnectionError {
+    match kind {
+        DialErrorKind::Refused => ConnectionError::Refused,
+        DialErrorKind::UnknownCa => ConnectionError::UnknownCa,
+        DialErrorKind::Expired | DialErrorKind::BadCertificate => {
+            ConnectionError::InvalidCertificate
+        }
     }
 }
 

@@ -98,7 +98,7 @@ pub fn flags() -> Vec<Arg> {
     flags.into_iter().map(|flag| flag.global(true)).collect()
 }
 
-/// Adds the [`flags`] that the defaults files of `etcdctl` and `variables` set to a command line.
+/// Adds the [`flags()`] that the defaults files of `etcdctl` and `variables` set to a command line.
 pub fn apply_environment(
     line: &mut CommandLine,
     variables: impl Iterator<Item = (OsString, OsString)>,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgMatches, Command};
 use cli::flags::{Given as _, rest};
 use cli::{CommandError, EXIT_INTERRUPTED, path_error, say};
+use machine::atomic_file::{self, RenameError};
 use proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use proto::methods::Method;
 
@@ -105,13 +106,10 @@ async fn save(session: &Session, path: &Path) -> Result<String, CommandError> {
     let version = receive(&channel, &mut file, &part.0).await?;
     file.sync_all()
         .map_err(|why| failed("sync", &part.0, &why))?;
-    fs::rename(&part.0, path).map_err(|why| failed("rename", &part.0, &why))?;
-    let folder = match path.parent() {
-        Some(folder) if folder != Path::new("") => folder,
-        _ => Path::new("."),
-    };
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|why| failed("sync", folder, &why))?;
+    atomic_file::rename(&part.0, path).map_err(|error| match error {
+        RenameError::Rename(why) => failed("rename", &part.0, &why),
+        RenameError::SyncDir { dir, source } => failed("sync", &dir, &source),
+    })?;
     Ok(version)
 }
 

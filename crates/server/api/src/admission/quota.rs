@@ -1,7 +1,5 @@
 //! Rejects writes that would exceed the storage quota.
 
-use std::sync::atomic::Ordering;
-
 use member::Error;
 use proto::error;
 use proto::etcdserverpb as pb;
@@ -24,9 +22,7 @@ async fn raise_alarm(client: &impl Client) -> Result<(), Error> {
     let shard = client.shard();
     let member = &shard.member;
     let view = member.view.load_full();
-    if !member.may_raise_nospace.load(Ordering::Relaxed)
-        || view.alarms().has(member.member_id, pb::AlarmType::Nospace)
-    {
+    if !member.may_raise_nospace() || view.alarms().has(member.member_id, pb::AlarmType::Nospace) {
         return Ok(());
     }
 

@@ -35,23 +35,24 @@ pub(crate) async fn serve(
         Box::pin(transport::drain::discard(body)).await;
         return *refusal;
     }
-    let (call, mut arriving) = match begin(shard, caller, &head, body) {
-        Ok(begun) => begun,
+    let call = match begin(shard, caller, &head) {
+        Ok(call) => call,
         Err(refusal) => return *refusal,
     };
 
     let encoding = call.metadata.encoding;
     let body = if call.method.info().kind == Kind::Unary {
-        let response = match call.in_time(arriving.only(&call)).await {
-            Ok(message) => invoke::unary(&call, message).await,
+        let message = match call.in_time(incoming(&call, body).only(&call)).await {
+            Ok(message) => message,
             Err(why) => {
                 traffic::ended(&call, why.code());
-                Err(why)
+                return refuse(status(why));
             }
         };
+        let response = invoke::unary(&call, message).await;
         response.map(|response| messages::unary(response, encoding))
     } else {
-        let requests = arriving.into_requests(&call);
+        let requests = incoming(&call, body).into_requests(&call);
         let responses = Box::pin(invoke::stream(call, requests)).await;
         responses.map(|responses| messages::streamed(responses, encoding))
     };
@@ -70,19 +71,16 @@ pub(crate) fn error(status: Status) -> member::Error {
 }
 
 /// Reads the headers of a request.
-fn begin(
-    shard: Rc<Shard>,
-    caller: Rc<Caller>,
-    head: &Parts,
-    body: Incoming,
-) -> Result<(Call, IncomingMessages), Box<Response<Body>>> {
+fn begin(shard: Rc<Shard>, caller: Rc<Caller>, head: &Parts) -> Result<Call, Box<Response<Body>>> {
     let path = head.uri.path();
     let method = methods::find(path).ok_or_else(|| Box::new(refuse(unknown(path))))?;
     let metadata = Metadata::read(&head.headers).map_err(|status| Box::new(refuse(status)))?;
-    let bytes_max = shard.member.limits.message_bytes_max();
-    let messages = Messages::new(body, bytes_max, metadata.encoding);
-    let call = Call::new(shard, caller, method, metadata).traced(&head.headers);
-    Ok((call, IncomingMessages::new(messages)))
+    Ok(Call::new(shard, caller, method, metadata).traced(&head.headers))
+}
+
+fn incoming(call: &Call, body: Incoming) -> IncomingMessages {
+    let bytes_max = call.member().limits.message_bytes_max();
+    IncomingMessages::new(Messages::new(body, bytes_max, call.metadata.encoding))
 }
 
 /// Builds a response whose messages have the encoding of the request.

@@ -134,11 +134,12 @@ async fn receive(
 
     // The client controls how long the body takes to arrive, so the authoritative check (`confirm`)
     // comes afterwards.
-    let body = match exchange.body {
-        Some(body) => body_limit::read(body, client, bytes_max)
-            .await?
-            .unwrap_or_default(),
-        None => Default::default(),
+    let Some(body) = exchange.body else {
+        return Ok((call, Bytes::new()));
+    };
+    let Some(body) = body_limit::read(body, client, bytes_max).await? else {
+        let text = format!("the request body is larger than {bytes_max} bytes");
+        return Err(Error::new(Code::InvalidArgument, text));
     };
     Ok((call, body))
 }

@@ -48,7 +48,7 @@ fn is_served(exchange: &Exchange) -> bool {
     let is_local = remote
         .address
         .is_none_or(|address| address.ip().to_canonical().is_loopback());
-    match exchange.client.shard.member.settings().console {
+    match exchange.client.shard.settings.console {
         Console::Auto => is_local || remote.is_tls,
         Console::On => true,
         Console::Off => false,
@@ -162,7 +162,7 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
 }
 
 fn service_prefixes(exchange: &Exchange<'_>) -> Result<Prefixes, Status> {
-    let usual = &exchange.client.shard.member.settings().services_prefix;
+    let usual = &exchange.client.shard.settings.services_prefix;
     Prefixes::in_query(exchange.request.uri().query(), usual)
         .map_err(|why| Status::new(Code::InvalidArgument, why))
 }

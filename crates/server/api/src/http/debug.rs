@@ -68,7 +68,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
                 }
             }
             "cmdline" => {
-                let arguments = shard.member.settings().command_line.join("\0");
+                let arguments = shard.settings.command_line.join("\0");
                 with_type("text/plain; charset=utf-8", arguments)
             }
             _ => error(StatusCode::NOT_FOUND, "Unknown profile"),

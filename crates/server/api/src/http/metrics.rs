@@ -30,12 +30,14 @@ use transport::metrics::{Counter, Histogram};
 use transport::metrics::{Lines, Page};
 
 use super::process::{FileLimit, Process};
+use crate::shard::Shard;
 use peers::Peer;
 
 /// Answers a request with these headers: all metrics with their current values.
-pub(crate) fn answer(member: &Member, request: &HeaderMap) -> Response<Body> {
+pub(crate) fn answer(shard: &Shard, request: &HeaderMap) -> Response<Body> {
+    let member = &shard.member;
     let _serving = member.metrics.pages_in_progress.begin();
-    let now = Now::of(member);
+    let now = Now::of(shard);
     let mut page = Page::default();
     rows().for_each(|row| row.write(&now, &mut page));
     member.metrics.pages.inc();
@@ -67,6 +69,7 @@ fn rows() -> impl Iterator<Item = &'static Row> {
 
 /// All data that rows read, taken at one moment.
 pub(super) struct Now<'a> {
+    shard: &'a Shard,
     pub member: &'a Member,
     pub metrics: &'a Metrics,
     calls: CallMetrics,
@@ -79,8 +82,10 @@ pub(super) struct Now<'a> {
 }
 
 impl<'a> Now<'a> {
-    fn of(member: &'a Member) -> Self {
+    fn of(shard: &'a Shard) -> Self {
+        let member = &*shard.member;
         Now {
+            shard,
             member,
             metrics: &member.metrics,
             calls: member.metrics.calls(),
@@ -299,7 +304,7 @@ const TABLE: &[Row] = &[
 
     row("grpc_server_handled_total", "counter", "Total number of RPCs completed on the server, regardless of success or failure.", handled),
     row("grpc_server_handling_seconds", "histogram", "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.",
-        |lines, now| if now.member.settings().extensive {
+        |lines, now| if now.shard.settings.extensive {
             for (method, metrics) in methods::ALL.iter().zip(&now.calls.methods) {
                 lines.every_bucket(&method_labels(method), &metrics.handling);
             }

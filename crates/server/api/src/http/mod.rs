@@ -23,7 +23,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
-use member::Member;
 use serde_json::json;
 use transport::Caller;
 use transport::Incoming;
@@ -125,10 +124,11 @@ fn wrong_method(allowed: &'static str) -> Response<Body> {
 }
 
 /// Shows a few of the variables that etcd shows, in the same structure.
-fn variables(member: &Member) -> Response<Body> {
+fn variables(shard: &Shard) -> Response<Body> {
+    let member = &shard.member;
     let raft = member.raft.get();
     let body = json!({
-        "cmdline": member.settings().command_line,
+        "cmdline": shard.settings.command_line,
         "file_descriptor_limit": FileLimit::now().max,
         "raft.status": {
             "id": format!("{:x}", member.member_id),

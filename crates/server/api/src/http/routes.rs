@@ -5,7 +5,6 @@ use std::pin::Pin;
 
 use config::VERSION_ETCD;
 use http::{Method, Request, Response};
-use member::Settings;
 use proto::routes::{self, Path, Route};
 use transport::grpc::body::Body;
 use transport::{Incoming, Protocols};
@@ -15,6 +14,7 @@ use super::{
     wrong_method,
 };
 use crate::admission::Anonymous;
+use crate::settings::Settings;
 
 /// A request that has passed the checks of its host and origin.
 pub(crate) struct Exchange<'a> {
@@ -42,11 +42,11 @@ fn served(route: Route) -> (Served, Handler) {
         Pki | Witness | Top
                         => (Served::ToClients, |x| Box::pin(admin::answer(x))),
         // For any method, as in etcd.
-        Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard.member, x.request.headers()) })),
+        Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard, x.request.headers()) })),
         Health          => (Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
         Livez | Readyz  => (Served::Always,    |x| Box::pin(check(x))),
         Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
-        Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard.member)))),
+        Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard)))),
         Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices | ConsoleTop | ConsoleHistory
                         => (Served::ToClients, |x| Box::pin(console::answer(x))),
         Root            => (Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
@@ -68,7 +68,7 @@ enum Served {
 
 pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
     let Anonymous { shard, caller, .. } = exchange.client;
-    let route = find(exchange.path, shard.member.settings(), caller.protocols);
+    let route = find(exchange.path, &shard.settings, caller.protocols);
     if !matches!(route, Some((Path::Verbatim(_), _)))
         && !exchange.path.is_empty()
         && let Some(clean) = v2::path::moved(exchange.path)

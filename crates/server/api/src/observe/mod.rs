@@ -5,4 +5,5 @@ pub(crate) mod audit;
 pub(crate) mod recorder;
 pub(crate) mod spans;
 pub(crate) mod stats;
+pub(crate) mod traces;
 pub(crate) mod traffic;

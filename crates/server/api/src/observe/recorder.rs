@@ -41,7 +41,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
     pub(crate) fn begin(call: C) -> Self {
         call.metrics().started.inc();
         let is_timed = is_unary(&call)
-            || call.member().settings().extensive
+            || call.shard.settings.extensive
             || call.trace.is_some()
             || stats::are_wanted();
         CallRecorder {
@@ -89,7 +89,7 @@ impl<C: Deref<Target = Call>> CallRecorder<C> {
             begun: self.begun.unwrap_or(now),
             ready: now,
             reading: Duration::ZERO,
-            time_max: self.call.member().settings().warning_unary_request,
+            time_max: self.call.shard.settings.warning_unary_request,
         };
         Box::pin(futures_util::stream::poll_fn(move |cx| {
             sending.read(|| pieces.poll_next_unpin(cx))
@@ -121,7 +121,7 @@ impl<C: Deref<Target = Call>> Drop for CallRecorder<C> {
         let ended = self.ended.get().unwrap_or_else(Instant::now);
         let took = ended - begun;
 
-        if self.call.member().settings().extensive {
+        if self.call.shard.settings.extensive {
             self.call.metrics().handling.observe(took);
         }
         if stats::are_wanted() {
@@ -244,7 +244,7 @@ fn log_slow(call: &Call, code: Code, (begun, took): (Instant, Duration), receive
         );
     }
 
-    if took > settings.warning_unary_request {
+    if took > call.shard.settings.warning_unary_request {
         let split = split(call, begun);
         let show = |part: fn(&Split) -> Duration| split.map(|split| format!("{:?}", part(&split)));
         let cause = split.map(|split| split.cause());
@@ -282,9 +282,7 @@ pub(crate) fn split(call: &Call, begun: Instant) -> Option<Split> {
     let Work::Write { index } = call.work.get() else {
         return None;
     };
-    let member = call.member();
-    let leader = Some(member.raft.get().leader).filter(|leader| *leader != member.member_id);
-    member.stages.split(begun, index, leader.unwrap_or(0))
+    call.member().split_write(begun, index)
 }
 
 /// Size of a range's response, in the format of etcd's log.

@@ -13,8 +13,6 @@ use bytes::Bytes;
 use contain::Boundary;
 use http::HeaderMap;
 use member::Error;
-use member::Member;
-use member::traces::Traces;
 use opentelemetry::trace::{SpanBuilder, Status as Outcome, TraceContextExt as _};
 use opentelemetry::{Context, KeyValue};
 use prost::Message;
@@ -24,6 +22,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::methods::Method;
 
 use super::recorder;
+use super::traces::Traces;
 use crate::call::{Call, Work};
 
 /// Longest text in an attribute. Clients choose the length of keys.
@@ -38,10 +37,9 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Begins the span of a call. `None` if none is wanted.
-    pub(crate) fn begin(member: &Member, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
+    /// Begins the span of a call. `None` if its trace is not sampled.
+    pub(crate) fn begin(traces: &Traces, method: Method, headers: &HeaderMap) -> Option<Box<Self>> {
         let name = &method.info().path[1..];
-        let traces = member.traces.as_ref()?;
         Some(Box::new(Trace {
             context: traces.begin(name, headers)?,
             boundary: traces.boundary().clone(),
@@ -78,7 +76,7 @@ impl Drop for Trace {
 
 /// Runs `work` if the call is traced. A panic in it only loses spans.
 fn if_traced(call: &Call, work: impl FnOnce(&Trace, &Traces)) {
-    if let (Some(trace), Some(traces)) = (&call.trace, &call.member().traces) {
+    if let (Some(trace), Some(traces)) = (&call.trace, &call.shard.traces) {
         let _ = trace.boundary.run(|| work(trace, traces));
     }
 }

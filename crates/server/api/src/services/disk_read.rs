@@ -4,6 +4,10 @@ use member::reads::beside;
 use member::{Error, Member};
 use state::without_blocking;
 
+/// Bytes read at once. They take about as long as a few small calls, and stay in the CPU's cache
+/// until they are sent.
+pub(super) const PIECE_BYTES: usize = 256 << 10;
+
 /// Calls `read` on this thread, and again on another if it needs the disk. A failed `read` must
 /// leave `position` as it was. The memory for the piece must have been admitted.
 pub(super) async fn next_piece<P: Send + 'static, T: Send + 'static>(

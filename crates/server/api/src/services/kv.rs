@@ -14,10 +14,14 @@ use crate::admission::{self, Cost, admit};
 use crate::call::Call;
 use crate::message::{self, Encoded};
 
-pub(crate) async fn put(call: &Call, request: pb::PutRequest) -> Result<message::Response, Error> {
+/// Answers a put. The request is boxed, because each nested future would hold a copy.
+pub(crate) async fn put(
+    call: &Call,
+    request: Box<pb::PutRequest>,
+) -> Result<message::Response, Error> {
     validate::put(&request)?;
     let cost = quota::put_cost(&request);
-    write(call, cost, |entry| entry.put = Some(request)).await
+    write(call, cost, |entry| entry.put = Some(*request)).await
 }
 
 pub(crate) async fn delete_range(

@@ -17,14 +17,12 @@ use proto::error;
 use state::{RangeCursor, ReadView};
 use tokio::task::JoinHandle;
 
-use super::disk_read;
+use super::disk_read::{self, PIECE_BYTES};
 use super::lazy_response::{self, LazyResponse, Part};
 use crate::admission::Permit;
 use crate::call::Call;
 use crate::message::{ChunkStream, Encoded, MemoryGuard, Response};
 
-/// Bytes read at once. They take about as long as a few small calls.
-const PIECE_BYTES: usize = 256 << 10;
 /// The view of the range is kept for this long. Later pieces come from newer views, so that a
 /// client that does not read keeps no old files and memory. The answer then breaks off if a
 /// compaction has passed its revision. The answer to a write can use no newer view: it breaks off

@@ -25,9 +25,9 @@ pub(crate) async fn grant(
     admission::quota::check(call, quota::LEASE_COST).await?;
 
     while request.id == 0 {
-        request.id = (call.member().ids.next() & i64::MAX as u64) as i64;
+        request.id = call.member().next_lease_id();
     }
-    request.ttl = request.ttl.max(call.member().settings().lease_ttl_min_s);
+    request.ttl = request.ttl.max(call.shard.settings.lease_ttl_min_s);
 
     let request = pb::InternalRaftRequest {
         lease_grant: Some(request),

@@ -23,7 +23,9 @@ pub(crate) const LONG_KEYS: i64 = 10_000;
 const LEAF_KEYS: i64 = 64;
 
 /// Answers a range. Copies the stored keys and values into the response without decoding them.
-pub(crate) async fn range(call: &Call, request: pb::RangeRequest) -> Result<Response, Error> {
+///
+/// The request is boxed, because each nested future would hold a copy.
+pub(crate) async fn range(call: &Call, request: Box<pb::RangeRequest>) -> Result<Response, Error> {
     if !request.serializable && !call.member().allows(Consumer::VoterCalls) {
         return Err(Error::from(&error::NOT_SUPPORTED_FOR_LEARNER));
     }
@@ -36,7 +38,7 @@ pub(crate) async fn range(call: &Call, request: pb::RangeRequest) -> Result<Resp
 
 async fn read_range(
     call: &Call,
-    request: pb::RangeRequest,
+    request: Box<pb::RangeRequest>,
     counted: &mut CountedRange<'_>,
 ) -> Result<Response, Error> {
     let is_local = request.serializable || call.member().raft.reads_are_local();

@@ -85,7 +85,7 @@ impl RangeStream {
             // Lets the thread look for requests on other connections, whatever else is ready.
             tokio::task::yield_now().await;
             let (view, cursor) = (member.view.load_full(), std::mem::take(&mut self.cursor));
-            let read = move |cursor: &mut _| view.read_on(cursor, MESSAGE_BYTES);
+            let read = move |cursor: &mut _| view.read_on(cursor, disk_read::PIECE_BYTES);
             let pairs;
             (pairs, self.cursor) = disk_read::next_piece(member, cursor, read).await?;
             self.pairs = pairs?.into_iter();

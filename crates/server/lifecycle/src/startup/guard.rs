@@ -74,7 +74,7 @@ impl Guard {
                 Probe::Listen(time) => _ = timeout(time, member.gate.until_stranger()).await,
                 Probe::Survey(search) => {
                     reply = Reply::Surveyed(
-                        super::survey(&member.peer_client, member.member_id, search).await,
+                        super::survey(&member.peer_client, member.member_id, search, false).await,
                     )
                 }
                 Probe::Coverage => {
@@ -139,7 +139,7 @@ async fn perform(member: &Member, config: &Config, effect: Effect) {
             if found.is_empty() && !member.other_voters().is_empty() {
                 member.notices().clear(Topic::EARLIER_CLUSTER);
             }
-            member.neighbors.found.store(Arc::new(found));
+            member.set_neighbors(found);
         }
     }
 }

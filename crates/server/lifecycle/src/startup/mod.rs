@@ -15,7 +15,6 @@ use client::{Vantage, dialable};
 use cluster::Survey;
 use cluster::startup::{Options, Search, Waits};
 use config::Config;
-use member::cluster::bootstrap::Bootstrapped;
 use member::memory::Memory;
 use member::notices::Notices;
 use member::peer::client::PeerClient;
@@ -31,6 +30,7 @@ use tokio::sync::watch;
 use transport::listen::Listener;
 use transport::url::Url;
 
+use crate::bootstrap::Bootstrapped;
 use crate::{Control, data_dir, installation, settings};
 pub(super) use auto::{Auto, secret_keys};
 pub(super) use effects::{fence, markers};
@@ -144,11 +144,13 @@ fn endpoints(member: &Member) -> Vec<String> {
     dialable(&member.client_urls, member.peer_urls(), Vantage::Peer)
 }
 
-async fn survey(client: &PeerClient, member_id: u64, search: Search) -> Survey {
+async fn survey(client: &PeerClient, member_id: u64, search: Search, is_waiting: bool) -> Survey {
     let query = Query {
         timeout: search.timeout,
         follows_lists: search.follows_lists,
         member_id,
+        // The restored cluster beside which a member waits may not know its address.
+        names_sender: is_waiting,
     };
     client.survey(search.urls, query).await
 }

@@ -12,7 +12,6 @@ use cluster::state::{Cause, Reason};
 use cluster::{Applicant, WaitingMember};
 use futures_util::future::LocalBoxFuture;
 use member::cluster::addresses;
-use member::cluster::bootstrap::{self, Bootstrapped};
 use member::notices::Topic;
 use member::peer::Waiting;
 use replica::boot::Booted;
@@ -24,6 +23,7 @@ use tokio::sync::watch;
 
 use super::auto::Outcome;
 use super::{Guard, Opened, Starter, effects};
+use crate::bootstrap::{self, Bootstrapped};
 use crate::recover::{Objection, WitnessCheck};
 use crate::repair::Opener;
 use crate::start::no_thread;
@@ -120,7 +120,9 @@ impl<'a> Opening<'a> {
                 Request::Repair => self.repair()?,
                 Request::Force { retires_witness } => self.force(retires_witness)?,
                 Request::Survey(search) => {
-                    Input::Surveyed(self.serving(super::survey(peer_client, me, search))?)
+                    let is_waiting = self.machine.waiting_process().is_some();
+                    let survey = super::survey(peer_client, me, search, is_waiting);
+                    Input::Surveyed(self.serving(survey)?)
                 }
                 Request::Locate(urls) => Input::Located(self.leads_here(urls)?),
                 Request::WatchPartner => Input::Partner(self.watch_partner()?),

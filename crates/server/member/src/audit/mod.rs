@@ -419,6 +419,42 @@ mod tests {
     }
 
     #[test]
+    fn two_failed_writes_within_a_batch_are_both_reported() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let output = Output::File(folder.path().join("audit"));
+        let destination = Destination::open(&output).expect("a file");
+        let (batch, writer) = batch();
+        let caller = caller("10.0.0.1:1");
+        let mut lines = LineWriter::new(destination, writer.dropped.clone());
+        let push = |lines: &mut LineWriter, calls| {
+            for _ in 0..calls {
+                AuditEntry::new(&batch, PUT, &caller).end("OK", Instant::now());
+            }
+            batch.pass_on();
+            for message in writer.messages.try_iter() {
+                if let Message::AuditBuffer(records) = message {
+                    lines.push(&records);
+                }
+            }
+        };
+        drop(folder);
+        std::thread::sleep(FOLLOW);
+
+        // The first write fails when the buffer is full, and the second has the rest of that batch.
+        let mut calls = 0;
+        while writer.dropped.get() == 0 {
+            push(&mut lines, 100);
+            calls += 100;
+        }
+        lines.write();
+        assert_eq!(writer.dropped.get(), calls);
+
+        push(&mut lines, 1);
+        let text = lines.text();
+        assert!(text.contains(&format!(",\"dropped\":{calls}}}")), "{text}");
+    }
+
+    #[test]
     fn large_writes_go_on_where_small_ones_ended() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("audit");

@@ -73,7 +73,7 @@ pub(crate) struct LineWriter {
     count: u64,
     /// Number of dropped calls that `text` reports.
     told: u64,
-    /// Number of dropped calls that are still unreported, because the last write failed.
+    /// Number of dropped calls that are still unreported, because writes have failed.
     untold: u64,
     /// The beginning of the last line, with its time.
     head: [u8; HEAD],
@@ -141,7 +141,9 @@ impl LineWriter {
     pub(crate) fn write(&mut self) {
         if self.text.len() > self.begin && !self.destination.write(&self.text[self.begin..]) {
             self.dropped.add(self.count);
-            self.untold = self.told + self.count;
+            // A full buffer is written in the middle of a batch, so two writes can fail before
+            // `push` reports the first.
+            self.untold += self.told + self.count;
         }
 
         self.text.clear();

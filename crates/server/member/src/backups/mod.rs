@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use archive::{Archive, Location, log_messages};
-use backup::{Now, Options, Policy, Retention, Sizes, Uploader, UploaderEvent};
+use backup::{Now, Options, Policy, Sizes, Uploader, UploaderEvent};
 use contain::Boundary;
 use proto::raftpb::Entry;
 use replica::workers::WalHold;
@@ -30,14 +30,10 @@ const FLUSH_MAX: Duration = Duration::from_secs(3);
 /// The checked options.
 pub struct Settings {
     pub archive: Archive,
-    pub interval: Duration,
+    pub uploader: backup::Settings,
+    /// The interval as it was given, for the member's report.
     pub upload_interval: Duration,
     pub member_dir: PathBuf,
-    pub tests_restores: bool,
-    pub retention: Retention,
-    /// See [`Policy::explicit_retention`].
-    pub explicit_retention: [bool; 3],
-    pub allows_unencrypted: bool,
     pub wal_dir: PathBuf,
     pub wal_bytes_max: u64,
     /// A mistake in the bucket's settings, which only a member of an existing cluster tolerates.
@@ -89,15 +85,9 @@ impl Backups {
             cluster_id,
             salt: random(),
             recipients: settings.archive.recipients_sum(),
-            interval_ms: settings.interval.as_millis() as u64,
-            upload_interval_ms: settings.upload_interval.as_millis() as u64,
             is_directory: matches!(location, Location::Directory(_)),
             previous_timeline: timeline_file.read(),
-            tests_restores: settings.tests_restores,
-            retention: settings.retention,
-            explicit_retention: settings.explicit_retention,
-            allows_unencrypted: settings.allows_unencrypted,
-            reads_wal: settings.wal_bytes_max > 0,
+            settings: settings.uploader,
             sizes: Sizes {
                 tail_bytes: share(16, usual.tail_bytes),
                 segment_bytes: share(64, usual.segment_bytes),
@@ -151,7 +141,7 @@ impl Backups {
     }
 
     /// Counts the panics of backups.
-    pub fn boundary(&self) -> &Boundary {
+    pub(crate) fn boundary(&self) -> &Boundary {
         self.archive.boundary()
     }
 
@@ -230,7 +220,7 @@ impl Backups {
     }
 
     /// Waits up to `FLUSH_MAX` until the repository has all entries.
-    pub fn flush(&self, raft: impl Fn() -> replica::Status) {
+    pub(crate) fn flush(&self, raft: impl Fn() -> replica::Status) {
         let deadline = Instant::now() + FLUSH_MAX;
         self.with(|uploader, _| uploader.flush());
         while self.look(raft())
@@ -248,7 +238,7 @@ impl Backups {
     }
 
     /// For the metrics.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let status = self.with(|uploader, now| uploader.status(now));
         status.unwrap_or_default()
     }

@@ -10,9 +10,8 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use machine::allocator_trim;
 use tokio::sync::Notify;
-
-use crate::allocator_trim;
 
 /// Queue of items for one owner.
 pub(crate) struct Inbox<T> {

@@ -20,7 +20,7 @@ const WAITING_MAX: usize = 10_000;
 
 /// Internal calls that wait for an answer.
 #[derive(Default)]
-pub struct InternalCalls {
+pub(crate) struct InternalCalls {
     /// Locked only to add or remove a call.
     waiting: Mutex<Waiting>,
 }
@@ -32,7 +32,7 @@ struct Waiting {
 }
 
 /// A waiting request. Dropping it frees its slot.
-pub struct InternalCall<'a> {
+pub(crate) struct InternalCall<'a> {
     internal_calls: &'a InternalCalls,
     ticket: Ticket,
     answer: oneshot::Receiver<Outcome>,
@@ -43,7 +43,7 @@ impl InternalCalls {
     ///
     /// # Errors
     /// Too many calls wait.
-    pub fn open(&self) -> Result<InternalCall<'_>, &'static error::RpcError> {
+    pub(crate) fn open(&self) -> Result<InternalCall<'_>, &'static error::RpcError> {
         let mut waiting = self.lock();
         if waiting.slots.len() >= WAITING_MAX {
             return Err(&error::TOO_MANY_REQUESTS);
@@ -65,7 +65,7 @@ impl InternalCalls {
     }
 
     /// Delivers an answer. Drops it if its caller has given up.
-    pub fn deliver(&self, ticket: Ticket, answer: Outcome) {
+    pub(crate) fn deliver(&self, ticket: Ticket, answer: Outcome) {
         if let Some(sender) = self.take(ticket) {
             let _ = sender.send(answer);
         }
@@ -86,13 +86,13 @@ impl InternalCalls {
 }
 
 impl InternalCall<'_> {
-    pub fn ticket(&self) -> Ticket {
+    pub(crate) fn ticket(&self) -> Ticket {
         self.ticket
     }
 
     /// Waits for the answer. It comes within the request timeout, or fails because the member has
     /// stopped.
-    pub async fn answer(mut self) -> Outcome {
+    pub(crate) async fn answer(mut self) -> Outcome {
         let answer = (&mut self.answer).await;
         answer.unwrap_or(Err(&error::STOPPED))
     }

@@ -1,4 +1,4 @@
-//! Compares all data of all members, and so finds the [`Verdict`](crate::Verdict) on this one. Also
+//! Compares all data of all members, and so finds the [`Verdict`] on this one. Also
 //! settles the index of the v2 store.
 //!
 //! The member that compares writes a mark into the log, and asks all others for their digest at that

@@ -3,6 +3,7 @@
 //! A member may raise NOSPACE only once it votes, has caught up, and has had room for the data. If the
 //! data exceeds its quota before that, it stops instead.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub fn at_start(member: &Member, members: &[ClusterMember]) {
     let is_established = members
         .iter()
         .any(|own| own.id == member.member_id && own.is_started() && !own.is_learner);
-    let may_raise = is_established && !has_marker(member);
+    let may_raise = is_established && !has_marker(&member.settings().member_dir);
     member.may_raise_nospace.store(may_raise, Ordering::Relaxed);
 }
 
@@ -52,9 +53,10 @@ pub(super) fn is_too_small(member: &Member) -> bool {
 
 /// Returns only if the member must stop, with the message for the operator.
 pub async fn watch(member: &Member) -> String {
-    let mut is_marked = has_marker(member);
+    let member_dir = &member.settings().member_dir;
+    let mut is_marked = has_marker(member_dir);
     let mut is_defragmented = false;
-    while !member.may_raise_nospace.load(Ordering::Relaxed) {
+    while !member.may_raise_nospace() {
         sleep(if member.is_read_replica() {
             SLOW_POLL
         } else {
@@ -73,7 +75,7 @@ pub async fn watch(member: &Member) -> String {
         let needs_marker = !is_accepted;
         if is_marked != needs_marker {
             is_marked = needs_marker;
-            set_marker(member, is_marked).await;
+            set_marker(member_dir, is_marked).await;
         }
         if is_accepted {
             member
@@ -122,14 +124,14 @@ fn advice(member: &Member) -> String {
 }
 
 /// Without the marker, a restart would turn a new voter into an established one.
-fn has_marker(member: &Member) -> bool {
+fn has_marker(member_dir: &Path) -> bool {
     MarkerFile::OverQuota
-        .read(&OsDisk, &member.settings().member_dir)
+        .read(&OsDisk, member_dir)
         .is_ok_and(|text| text.is_some())
 }
 
-async fn set_marker(member: &Member, is_wanted: bool) {
-    let dir = member.settings().member_dir.clone();
+async fn set_marker(member_dir: &Path, is_wanted: bool) {
+    let dir = member_dir.to_owned();
     let update = move || {
         if is_wanted {
             MarkerFile::OverQuota.write(&OsDisk, &dir, "1\n")

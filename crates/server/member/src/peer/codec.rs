@@ -31,7 +31,7 @@ const BUFFER_BYTES_KEPT: usize = 512 << 10;
 
 /// The two streams between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Log entries from a leader.
     MsgApp,
     /// All other messages, and log entries while the other stream is closed.
@@ -39,10 +39,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 2] = [Kind::MsgApp, Kind::Message];
+    pub(crate) const ALL: [Kind; 2] = [Kind::MsgApp, Kind::Message];
 
     /// Name of the stream in its path.
-    pub fn path(self) -> &'static str {
+    pub(crate) fn path(self) -> &'static str {
         match self {
             Kind::MsgApp => "msgapp",
             Kind::Message => "message",
@@ -50,7 +50,7 @@ impl Kind {
     }
 
     /// Name of the stream in log lines.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::MsgApp => "stream MsgApp v2",
             Kind::Message => "stream Message",

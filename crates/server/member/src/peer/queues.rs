@@ -37,7 +37,7 @@ const TAKE_MESSAGES: usize = 512;
 const TAKE_BYTES: usize = 256 << 10;
 
 /// Queues and connection state of all peers.
-pub struct PeerQueues {
+pub(crate) struct PeerQueues {
     local: u64,
     /// Limit on a queue for appends, which can keep entries alive after the log has dropped them.
     append_bytes_max: usize,
@@ -125,7 +125,7 @@ impl Queue {
 
 /// Result of [`PeerQueues::take`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Taken {
+pub(crate) enum Taken {
     /// Messages were taken, in order.
     Some,
     /// The queue is empty. The next message wakes the writer.
@@ -136,7 +136,7 @@ pub enum Taken {
 
 impl PeerQueues {
     /// Starts without peers.
-    pub fn new(local: u64, memory_limit: u64) -> PeerQueues {
+    pub(crate) fn new(local: u64, memory_limit: u64) -> PeerQueues {
         PeerQueues {
             local,
             append_bytes_max: (memory_limit / 8).min(QUEUE_BYTES_MAX as u64) as usize,
@@ -147,7 +147,7 @@ impl PeerQueues {
 
     /// Queues messages for their receivers. Returns the peers whose queue was full, each once.
     #[must_use]
-    pub fn send(&self, messages: impl IntoIterator<Item = Message>) -> Vec<u64> {
+    pub(crate) fn send(&self, messages: impl IntoIterator<Item = Message>) -> Vec<u64> {
         let mut unreachable = Vec::new();
         let mut writers = Vec::new();
         let mut links = self.lock();
@@ -198,7 +198,7 @@ impl PeerQueues {
     /// unknown, or an older one that it replaces. The caller must report that, or raft sends
     /// nothing more to the peer.
     #[must_use]
-    pub fn send_snapshot(&self, to: u64, message: Box<Message>) -> bool {
+    pub(crate) fn send_snapshot(&self, to: u64, message: Box<Message>) -> bool {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&to) else {
             return false;
@@ -208,36 +208,36 @@ impl PeerQueues {
     }
 
     /// Asks the peer thread to start, update and stop peers to match the membership.
-    pub fn members_changed(&self) {
+    pub(crate) fn members_changed(&self) {
         self.members_changed.notify_one();
     }
 
     /// The time at which the peer connected; `None` if it is not connected, or unknown.
-    pub fn active_since(&self, id: u64) -> Option<Instant> {
+    pub(crate) fn active_since(&self, id: u64) -> Option<Instant> {
         self.lock().get(&id).and_then(|link| link.active_since)
     }
 
     /// Ids of all peers.
-    pub fn ids(&self) -> Vec<u64> {
+    pub(crate) fn ids(&self) -> Vec<u64> {
         self.lock().keys().copied().collect()
     }
 
     /// Records whether a peer is Quorate.
-    pub fn set_is_quorate(&self, id: u64, is_quorate: bool) {
+    pub(crate) fn set_is_quorate(&self, id: u64, is_quorate: bool) {
         if let Some(link) = self.lock().get_mut(&id) {
             link.is_quorate = Some(is_quorate);
         }
     }
 
     /// Whether this peer is known to be Quorate.
-    pub fn is_quorate(&self, id: u64) -> bool {
+    pub(crate) fn is_quorate(&self, id: u64) -> bool {
         self.lock()
             .get(&id)
             .is_some_and(|link| link.is_quorate == Some(true))
     }
 
     /// Whether all peers are Quorate. `None`: some are not known, and none is known to be etcd.
-    pub fn are_all_quorate(&self) -> Option<bool> {
+    pub(crate) fn are_all_quorate(&self) -> Option<bool> {
         let links = self.lock();
         let mut all = Some(true);
         for link in links.values() {
@@ -251,7 +251,7 @@ impl PeerQueues {
     }
 
     /// Id, connection state and metrics of each peer.
-    pub fn counts(&self) -> Vec<(u64, bool, Arc<PeerMetrics>)> {
+    pub(crate) fn counts(&self) -> Vec<(u64, bool, Arc<PeerMetrics>)> {
         let links = self.lock();
         links
             .iter()
@@ -260,7 +260,7 @@ impl PeerQueues {
     }
 
     /// Adds a peer. Changes nothing if it exists.
-    pub fn open(&self, id: u64) {
+    pub(crate) fn open(&self, id: u64) {
         self.lock().entry(id).or_insert_with(|| Link {
             streams: Default::default(),
             pipeline: Queue::new(PIPELINE_MESSAGES_MAX),
@@ -276,7 +276,7 @@ impl PeerQueues {
     /// Removes a peer and drops its messages. Returns false if a snapshot was among them: the
     /// caller must report that to raft.
     #[must_use]
-    pub fn close(&self, id: u64) -> bool {
+    pub(crate) fn close(&self, id: u64) -> bool {
         let Some(link) = self.lock().remove(&id) else {
             return true;
         };
@@ -288,7 +288,7 @@ impl PeerQueues {
     }
 
     /// Metrics of a peer. For an unknown one: new counters that are shown nowhere.
-    pub fn metrics(&self, id: u64) -> Arc<PeerMetrics> {
+    pub(crate) fn metrics(&self, id: u64) -> Arc<PeerMetrics> {
         let links = self.lock();
         links
             .get(&id)
@@ -297,7 +297,7 @@ impl PeerQueues {
 
     /// Opens a stream on a new connection, and ends the connection before it. Returns the number of
     /// the connection; `None` if the peer is unknown.
-    pub fn attach(&self, id: u64, kind: Kind) -> Option<u64> {
+    pub(crate) fn attach(&self, id: u64, kind: Kind) -> Option<u64> {
         let (generation, writer) = {
             let mut links = self.lock();
             let stream = links.get_mut(&id)?.stream(kind);
@@ -312,7 +312,7 @@ impl PeerQueues {
 
     /// Closes a stream whose connection has ended. Returns whether it was the newest connection,
     /// and whether messages were lost.
-    pub fn detach(&self, id: u64, kind: Kind, generation: u64) -> (bool, bool) {
+    pub(crate) fn detach(&self, id: u64, kind: Kind, generation: u64) -> (bool, bool) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&id) else {
             return (false, false);
@@ -327,7 +327,7 @@ impl PeerQueues {
     }
 
     /// Moves messages of a stream into `taken`, at most as many as one write should have.
-    pub fn take(
+    pub(crate) fn take(
         &self,
         (id, kind, generation): (u64, Kind, u64),
         writer: &Waker,
@@ -360,7 +360,7 @@ impl PeerQueues {
     }
 
     /// Waits for a message for the pipeline. `None` when the peer was removed.
-    pub async fn next_in_pipeline(&self, id: u64) -> Option<Message> {
+    pub(crate) async fn next_in_pipeline(&self, id: u64) -> Option<Message> {
         loop {
             let bell = {
                 let mut links = self.lock();
@@ -379,7 +379,7 @@ impl PeerQueues {
     }
 
     /// Waits for a snapshot to send. `None` when the peer was removed.
-    pub async fn next_snapshot(&self, id: u64) -> Option<Box<Message>> {
+    pub(crate) async fn next_snapshot(&self, id: u64) -> Option<Box<Message>> {
         loop {
             let bell = {
                 let mut links = self.lock();
@@ -394,7 +394,7 @@ impl PeerQueues {
     }
 
     /// Marks the peer as connected.
-    pub fn activate(&self, id: u64) {
+    pub(crate) fn activate(&self, id: u64) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&id) else {
             return;
@@ -410,7 +410,7 @@ impl PeerQueues {
     /// member. Such a request may have begun long ago, and a peer with working streams would
     /// not be marked as connected again. (Streams open and close on the calling thread, so
     /// none does so in between.)
-    pub fn request_failed(&self, id: u64, source: &str, action: &str, why: &str) {
+    pub(crate) fn request_failed(&self, id: u64, source: &str, action: &str, why: &str) {
         let is_read = |link: &Link| link.streams.iter().any(|stream| stream.is_open);
         if !self.lock().get(&id).is_some_and(is_read) {
             self.deactivate(id, source, action, why);
@@ -418,7 +418,7 @@ impl PeerQueues {
     }
 
     /// Marks the peer as disconnected: `action` failed on `source`.
-    pub fn deactivate(&self, id: u64, source: &str, action: &str, why: &str) {
+    pub(crate) fn deactivate(&self, id: u64, source: &str, action: &str, why: &str) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&id) else {
             return;

@@ -251,8 +251,9 @@ impl Port {
         let path = request.uri().path();
         let (route, access, rest) = routes::find(path).ok_or_else(not_found)?;
         let member = &self.member;
-        // A restarted member sends no Raft request until a peer has seen its history.
-        if matches!(route, Route::Raft | Route::History) {
+        // A restarted member sends no Raft request until a peer has seen its history, and one
+        // that waits beside a restored cluster only surveys it.
+        if matches!(route, Route::Raft | Route::History | Route::Members) {
             self.raft.note_sender(request.headers());
         }
         if access != routes::Access::Any

@@ -73,7 +73,7 @@ impl Peers {
             .name("peers".into())
             .spawn(move || {
                 let local = LocalSet::new();
-                local.spawn_local(crate::allocator_trim::give_when_asked());
+                local.spawn_local(machine::allocator_trim::give_when_asked());
                 local.block_on(
                     &runtime,
                     run(options, (member, snapshots), listeners, stopped),

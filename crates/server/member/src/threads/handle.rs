@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use cluster::state::{Cause, Reason};
+use machine::allocator_trim;
 use proto::error::{self, RpcError};
 use proto::raftpb::{Entry, Message, MessageType};
 use replica::duties::LeaseCheckpoints;
@@ -27,12 +28,11 @@ use super::metered::MeteredDisk;
 use super::witness_driver::WitnessDriver;
 use super::{Alarm, DRAIN_MAX, INBOX_MAX, LogInput, now_since};
 use crate::Member;
-use crate::allocator_trim;
 use crate::calls::inbox::{Inbox, OfferError};
 use crate::calls::internal_calls::{self, InternalCalls};
 use crate::calls::{self, Mailbox, shard_of};
 use crate::events;
-use crate::metrics::Heartbeats;
+use crate::metrics::{Heartbeats, Metrics};
 use crate::notices::Topic;
 use crate::peer::codec;
 use crate::stages::Stage;
@@ -446,7 +446,7 @@ impl ReplicaDriver {
                 ),
                 Effect::Send(_, message) => {
                     if message.r#type() == MessageType::MsgHeartbeat {
-                        warn_if_late(&self.member, &mut self.heartbeats, &message);
+                        warn_if_late(&self.member.metrics, &mut self.heartbeats, &message);
                     }
                     messages.push(*message);
                 }
@@ -482,11 +482,11 @@ impl ReplicaDriver {
 }
 
 /// Source of the text and the names: upstream `server/etcdserver/raft.go`.
-fn warn_if_late(member: &Member, heartbeats: &mut Heartbeats, heartbeat: &Message) {
+fn warn_if_late(metrics: &Metrics, heartbeats: &mut Heartbeats, heartbeat: &Message) {
     let Some(exceeded) = heartbeats.sent(heartbeat.to(), heartbeat.term(), Instant::now()) else {
         return;
     };
-    member.metrics.heartbeat_send_failures.inc();
+    metrics.heartbeat_send_failures.inc();
     tracing::warn!(
         to = id_to_hex(heartbeat.to()),
         "heartbeat-interval" = format!("{:?}", heartbeats.interval),

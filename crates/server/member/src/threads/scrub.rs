@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::apply::{ApplyHandle, ApplyInput};
 use crate::Member;
+use crate::metrics::Metrics;
 use crate::peer::client::RequestError;
 use crate::peer::repair::protocol::Records;
 
@@ -53,7 +54,7 @@ pub(super) struct Peers {
 impl Donor for Peers {
     fn corrupt(&self, corruption: &Fault) {
         if let Some(member) = self.member.upgrade() {
-            log_corruption(&member, corruption);
+            log_corruption(&member.metrics, corruption);
         }
         // Fails only if the member stops.
         let _ = self.scrub.send(ScrubInput::Corrupt);
@@ -127,8 +128,8 @@ impl Donor for Peers {
 }
 
 /// Counts and logs the first corruption in a file.
-pub(super) fn log_corruption(member: &Member, corruption: &Fault) {
-    member.metrics.corrupt_files.inc();
+pub(super) fn log_corruption(metrics: &Metrics, corruption: &Fault) {
+    metrics.corrupt_files.inc();
     tracing::error!(
         damage = corruption.finding(),
         "found a corrupt file; repairing it"
@@ -136,8 +137,8 @@ pub(super) fn log_corruption(member: &Member, corruption: &Fault) {
 }
 
 /// Counts and logs a file that was replaced.
-pub fn log_repair(member: &Member, corruption: &Fault) {
-    member.metrics.repaired_files.inc();
+pub fn log_repair(metrics: &Metrics, corruption: &Fault) {
+    metrics.repaired_files.inc();
     tracing::warn!(
         damage = corruption.finding(),
         "repaired a corrupt file; no data was lost, but check the disk and replace it if \

@@ -24,7 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("protojson", &["go", "proto"]),
     ("pki", &["go"]),
-    ("ca", &["pki"]),
+    ("ca", &["machine", "pki"]),
     ("health", &["cluster", "proto"]),
     ("top", &["proto", "state"]),
     ("storage", &["proto"]),
@@ -119,6 +119,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "config",
         &[
+            // For the settings types of these features, which `config` builds.
+            "backup",
+            "services",
             "go",
             "machine",
             "state",
@@ -213,7 +216,6 @@ const MEMBER: &[&str] = &[
     "backup",
     "config",
     "client",
-    "discovery",
     "proto",
     "storage",
     "state",
@@ -253,6 +255,7 @@ const LIFECYCLE: &[&str] = &[
     "archive",
     "backup",
     "client",
+    "discovery",
     "services",
     "member",
     "migrate",
@@ -307,7 +310,6 @@ const MEMBER_LAYERS: &[&[&str]] = &[
         "peer_versions",
         "recent_digests",
         "stages",
-        "traces",
     ],
     &["peer::client", "peer::dial", "peer::queues"],
     &["peer::history"],
@@ -319,13 +321,7 @@ const MEMBER_LAYERS: &[&[&str]] = &[
         "peer::routes",
     ],
     &["calls", "metrics", "neighbors", "notices", "placement"],
-    &[
-        "allocator_trim",
-        "error",
-        "intent",
-        "published_state",
-        "roster",
-    ],
+    &["error", "intent", "published_state", "roster"],
 ];
 
 /// Crates whose results depend only on their inputs.

@@ -321,3 +321,20 @@ fn a_founder_repairs_its_catalog_from_peers_of_its_own_history_only() {
     cluster.start(0).unwrap();
     stops(&mut cluster, 0, "cluster history mismatch");
 }
+
+#[test]
+fn the_commands_find_the_peers_of_a_founder_that_has_lost_its_store() {
+    let mut cluster = grown();
+    let dir = cluster.data_dir(0).join("member");
+    wait::until(TIMEOUT, "the founder records a peer", || {
+        std::fs::read_to_string(dir.join("last-known")).is_ok_and(|text| text.contains("http"))
+    });
+    cluster.stop(0).unwrap();
+    std::fs::remove_dir_all(dir.join("store")).unwrap();
+    cluster.put(1, "later");
+
+    tool(&cluster, 0, "recover --yes", &[1], "a quorum is alive");
+    tool(&cluster, 0, "rejoin --set-aside", &[0], "Start it");
+    cluster.start(0).unwrap();
+    assert!(cluster.has(0, "later"));
+}

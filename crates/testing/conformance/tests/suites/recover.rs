@@ -225,6 +225,10 @@ fn a_survivor_is_recovered_and_a_returning_majority_stops() {
     scene.await_backup(0);
     scene.run(1, "recover --yes", 1, "If that is the recovered cluster");
     scene.kill(&[0]);
+    let refusal = scene.run(1, "recover --dry-run", 1, "already recovered");
+    let (_, mistake) = refusal.split_once("its writes: quorate ").expect(&refusal);
+    let line = mistake.lines().next().expect("a command");
+    conformance::process::ok(&mut scene.tool(line));
     scene.run(1, "recover --yes", 1, "already recovered");
 
     // While the recovered member is down, only the repository knows of it.

@@ -100,5 +100,11 @@ fn a_member_that_was_down_learns_of_its_removal_from_etcd_and_from_quorate() {
         cluster.start(2).expect("it starts");
         assert_eq!(cluster.wait_end(2), Ok(0), "{}", cluster.tail(2));
         assert!(cluster.log(2).contains("permanently removed"));
+
+        // Its data still lacks the removal.
+        for _ in 0..2 {
+            cluster.start(2).expect("it starts");
+            assert_eq!(cluster.wait_end(2), Ok(1), "{}", cluster.tail(2));
+        }
     }
 }

@@ -172,6 +172,13 @@ fn suggested_commands_fix_the_membership_and_a_login_needs_no_permissions() {
         &["learner"],
     );
     assert!(!report.to_string().contains("secret"), "{report}");
+
+    // A learner accepts no logins, so its options must lead to a voter.
+    let file = cluster[learner].write_options(&cluster.options(learner));
+    let local = expect_with(ours, &format!("--user root:secret {file}"), 0, &["learner"]);
+    let line = local["findings"][0]["commands"][0].as_str().unwrap();
+    assert!(line.contains(first.as_str()), "{line}");
+
     let promote = report["findings"][0]["commands"][0].as_str().unwrap();
     wait::until(TIMEOUT, promote, || {
         shell(ours, &format!("echo secret | {promote}")).code == 0

@@ -268,6 +268,24 @@ fn json_and_v2_requests_count_and_names_stay_text() {
 }
 
 #[test]
+fn an_oversized_query_is_rejected() {
+    let cluster = start(1, &[]);
+    let post = |bytes: usize| {
+        let body = format!("{:bytes$}", r#"{"seconds":60}"#);
+        http(cluster.address(0), "POST", "/quorate/top", &body).unwrap()
+    };
+    assert_eq!(post(1024).status, 200);
+
+    let reply = post(1025);
+    assert_eq!(reply.status, 400);
+    assert!(
+        reply.body.contains("larger than 1024 bytes"),
+        "{}",
+        reply.body
+    );
+}
+
+#[test]
 fn members_that_are_not_counted_are_named_even_without_a_quorum() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());

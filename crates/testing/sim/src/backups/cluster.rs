@@ -328,7 +328,7 @@ impl Cluster {
             .collect();
         let position = self.nodes[self.leader].uploader.position();
         let (node, store) = (&mut self.nodes[number], &self.store);
-        if self.options.reads_wal && !node.is_cut_off && position > 0 {
+        if self.options.settings.reads_wal && !node.is_cut_off && position > 0 {
             node.uploader.set_position(position);
         }
         let needed = node.applied.min(node.uploader.position() as usize);

@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use backup::{
-    Inventory, Options, RestoreTarget, Restored, Retention, Sizes, Store as _, TargetPoint,
-    UploaderEvent,
+    Inventory, Options, RestoreTarget, Restored, Retention, Settings, Sizes, Store as _,
+    TargetPoint, UploaderEvent,
 };
 use proto::etcdserverpb as pb;
 use state::ReadView;
@@ -36,11 +36,9 @@ const SKEW_MS: u64 = 8_000;
 /// The broken rule.
 pub fn run(seed: u64) -> Result<(), String> {
     let mut rng = SeededRng::new(seed, CONCERN);
-    let options = Options {
-        is_directory: seed.is_multiple_of(4),
-        reads_wal: !seed.is_multiple_of(3),
-        ..options(&mut rng)
-    };
+    let mut options = options(&mut rng);
+    options.is_directory = seed.is_multiple_of(4);
+    options.settings.reads_wal = !seed.is_multiple_of(3);
     let quirks = seed
         .is_multiple_of(2)
         .then(|| SeededRng::new(seed, CONCERN + 2));
@@ -63,18 +61,20 @@ fn options(rng: &mut SeededRng) -> Options {
         cluster_id: 7,
         salt: 0,
         recipients: 0,
-        interval_ms: rng.between(5_000, 60_000),
-        upload_interval_ms: 800,
         is_directory: false,
         previous_timeline: None,
-        explicit_retention: [true; 3],
-        allows_unencrypted: false,
-        reads_wal: false,
-        tests_restores: rng.chance(700),
-        retention: Retention {
-            log_ms: rng.between(0, 60_000),
-            days: rng.below(2),
-            weeks: 0,
+        settings: Settings {
+            interval_ms: rng.between(5_000, 60_000),
+            upload_interval_ms: 800,
+            explicit_retention: [true; 3],
+            allows_unencrypted: false,
+            reads_wal: false,
+            tests_restores: rng.chance(700),
+            retention: Retention {
+                log_ms: rng.between(0, 60_000),
+                days: rng.below(2),
+                weeks: 0,
+            },
         },
         sizes: Sizes {
             tail_bytes: *rng.pick(&[1 << 10, 4 << 10, 1 << 20]),
@@ -199,7 +199,7 @@ fn disturb(cluster: &mut Cluster, mut quirks: Option<SeededRng>) -> Result<(), S
                 .set([0, 20, 200][any as usize % 3]),
             22..25 => cluster.lag_ms = [0, 300, 3_000][any as usize % 3],
             25..28 => is_busy = !any.is_multiple_of(3),
-            28 if cluster.options.reads_wal => power_failure(cluster),
+            28 if cluster.options.settings.reads_wal => power_failure(cluster),
             _ if is_busy => (0..any % 3).for_each(|_| write(cluster)),
             _ => {}
         }
@@ -229,7 +229,7 @@ fn check_reports(cluster: &Cluster, promised: &mut BTreeSet<u64>) -> Result<(), 
     let there: BTreeSet<u64> = spans
         .flat_map(|span| span.from.index..=span.to.index)
         .collect();
-    let oldest_ms = cluster.now_ms + 2 * SKEW_MS - cluster.options.retention.log_ms;
+    let oldest_ms = cluster.now_ms + 2 * SKEW_MS - cluster.options.settings.retention.log_ms;
     promised.extend(&there);
     promised.retain(|index| cluster.log[*index as usize].time_ms > oldest_ms);
     if let Some(lost) = promised.difference(&there).next() {

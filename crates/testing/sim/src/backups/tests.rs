@@ -30,18 +30,20 @@ fn cluster_on(store: FaultyStore, cluster_id: u64) -> Cluster {
         cluster_id,
         salt: 0,
         recipients: 0,
-        interval_ms: DAY_MS,
-        upload_interval_ms: 800,
         is_directory: false,
         previous_timeline: None,
-        explicit_retention: [true; 3],
-        allows_unencrypted: false,
-        reads_wal: false,
-        tests_restores: true,
-        retention: Retention {
-            log_ms: DAY_MS,
-            days: 7,
-            weeks: 5,
+        settings: Settings {
+            interval_ms: DAY_MS,
+            upload_interval_ms: 800,
+            explicit_retention: [true; 3],
+            allows_unencrypted: false,
+            reads_wal: false,
+            tests_restores: true,
+            retention: Retention {
+                log_ms: DAY_MS,
+                days: 7,
+                weeks: 5,
+            },
         },
         sizes: Sizes::default(),
     };
@@ -167,7 +169,7 @@ fn the_overlap_of_two_leaders_can_be_restored() {
 #[test]
 fn the_name_of_a_full_backup_has_the_revision_of_its_rows() {
     let mut cluster = cluster();
-    (cluster.options.interval_ms, cluster.lag_ms) = (1_000, 2_000);
+    (cluster.options.settings.interval_ms, cluster.lag_ms) = (1_000, 2_000);
     cluster.restart(0, 0);
     work(&mut cluster, 60);
     let inventory = inventory(&cluster);

@@ -37,6 +37,9 @@ impl Startup {
             Place::Listed | Place::Unlisted => {}
         }
 
+        if let Some(url) = self.serving_copy() {
+            return Request::Stop(causes::overtaken(&self.options, me.member_id, url));
+        }
         if let Some(request) = self.yield_to_restore(&neighbors) {
             return request;
         }
@@ -50,6 +53,19 @@ impl Startup {
             return Request::WatchOriginal;
         }
         self.run(self.stored.has_witness && place != Place::Listed, None)
+    }
+
+    /// The URL at which a copy serves as this member, with entries beyond this data. The copy would
+    /// stop for this process, and the leader would then fence this one as rolled back.
+    fn serving_copy(&self) -> Option<&String> {
+        let me = &self.stored.process;
+        let (url, _) = self.survey.running_as(me.member_id).find(|(_, found)| {
+            let is_ahead = found
+                .log
+                .is_some_and(|log| log.has_leader && log.applied > Some(self.stored.committed.0));
+            is_ahead && conflict::has_same_history_id(me, found)
+        })?;
+        Some(url)
     }
 
     /// Keeps a cluster that is down from resuming beside its restored copy.

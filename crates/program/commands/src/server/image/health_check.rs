@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::process::Command;
 
 use config::{Env, Outcome};
-use member::cluster::root_password;
+use lifecycle::root_password;
 
 pub(super) fn command() -> Result<Command, String> {
     let mut env = Env::of_this_process();

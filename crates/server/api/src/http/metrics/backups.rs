@@ -9,8 +9,8 @@ use transport::metrics::Lines;
 use super::{Now, Row, row};
 
 fn put<V: Display>(lines: &mut Lines, now: &Now, value: fn(Status) -> V) {
-    if let Some(backups) = &now.member.backups {
-        lines.put(&[], value(backups.status()));
+    if let Some(status) = now.member.backup_status() {
+        lines.put(&[], value(status));
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct Peer {
 
 /// Reads the values of all peers.
 pub(super) fn all(member: &Member) -> Vec<Peer> {
-    let counts = member.links.counts().into_iter();
+    let counts = member.peer_traffic().into_iter();
     counts
         .map(|(id, is_active, metrics)| Peer {
             id: id_to_hex(id),

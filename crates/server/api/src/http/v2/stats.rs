@@ -124,7 +124,7 @@ fn appends(member: &Member) -> Traffic {
         amount.count += appends.count.get();
         amount.bytes += appends.bytes.get();
     };
-    for (_, _, metrics) in member.links.counts() {
+    for (_, _, metrics) in member.peer_traffic() {
         add(&mut traffic.sent, &metrics.appends_sent);
         add(&mut traffic.received, &metrics.appends_received);
     }
@@ -147,7 +147,7 @@ fn rates(before: Traffic, after: Traffic) -> Traffic {
 
 /// Latency and message counts of each other member, as measured by this leader.
 fn followers(member: &Member) -> String {
-    let each = member.links.counts().into_iter().map(|(id, _, metrics)| {
+    let each = member.peer_traffic().into_iter().map(|(id, _, metrics)| {
         let times = metrics.appends_sent.times();
         format!(
             "\"{}\":{{\"latency\":{{\"current\":{},\"average\":{},\"standardDeviation\":{},\

@@ -7,7 +7,6 @@ mod rounds;
 use std::thread;
 
 use archive::Archive;
-use member::cluster::bootstrap::Bootstrapped;
 use member::managed::Managed;
 use member::notices::Topic;
 use member::roster::Roster;
@@ -16,6 +15,7 @@ use tokio::sync::watch;
 
 use super::{Starter, until_closed};
 use crate::StartError;
+use crate::bootstrap::Bootstrapped;
 use crate::registration::Registration;
 use crate::start::no_thread;
 pub(crate) use restore::secret_keys;

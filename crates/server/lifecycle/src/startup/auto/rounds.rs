@@ -10,7 +10,6 @@ use cluster::identity::Process;
 use cluster::startup::{LISTEN, Mark, departed, replaced};
 use cluster::state::{Cause, Reason};
 use cluster::{Applicant, RemoteCluster, Survey, Voters};
-use member::cluster::bootstrap::{self, Bootstrapped};
 use member::intent::Intent;
 use member::notices::Topic;
 use member::peer::Waiting;
@@ -22,6 +21,7 @@ use storage::wal::{Identity, Wal};
 
 use super::{Auto, Outcome, Starter, restore};
 use crate::StartError;
+use crate::bootstrap::{self, Bootstrapped};
 use crate::data_dir;
 use crate::registration::{Registration, known_urls};
 use crate::settings::draw;
@@ -149,7 +149,7 @@ impl<'a> Rounds<'a> {
                     Err(StartError::Data(Cause::new(Reason::NoPeers, facts)).into())
                 }
                 (Plan::Wait(why @ Wait::OtherCluster { .. }), _) => {
-                    self.fence_if_replaced(&probes);
+                    self.fence_if_replaced(former.as_ref(), &probes);
                     Err(Setback::Wait(Cause::from(&why)))
                 }
                 (Plan::Wait(Wait::UnknownFounders), Some(why)) => {
@@ -198,20 +198,19 @@ impl<'a> Rounds<'a> {
 
     /// Fences the stored member if its cluster was replaced, so that it cannot run later while the
     /// successor is down.
-    fn fence_if_replaced(&self, survey: &Survey) {
+    fn fence_if_replaced(&self, former: Option<&Process>, survey: &Survey) {
         let config = self.starter.config;
-        let (Some(_), Some(former), None) = (self.stored, self.former(), markers(config).fence)
-        else {
+        let (Some(_), Some(former), None) = (self.stored, former, markers(config).fence) else {
             return;
         };
-        let found = conflict::neighbors(&former, &[], survey);
+        let found = conflict::neighbors(former, &[], survey);
         let successor = found
             .iter()
             .find(|other| other.is_successor_at(&self.auto.roster.seeds()));
         if let Some(successor) = successor
             && let Ok(_lock) = data_dir::lock(config)
         {
-            let fence = replaced(&former, None, successor, endpoints);
+            let fence = replaced(former, None, successor, endpoints);
             effects::store(&self.starter.layout(), &Mark::Fence(fence));
         }
     }

@@ -15,7 +15,8 @@ use transport::BoxFuture;
 use transport::http_client::Error;
 
 use super::{
-    CLUSTER_ID, MEMBERS_MAX, PeerClient, RequestError, build, read_members, refused, starting,
+    CLUSTER_ID, MEMBERS_MAX, PEER_URLS, PeerClient, RequestError, SERVER_FROM, build, read_members,
+    refused, starting,
 };
 
 pub(crate) const REPORT: HeaderName = HeaderName::from_static("x-quorate-log");
@@ -37,6 +38,8 @@ pub struct Query {
     pub follows_lists: bool,
     /// The member for [`RemoteCluster::has_removed`], or 0.
     pub member_id: u64,
+    /// Whether that member names itself and its peer URLs, so that the others can survey it too.
+    pub names_sender: bool,
 }
 
 impl Query {
@@ -51,6 +54,7 @@ impl Query {
             timeout,
             follows_lists: false,
             member_id: 0,
+            names_sender: false,
         }
     }
 }
@@ -90,8 +94,13 @@ impl PeerClient {
         survey.0.extend(urls.into_iter().zip(statuses));
     }
 
-    pub(crate) async fn status(&self, url: &str, query: Query) -> PeerStatus {
-        let head = Request::get("/members").header(REMOVED, id_to_hex(query.member_id));
+    pub async fn status(&self, url: &str, query: Query) -> PeerStatus {
+        let id = id_to_hex(query.member_id);
+        let mut head = Request::get("/members").header(REMOVED, &id);
+        if let Some(urls) = self.own_urls.as_ref().filter(|_| query.names_sender) {
+            head = head.header(SERVER_FROM, id).header(PEER_URLS, urls);
+        }
+
         let response = self
             .send(url, build(head, ""), MEMBERS_MAX, query.timeout)
             .await;

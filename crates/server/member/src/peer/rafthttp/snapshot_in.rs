@@ -1,4 +1,4 @@
-//! Receives snapshots: the raft message, then [`rows`](super::rows) or a backend file.
+//! Receives snapshots: the raft message, then [`rows`] or a backend file.
 //!
 //! ```text
 //!   connection --pieces--> thread --rows--------------> segments beside the live ones --> replica

@@ -11,8 +11,8 @@ use storage::disk::{Disk as _, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
 use storage::human::size;
 
-use crate::Member;
 use crate::backups::{Backups, random};
+use crate::{Member, Settings};
 
 /// The working directory of restore tests, inside the member directory.
 const RESTORE_TEST_DIR: &str = "backup-proof.tmp";
@@ -56,13 +56,13 @@ pub(super) fn replay_bytes(member: &Member) -> u64 {
 
 /// Checks that the member can spare this much memory and disk. An error suggests `alternative`.
 pub(super) fn check_room(
-    member: &Member,
+    settings: &Settings,
     memory_bytes: u64,
     disk_bytes: u64,
     alternative: &str,
 ) -> Result<(), String> {
-    let memory = &member.settings().memory;
-    let dir = &member.settings().member_dir;
+    let memory = &settings.memory;
+    let dir = &settings.member_dir;
     if memory.is_tight() || memory.headroom() < memory_bytes {
         return Err(format!(
             "not enough memory for a second index; raise the memory limit, or {alternative}"
@@ -145,7 +145,12 @@ impl Host for BackupHost<'_> {
         let member = self.member.upgrade().ok_or(STOPPED)?;
         let member_dir = &member.settings().member_dir;
         let disk_bytes = member.view.load().file_bytes();
-        check_room(&member, replay_bytes(&member), disk_bytes, ELSEWHERE)?;
+        check_room(
+            member.settings(),
+            replay_bytes(&member),
+            disk_bytes,
+            ELSEWHERE,
+        )?;
 
         let dir = member_dir.join(RESTORE_TEST_DIR);
         clear_restore_test(member_dir);
@@ -159,14 +164,14 @@ impl Host for BackupHost<'_> {
             salt: random(),
             progress: &mut |_| {
                 let wanted = self.goes_on().then_some(()).ok_or(STOPPED.to_owned());
-                let allowed = wanted.and_then(|()| check_room(&member, 0, 0, ELSEWHERE));
+                let allowed = wanted.and_then(|()| check_room(member.settings(), 0, 0, ELSEWHERE));
                 allowed.map_err(|why| Fault::new(FaultKind::NoMemory, why))
             },
         };
         let report = backup::verify(&self.backups.archive, history, first, &mut context);
 
         clear_restore_test(member_dir);
-        crate::allocator_trim::ask();
+        machine::allocator_trim::ask();
 
         report.map_err(|failure| match failure {
             Failure::Store(why) => why,

@@ -146,7 +146,7 @@ pub fn start(member: &Arc<Member>, body: &[u8]) -> Result<Running, Error> {
         machine::process::set_thread_niceness(NICENESS);
         let result = boundary.run(|| job.run(query));
         let result = result.unwrap_or_else(|why| Err(Error::internal(why.to_string())));
-        crate::allocator_trim::ask();
+        machine::allocator_trim::ask();
 
         // The caller may start the next search as soon as it has this result.
         drop(job.turn);
@@ -240,7 +240,12 @@ impl Job {
             Err("the search was canceled".to_owned())
         } else {
             let memory_bytes = memory_bytes.saturating_add(MEMORY_MARGIN);
-            check_room(member, memory_bytes, disk_bytes + DISK_MARGIN, ELSEWHERE)
+            check_room(
+                member.settings(),
+                memory_bytes,
+                disk_bytes + DISK_MARGIN,
+                ELSEWHERE,
+            )
         };
         allowed.map_err(|why| Fault::new(FaultKind::NoMemory, why))
     }

@@ -12,9 +12,10 @@ use std::thread;
 use std::time::Duration;
 
 use backup::Uploader;
+use machine::allocator_trim;
 
+use crate::Member;
 use crate::backups::{Backups, WaypointFile};
-use crate::{Member, allocator_trim};
 
 pub use host::clear_replays;
 pub use peers::monitor;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use crate::Member;
 use crate::backups::Backups;
-use crate::notices::Topic;
+use crate::notices::{Notices, Topic};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_secs(2);
@@ -77,7 +77,7 @@ pub async fn monitor(member: Arc<Member>) {
 
         let retention = status.retention_override;
         if std::mem::replace(&mut reported, retention) != retention {
-            report_retention(&member, retention);
+            report_retention(member.notices(), retention);
         }
     }
 }
@@ -94,8 +94,8 @@ async fn follow_leader(member: &Member, backups: &Backups) {
     }
 }
 
-fn report_retention(member: &Member, recorded: Option<Retention>) {
-    member.notices().clear(Topic::RETENTION);
+fn report_retention(notices: &Notices, recorded: Option<Retention>) {
+    notices.clear(Topic::RETENTION);
     if let Some(Retention {
         log_ms,
         days,
@@ -103,7 +103,7 @@ fn report_retention(member: &Member, recorded: Option<Retention>) {
     }) = recorded
     {
         let log = go::show_elapsed(Duration::from_millis(log_ms));
-        member.notices().report(
+        notices.report(
             Topic::RETENTION,
             "backups keep the longer retention that the repository records, until every voter \
              sets these options",

@@ -42,10 +42,15 @@ fn the_only_real_data_is_given_up_only_with_a_flag() {
     scene.run(2, "clean --yes --discard-writes", 0, "Deleted");
 }
 
-#[test]
-fn after_a_recovery_from_a_diverged_member_the_others_writes_need_a_flag() {
+/// A stopped cluster whose last member has diverged: only it has the keys `lost-N`.
+fn diverged(flags: &[&str]) -> Scene {
     let ours = need!(SUITE, programs::quorate());
-    let mut scene = Scene::new(&ours, &ours, 3, &[]);
+    let mut scene = Scene::new(&ours, &ours, 3, flags);
+    let await_backup = |scene: &Scene, member, timeline: &str| {
+        if flags == BACKUPS {
+            scene.await_backup_with(member, &[timeline]);
+        }
+    };
     let copy = |scene: &Scene, member| scene.home(member).join("copy");
     scene.kill(&[0, 1]);
     for member in 0..2 {
@@ -58,26 +63,65 @@ fn after_a_recovery_from_a_diverged_member_the_others_writes_need_a_flag() {
     for number in 0..10 {
         scene.cluster.put(2, &format!("lost-{number}"));
     }
+    await_backup(&scene, 2, "--timeline=1");
 
     // The two volumes are rolled back, and their members reuse the revisions.
-    scene.cluster.stop(2).expect("it stops");
     scene.kill(&[0, 1]);
+    scene.cluster.stop(2).expect("it stops");
     for member in 0..2 {
         scene.cluster.wipe(member).expect("removed");
         std::fs::rename(copy(&scene, member), scene.cluster.data_dir(member)).expect("renamed");
         scene.start(member);
     }
     scene.cluster.put(0, "reused");
+    // A timeline conflicts with the earlier one only if it begins before that one's end.
+    await_backup(&scene, 0, "--timeline=2");
     scene.start(2);
     assert!(scene.cluster.wait_end(2).is_ok_and(|status| status != 0));
 
+    if flags == BACKUPS {
+        // Their backups then end after the log of the diverged member.
+        for number in 0..30 {
+            scene.cluster.put(0, &format!("reused-{number}"));
+        }
+    }
+    await_backup(&scene, 0, "--timeline=2");
     scene.kill(&[0, 1]);
+    scene
+}
+
+#[test]
+fn a_diverged_member_is_recovered_from_its_own_data_despite_later_backups() {
+    let mut scene = diverged(&BACKUPS);
+    scene.run(2, "recover --dry-run", 0, "from its own data");
+
+    // If its writes were never uploaded, the repository has only the other members' timeline.
+    let repository = scene.scratch.path().join("backups");
+    for entry in repository.read_dir().expect("a repository").flatten() {
+        if entry.file_name().to_string_lossy().contains("line0001") {
+            std::fs::remove_dir_all(entry.path()).expect("removed");
+        }
+    }
+    let said = scene.run(2, "recover --yes", 1, "quorate recover --from-backup --yes");
+    let keep = said
+        .lines()
+        .find_map(|line| line.strip_prefix("  To keep this member's data: quorate "));
+    ok(&mut scene.tool(keep.expect(&said)));
+    scene.start(2);
+    scene.has(2, "lost-9");
+}
+
+#[test]
+fn after_a_recovery_from_a_diverged_member_the_others_writes_need_a_flag() {
+    let mut scene = diverged(&[]);
     let said = scene.run(2, "recover --yes", 0, "since they were rolled back");
     scene.start(2);
     scene.has(2, "lost-9");
     let rejoin = printed_command(&said, &scene.cluster.members[0].name);
-    scene.run(0, rejoin, 1, "--discard-writes");
+    let without_flag = rejoin.strip_suffix(" --discard-writes").expect(&said);
+    scene.run(0, without_flag, 1, "--discard-writes");
     assert!(!scene.cluster.data_dir(0).join("aside.1").exists());
+    scene.run(0, rejoin, 3, "Moved its data");
 }
 
 #[test]
@@ -101,8 +145,10 @@ fn after_a_recovery_from_the_backups_of_a_wiped_cluster_the_new_writes_need_a_fl
     scene.start(0);
     scene.has(0, "old-9");
     let rejoin = printed_command(&said, &scene.cluster.members[1].name);
-    scene.run(1, rejoin, 1, "--discard-writes");
+    let without_flag = rejoin.strip_suffix(" --discard-writes").expect(&said);
+    scene.run(1, without_flag, 1, "--discard-writes");
     assert!(!scene.cluster.data_dir(1).join("aside.1").exists());
+    scene.run(1, rejoin, 3, "Moved its data");
 }
 
 #[test]

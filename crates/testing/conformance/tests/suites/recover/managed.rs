@@ -82,6 +82,24 @@ fn the_founder_finds_its_peers_without_a_stored_member_list() {
 }
 
 #[test]
+fn rejoin_also_adds_a_member_after_a_recovery() {
+    let [mut one, mut two] = [1, 2].map(Member::at);
+    one.start("init");
+    two.join(&one);
+    one.ctl("put a b");
+    one.kill();
+    two.kill();
+    one.ok("recover --yes --dir m");
+    one.restart();
+
+    two.rejoin(&format!(
+        "rejoin --set-aside --endpoints=https://{}",
+        one.socket()
+    ));
+    assert_eq!(two.ctl("get a"), "a\nb\n");
+}
+
+#[test]
 fn a_recovered_read_replica_stays_a_voter() {
     let [mut one, mut two] = [1, 2].map(Member::at);
     one.start("init");

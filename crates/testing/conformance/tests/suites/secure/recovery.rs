@@ -41,7 +41,8 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     assert_has(&two.ok("recover --dry-run --dir m"), "from its own data");
     two.fails("recover --dir m", "--yes");
     assert!(files(&two.path("m/data")) == data);
-    let rejoin = recover(&mut two);
+    let join = recover(&mut two);
+    assert_eq!(join, "join --set-aside");
     assert_eq!(read(two.path("m/etcd.conf")), conf);
 
     // The old members return with valid certificates, and would form a quorum of their own.
@@ -57,7 +58,8 @@ fn the_printed_commands_rebuild_a_cluster_that_has_lost_its_quorum() {
     );
 
     three.kill();
-    one.rejoin(&rejoin);
+    one.kill();
+    one.start(&join);
     three.delete("m/data");
     three.start("join");
     assert_eq!(two.member_count(), 3);

@@ -71,7 +71,7 @@ fn puts(cluster: &mut Cluster, seconds: u64) -> u64 {
 /// precedes it. Returns the index of the wrong full backup.
 fn with_wrong_full_backup([right, wrong]: &[Request; 2], has_older: bool) -> (Cluster, u64) {
     let mut cluster = cluster();
-    cluster.options.tests_restores = false;
+    cluster.options.settings.tests_restores = false;
     if !has_older {
         cluster.store.objects.borrow_mut().clear();
         cluster.store.is_gone.set(true);

@@ -14,7 +14,7 @@ fn a_leader_with_no_key_or_another_one_pauses_until_the_change_is_deliberate() {
     for recipients in [0, 6] {
         let mut cluster = cluster();
         configure(&mut cluster, |options| {
-            (options.recipients, options.reads_wal) = (5, true)
+            (options.recipients, options.settings.reads_wal) = (5, true)
         });
         work(&mut cluster, 10);
         idle(&mut cluster, 60);
@@ -26,7 +26,7 @@ fn a_leader_with_no_key_or_another_one_pauses_until_the_change_is_deliberate() {
         // A majority suffices for a new key, but not for none.
         lead(&mut cluster, 2);
         assert_eq!(objects(&cluster) == before, recipients == 0);
-        cluster.options.allows_unencrypted = true;
+        cluster.options.settings.allows_unencrypted = true;
         lead(&mut cluster, 2);
         assert_complete(&cluster);
         assert_eq!(cluster.status(2).gap, None);
@@ -60,7 +60,7 @@ fn neither_an_empty_repository_nor_a_restore_drops_encryption() {
 fn retention_is_shortened_only_when_every_voter_sets_it() {
     let mut cluster = cluster();
     days(&mut cluster, 4);
-    cluster.options.retention = KEEP_NOTHING;
+    cluster.options.settings.retention = KEEP_NOTHING;
     lead(&mut cluster, 1);
     assert_eq!(full_backups(&cluster), 5);
     // The only member with the longer retention is down.
@@ -68,11 +68,11 @@ fn retention_is_shortened_only_when_every_voter_sets_it() {
     lead(&mut cluster, 2);
     assert_eq!(full_backups(&cluster), 5);
     // Its replacement has the shorter one by default.
-    cluster.options.explicit_retention = [false; 3];
+    cluster.options.settings.explicit_retention = [false; 3];
     lead(&mut cluster, 0);
     assert_eq!(full_backups(&cluster), 5);
     assert_eq!(cluster.status(0).retention_override.unwrap().days, 7);
-    cluster.options.explicit_retention = [true; 3];
+    cluster.options.settings.explicit_retention = [true; 3];
     lead(&mut cluster, 0);
     assert_eq!(
         (full_backups(&cluster), cluster.status(0).retention_override),

@@ -5,7 +5,7 @@ use super::*;
 fn cluster_with_wal() -> Cluster {
     let mut cluster = cluster();
     configure(&mut cluster, |options| {
-        options.reads_wal = true;
+        options.settings.reads_wal = true;
         options.sizes.tail_bytes = 400;
         options.sizes.segment_bytes = 300;
     });

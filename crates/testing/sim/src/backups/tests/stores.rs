@@ -75,7 +75,7 @@ fn held_objects_stop_no_other_deletion_and_are_not_corruption() {
     let mut unheld = None;
     for is_held in holds {
         let mut cluster = cluster();
-        configure(&mut cluster, |options| options.retention.weeks = 0);
+        configure(&mut cluster, |options| options.settings.retention.weeks = 0);
         work(&mut cluster, 30);
         let mut held = objects(&cluster);
         held.retain(|object| is_held(&object.kind));
@@ -152,7 +152,9 @@ fn a_store_that_loses_everything_gets_full_backups_less_and_less_often() {
 #[test]
 fn throttled_listings_back_off_and_stop_no_upload() {
     let mut cluster = cluster();
-    configure(&mut cluster, |options| options.interval_ms = 100_000);
+    configure(&mut cluster, |options| {
+        options.settings.interval_ms = 100_000
+    });
     cluster.store.throttles_listings.set(true);
     work(&mut cluster, 600);
     assert!(cluster.store.listings.get() < 20);
@@ -233,7 +235,9 @@ fn backups_resume_at_once_after_a_hang() {
 #[test]
 fn a_longer_upload_interval_saves_requests_and_loses_nothing_in_a_failover() {
     let mut cluster = cluster();
-    configure(&mut cluster, |options| options.upload_interval_ms = 120_000);
+    configure(&mut cluster, |options| {
+        options.settings.upload_interval_ms = 120_000
+    });
     cluster.store.requests.set(0);
     for _ in 0..1_150 {
         work(&mut cluster, 1);

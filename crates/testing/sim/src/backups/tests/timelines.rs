@@ -1,7 +1,7 @@
 //! Clusters that share a repository, and members that do not.
 
 use backup::Conflict;
-use state::history::{Change, History};
+use state::history::{Change, Event, History};
 
 use super::*;
 
@@ -23,7 +23,9 @@ fn two_clusters_with_one_id_warn_and_leave_each_other_alone() {
         idle(&mut first, 3);
         let (before, timeline) = (objects(&first), first.status(0).timeline);
         let mut twin = cluster_on(take_store(&mut first), 7);
-        configure(&mut twin, |options| options.retention = KEEP_NOTHING);
+        configure(&mut twin, |options| {
+            options.settings.retention = KEEP_NOTHING
+        });
         days(&mut twin, 2);
         assert!(objects(&twin).starts_with(&before));
         assert_eq!(twin.status(0).conflicts, 1);
@@ -68,7 +70,9 @@ fn a_drill_deletes_nothing_of_an_idle_source() {
     days(&mut source, 4);
     let (before, timeline) = (objects(&source), source.status(0).timeline.unwrap());
     let mut drill = cluster_on(source.store, timeline.restored_cluster_id(&[1]));
-    configure(&mut drill, |options| options.retention = KEEP_NOTHING);
+    configure(&mut drill, |options| {
+        options.settings.retention = KEEP_NOTHING
+    });
     days(&mut drill, 3);
     assert!(objects(&drill).starts_with(&before));
 }
@@ -86,7 +90,7 @@ fn a_recovered_cluster_expires_its_origin_only_if_that_has_stopped() {
             hand_over(&mut first, &mut restored_cluster_id);
         }
         configure(&mut restored_cluster_id, |options| {
-            options.retention = KEEP_NOTHING
+            options.settings.retention = KEEP_NOTHING
         });
         assert_eq!(
             inventory(&restored_cluster_id).timelines[&timeline]
@@ -221,6 +225,56 @@ fn a_history_that_has_overtaken_another_does_not_continue_its_timeline() {
     hand_over(&mut first, &mut second);
     configure(&mut second, |_| {});
     assert_eq!(second.status(0).timeline.unwrap().number, 2);
+}
+
+#[test]
+fn a_cluster_that_replaces_a_lost_id_keeps_its_timeline() {
+    // Only the event distinguishes it from another history.
+    for (event, number) in [(Event::Upgrade, 1), (Event::Founding, 2)] {
+        let mut cluster = cluster();
+        cluster.elect(0);
+        work(&mut cluster, 3);
+        idle(&mut cluster, 3);
+        let timeline = cluster.status(0).timeline.unwrap();
+        let lost_id = Kind::Owner { history: 1 };
+        backup::Store::put(&cluster.store, timeline, lost_id, bytes::Bytes::new()).unwrap();
+
+        let history = History {
+            id: 2,
+            event,
+            ..History::default()
+        };
+        cluster.commit(&Change::Adopt(history).request());
+        work(&mut cluster, 3);
+        idle(&mut cluster, 10);
+        assert_eq!(cluster.status(0).timeline.unwrap().number, number);
+    }
+}
+
+#[test]
+fn a_forced_start_reports_lost_writes_although_it_has_overtaken_them() {
+    for missed in [0, 1] {
+        let mut original = with_history(1);
+        original.elect(0);
+        (0..5 + missed).for_each(|_| write(&mut original));
+        idle(&mut original, 10);
+
+        let mut forced = with_history(1);
+        forced.elect(0);
+        (0..5).for_each(|_| write(&mut forced));
+        let ancestry = Default::default();
+        forced.commit(&Change::Force { id: 2, ancestry }.request());
+        (0..3).for_each(|_| forced.elect(0));
+        (0..10).for_each(|_| write(&mut forced));
+        hand_over(&mut original, &mut forced);
+        configure(&mut forced, |_| {});
+        idle(&mut forced, 10);
+
+        let status = forced.status(0);
+        assert_eq!(status.timeline.unwrap().number, 2);
+        let lost = status.lost.map(|(timeline, _)| timeline.number);
+        assert_eq!(lost, (missed > 0).then_some(1));
+    }
 }
 
 #[test]

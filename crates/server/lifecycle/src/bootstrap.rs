@@ -12,12 +12,18 @@
 //! Source: upstream `server/etcdserver/bootstrap.go`, `cluster_util.go`,
 //! `api/membership/cluster.go` (`ValidateClusterAndAssignIDs`).
 
+mod discover;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::startup::{PriorMembership, prior_membership};
 use cluster::{RemoteCluster, Survey};
 use config::Config;
+use member::cluster::addresses;
+use member::cluster::survey::own_status;
+use member::peer::client::survey::{Query, urls_of};
+use member::peer::client::{PeerClient, Versions};
 use replica::Input;
 use state::membership::{self, Member, id_to_hex};
 use state::version::Version;
@@ -25,11 +31,6 @@ use storage::datadir::Layout;
 use storage::disk::Disk;
 use storage::wal::{Identity, Wal};
 use transport::url::Url;
-
-use super::{addresses, discover};
-use crate::Member as Running;
-use crate::peer::client::survey::{Query, urls_of};
-use crate::peer::client::{PeerClient, Versions};
 
 /// Time limit per peer URL for the member list of the cluster to join. Source: upstream
 /// `GetClusterFromRemotePeers`.
@@ -47,7 +48,7 @@ const SERVER_VERSION_MIN: Version = Version::new(3, 4, 0);
 
 /// The identity of a starting member, and its view of the cluster.
 #[derive(Debug)]
-pub struct Bootstrapped {
+pub(crate) struct Bootstrapped {
     pub identity: Identity,
     /// All founders of a new cluster, including this member. Otherwise empty.
     pub founders: Vec<Member>,
@@ -57,7 +58,7 @@ pub struct Bootstrapped {
 
 /// The reason why a member cannot start.
 #[derive(Debug)]
-pub enum BootstrapError {
+pub(crate) enum BootstrapError {
     /// The reason, for the log.
     Failed(String),
     /// The cluster behind a discovery URL has all its members. This one becomes a proxy instead.
@@ -74,7 +75,7 @@ impl From<String> for BootstrapError {
 ///
 /// # Errors
 /// The configuration is wrong, or contradicts the data directory or the other members.
-pub async fn begin(
+pub(crate) async fn begin(
     config: &Config,
     disk: &dyn Disk,
     peer_client: &PeerClient,
@@ -127,7 +128,7 @@ fn returning(config: &Config, disk: &dyn Disk, layout: &Layout) -> Bootstrapped 
 ///
 /// # Errors
 /// No member in the configuration responds, as at the first start.
-pub async fn cluster_to_join(
+pub(crate) async fn cluster_to_join(
     config: &Config,
     peer_client: &PeerClient,
 ) -> Result<Vec<Member>, BootstrapError> {
@@ -249,7 +250,7 @@ async fn joining(config: &Config, peer_client: &PeerClient) -> Result<Bootstrapp
 }
 
 /// Bootstraps a member that `cluster` lists, if enough members confirm that it never started.
-pub async fn as_added(
+pub(crate) async fn as_added(
     config: &Config,
     peer_client: &PeerClient,
     cluster: &RemoteCluster,
@@ -283,10 +284,10 @@ async fn survey_others(peer_client: &PeerClient, me: u64, members: &[Member]) ->
 
 /// Asks the other members whether this one has started before, whenever the replica requests it.
 /// Asks `remotes` until a membership is applied, and runs for the life of the member.
-pub async fn answer_prior_membership(member: Arc<Running>, remotes: Vec<Member>) {
+pub(crate) async fn answer_prior_membership(member: Arc<member::Member>, remotes: Vec<Member>) {
     let identity = member.identity();
     loop {
-        member.prior_membership_wanted.notified().await;
+        member.until_prior_membership_wanted().await;
         let applied = member.view.load().members().list();
         let members = if applied.is_empty() {
             &remotes
@@ -296,7 +297,7 @@ pub async fn answer_prior_membership(member: Arc<Running>, remotes: Vec<Member>)
 
         // A member that has missed a restore lists this one as started in the old history.
         let survey = survey_others(&member.peer_client, member.member_id, members).await;
-        let survey = survey.within_history(&super::survey::own_status(&member).process());
+        let survey = survey.within_history(&own_status(&member).process());
         let past = prior_membership(identity, members, &survey);
         member.report(Input::PriorMembership(past));
     }

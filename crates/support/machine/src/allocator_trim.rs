@@ -104,7 +104,7 @@ fn checkpoints() -> MutexGuard<'static, u64> {
 }
 
 /// Counts a finished checkpoint, for [`Churn`].
-pub(crate) fn count_checkpoint() {
+pub fn count_checkpoint() {
     *checkpoints() += 1;
     CHECKPOINTED.notify_all();
 }
@@ -137,7 +137,7 @@ pub struct Usage {
 impl Usage {
     /// The counts now; `None` if they cannot be read.
     pub fn of_this_process() -> Option<Usage> {
-        let usage = machine::process::usage()?;
+        let usage = crate::process::usage()?;
         Some(Usage {
             mapped: usage.faulted_bytes,
             resident: usage.resident_bytes,

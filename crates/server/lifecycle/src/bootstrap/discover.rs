@@ -13,7 +13,7 @@ use discovery::registry::{self, Error, Members};
 use discovery::{srv, v2, v3};
 use state::membership::{self, id_to_hex};
 
-use super::bootstrap::BootstrapError;
+use super::BootstrapError;
 
 /// The configuration with the members that were found.
 ///

@@ -2,7 +2,7 @@
 //!
 //! The library decides which traces are sampled, and sends their spans from a thread of its own. Its
 //! queue is bounded: while the collector does not answer, further spans are dropped, and calls go
-//! on. `grpc::spans` has the spans' content. Source: upstream `server/embed/config_tracing.go`.
+//! on. `spans` has the spans' content. Source: upstream `server/embed/config_tracing.go`.
 
 mod collector;
 
@@ -111,12 +111,12 @@ impl Traces {
 
     /// The panic boundary. All work on spans must run inside it, because most of that work runs on
     /// the core threads.
-    pub fn boundary(&self) -> &Boundary {
+    pub(crate) fn boundary(&self) -> &Boundary {
         &self.boundary
     }
 
     /// Begins the span of a call with these headers. `None`: its trace is not sampled.
-    pub fn begin(&self, name: &'static str, headers: &HeaderMap) -> Option<Context> {
+    pub(crate) fn begin(&self, name: &'static str, headers: &HeaderMap) -> Option<Context> {
         let has_parent = HEADERS[0].iter().any(|name| headers.contains_key(*name));
         let may_be_sampled = has_parent || self.samples_others;
         if !may_be_sampled || !self.boundary.backoff().is_zero() {
@@ -134,7 +134,7 @@ impl Traces {
     }
 
     /// Adds a finished child span to the span of a call.
-    pub fn add(&self, parent: &Context, builder: SpanBuilder, took: Duration) -> Context {
+    pub(crate) fn add(&self, parent: &Context, builder: SpanBuilder, took: Duration) -> Context {
         let end = builder.start_time.map(|start| start + took);
         let span = self.tracer.build_with_context(builder, parent);
         let context = parent.with_span(span);
@@ -168,7 +168,7 @@ impl Extractor for Headers<'_> {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use std::sync::{Arc, Mutex};
 
     use http::HeaderValue;
@@ -177,7 +177,7 @@ pub mod tests {
 
     /// Keeps all spans that were sent.
     #[derive(Clone, Debug, Default)]
-    pub struct Sent(Arc<Mutex<Vec<SpanData>>>);
+    struct Sent(Arc<Mutex<Vec<SpanData>>>);
 
     impl SpanExporter for Sent {
         async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
@@ -188,13 +188,13 @@ pub mod tests {
 
     impl Sent {
         /// Ends the traces, and returns their spans.
-        pub fn end(&self, traces: &Traces) -> Vec<SpanData> {
+        fn end(&self, traces: &Traces) -> Vec<SpanData> {
             traces.close();
             std::mem::take(&mut self.0.lock().expect("no panic"))
         }
     }
 
-    pub fn traces(sampling_per_million: i64) -> (Traces, Sent) {
+    fn traces(sampling_per_million: i64) -> (Traces, Sent) {
         let options = Tracing {
             enabled: true,
             address: String::new(),
@@ -207,7 +207,7 @@ pub mod tests {
     }
 
     /// Headers of a client whose trace is sampled, or not.
-    pub fn headers(name: &'static str, is_sampled: bool) -> HeaderMap {
+    fn headers(name: &'static str, is_sampled: bool) -> HeaderMap {
         let trace = "0af7651916cd43dd8448eb211c80319c";
         let flags = u8::from(is_sampled);
         let value = format!("00-{trace}-b7ad6b7169203331-{flags:02x}");

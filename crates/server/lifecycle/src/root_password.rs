@@ -7,13 +7,12 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use config::{Config, Finding};
+use member::Member;
+use member::notices::Topic;
 use proto::{error, etcdserverpb as pb};
 use replica::{Reply, Request};
 use transport::client_id::ClientId;
 use transport::listen::Remote;
-
-use crate::Member;
-use crate::notices::Topic;
 
 const ROOT: &str = "root";
 /// bcrypt ignores further bytes.
@@ -57,7 +56,7 @@ pub fn read(config: &Config) -> Result<Option<String>, String> {
 }
 
 /// Returns once authentication is enabled. If it is already, root's password stays as it is.
-pub async fn enable_authentication(member: &Member, password: &str) {
+pub(crate) async fn enable_authentication(member: &Member, password: &str) {
     if password.trim() != password || password.contains('\n') {
         tracing::warn!(
             "the configured root password begins or ends with white space, or has several lines; \
