@@ -17,6 +17,7 @@ mod metrics;
 mod operator;
 mod overload;
 mod packet_faults;
+mod resolver;
 mod shutdown;
 mod soak;
 mod stalled_disk;

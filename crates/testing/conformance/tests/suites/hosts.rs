@@ -1,9 +1,8 @@
-//! Quorate runs on the hosts that etcd runs on: with old kernels, any resolver configuration, NAT,
-//! and the restrictions of the packaged unit.
+//! Quorate runs on the hosts that etcd runs on: with old kernels, NAT, and the restrictions of the
+//! packaged unit.
 
 mod addresses;
 mod kernel;
-mod resolver;
 mod unit;
 
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use hickory_proto::op::{Message, OpCode, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::SUITE;
+const SUITE: &str = "resolver";
 
 /// The name and address of each cluster.
 const CLUSTERS: [(&str, &str); 3] = [
@@ -234,14 +234,20 @@ fn compare_in_a_new_network() {
         member
     });
     let tools = [format!("{theirs:?}"), format!("{ours:?} etcdctl")];
-    std::thread::scope(|scope| {
-        for (host, lines, expected) in CASES {
-            for tool in &tools {
-                scope.spawn(move || {
-                    let found = reached(tool, host, lines, if expected.is_some() { 20 } else { 2 });
-                    assert_eq!(found.as_deref(), *expected, "{tool}: {host} with {lines}");
-                });
+
+    // Quorate asks the next server after 0.4 s (docs/compat.md). Starting all cases at once can
+    // delay the first server's response by more than that.
+    for cases in CASES.chunks(2) {
+        std::thread::scope(|scope| {
+            for (host, lines, expected) in cases {
+                for tool in &tools {
+                    scope.spawn(move || {
+                        let found =
+                            reached(tool, host, lines, if expected.is_some() { 20 } else { 2 });
+                        assert_eq!(found.as_deref(), *expected, "{tool}: {host} with {lines}");
+                    });
+                }
             }
-        }
-    });
+        });
+    }
 }
