@@ -6,6 +6,7 @@
 #   data/                  a member's data directory after `kill -9`: a compressed segment, a plain one, and entries that only the WAL has
 #   backups/               its backup repository: two full backups and the log, up to the last write
 #   agent/                 the cache of an agent
+#   trial/                 the directory of a trial of that member, without its last writes
 #   member.txt, agent.txt  what the binary served: a line `METHOD PATH BODY`, then a line with the response, and so on
 #
 # Then add COMMIT to `RELEASES` in crates/testing/conformance/tests/suites/data_dir/released.rs. It needs curl, ip and util-linux.
@@ -104,6 +105,7 @@ kill "$member_pid"
 wait "$member_pid" || true
 
 start_member
+"$binary" trial --once --endpoints "$member" --dir trial >>"$work/trial.log" 2>&1
 grant 2
 etcdctl put a 3
 etcdctl del pods/10

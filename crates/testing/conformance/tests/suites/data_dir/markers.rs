@@ -14,9 +14,9 @@ use conformance::server::{Launch, Server, free_ports, http};
 use conformance::wait;
 use tempfile::TempDir;
 
-const RELEASES: &[&str] = &["017664bb"];
-/// The first release with an ancestry, an intent and `cluster.json`. Its fixture has only those.
-const WITH_IDENTITY: &str = "3464b834";
+const RELEASES: &[&str] = &["017664bb", "cd950833"];
+/// The releases with an ancestry, an intent and `cluster.json`. The first fixture has only those.
+const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833"];
 /// The first release with history IDs. Its fixture has only the markers that were new then.
 const WITH_HISTORY: &str = "3514d9d9";
 /// The directory in which the scenarios were written.
@@ -230,31 +230,37 @@ fn an_interrupted_recovery_finishes_when_it_is_repeated() {
 
 #[test]
 fn an_ancestry_names_the_revision_of_the_recovery() {
-    let scenario = Scenario::unpack(WITH_IDENTITY, "ancestry");
-    let recovered = scenario.member("m1", "m1").start();
-    assert_has_data(&recovered);
-    assert_refused(scenario.member("m2", "m2"), "any writes after revision 2");
+    for commit in WITH_IDENTITY {
+        let scenario = Scenario::unpack(commit, "ancestry");
+        let recovered = scenario.member("m1", "m1").start();
+        assert_has_data(&recovered);
+        assert_refused(scenario.member("m2", "m2"), "any writes after revision 2");
+    }
 }
 
 #[test]
 fn a_member_that_has_left_founds_no_cluster() {
-    let scenario = Scenario::unpack(WITH_IDENTITY, "left");
-    assert_refused(
-        scenario.member("m2", "m2"),
-        "this member has left its cluster",
-    );
+    for commit in WITH_IDENTITY {
+        let scenario = Scenario::unpack(commit, "left");
+        assert_refused(
+            scenario.member("m2", "m2"),
+            "this member has left its cluster",
+        );
+    }
 }
 
 #[test]
 fn a_founder_without_data_waits_for_its_recorded_peers() {
-    let scenario = Scenario::unpack(WITH_IDENTITY, "registered");
-    scenario.relocate("m1/etcd.conf");
-    let [client, peer, other] = free_ports();
-    scenario.replace("m1/etcd.conf", ":12379", &format!(":{client}"));
-    scenario.replace("m1/etcd.conf", ":12380", &format!(":{peer}"));
-    scenario.replace("m1/cluster.json", ":22380", &format!(":{other}"));
-    let founder = scenario.launch().bare().flags(["init", "--dir=m1"]).spawn();
-    wait_log(&founder, "no member of its cluster responds");
+    for commit in WITH_IDENTITY {
+        let scenario = Scenario::unpack(commit, "registered");
+        scenario.relocate("m1/etcd.conf");
+        let [client, peer, other] = free_ports();
+        scenario.replace("m1/etcd.conf", ":12379", &format!(":{client}"));
+        scenario.replace("m1/etcd.conf", ":12380", &format!(":{peer}"));
+        scenario.replace("m1/cluster.json", ":22380", &format!(":{other}"));
+        let founder = scenario.launch().bare().flags(["init", "--dir=m1"]).spawn();
+        wait_log(&founder, "no member of its cluster responds");
+    }
 }
 
 #[test]

@@ -11,13 +11,15 @@ use conformance::cluster::{TIMEOUT, admin};
 use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http, http_get, metric};
-use conformance::{need, wait};
+use conformance::{need, process, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 const SUITE: &str = "data of released commits";
-const RELEASES: &[&str] = &["50cc6a3", "017664bb"];
+const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833"];
+/// The releases whose fixture also has the directory of a trial.
+const WITH_TRIAL: &[&str] = &["cd950833"];
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -105,6 +107,31 @@ fn an_agent_serves_its_cache_without_a_cluster() {
             http_get(catalog, "/services").is_ok_and(|reply| reply.status == 200)
         });
         fixture.assert_responses("agent.txt", catalog);
+    }
+}
+
+#[test]
+fn a_trial_resumes_its_copy_and_verifies_it() {
+    let program = need!(SUITE, programs::quorate());
+    for commit in WITH_TRIAL {
+        let fixture = Fixture::unpack(&program, commit);
+        let marker = || -> Value {
+            let text = std::fs::read(fixture.path("trial/quorate-trial")).expect("the marker");
+            serde_json::from_slice(&text).expect("JSON")
+        };
+        let before = marker();
+        let server = fixture.member("data").start();
+        let revision = admin::revision(server.socket()).expect("a revision");
+        assert!(before["verifiedRevision"].as_i64() < Some(revision));
+
+        let mut command = Command::new(&program.path);
+        command.args(["trial", "--once", "--endpoints", &server.address()]);
+        let output = process::run(command.args(["--dir", &fixture.path("trial")]));
+        assert_eq!(output.code, 0, "{commit}: {output:?}");
+
+        let after = marker();
+        assert_eq!(after["verifiedRevision"], revision);
+        assert_eq!(after["snapshotRevision"], before["snapshotRevision"]);
     }
 }
 
