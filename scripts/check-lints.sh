@@ -1,7 +1,12 @@
 #!/usr/bin/env bash
-# Runs clippy on the workspace, including the black-box suites, which --all-targets omits.
+# Runs clippy on the workspace, including the black-box suites, which --all-targets omits. Then builds
+# the Rust documentation, in target/doc.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 cargo clippy --quiet --locked --workspace --test serial --test suites --test workloads -- -D warnings
+
+# The crates are internal, so their documentation includes private items, and may link to them.
+RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' \
+    cargo doc --quiet --locked --workspace --no-deps --document-private-items
