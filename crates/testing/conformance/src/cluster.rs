@@ -634,7 +634,7 @@ impl IndexMut<usize> for Cluster {
     }
 }
 
-fn is_etcd(program: &Program) -> bool {
+pub(crate) fn is_etcd(program: &Program) -> bool {
     program.name.starts_with("etcd")
 }
 

@@ -94,6 +94,11 @@ impl Launch {
         server
             .wait_ready()
             .unwrap_or_else(|error| panic!("{error}"));
+
+        // If etcd misses its own election, it stores its cluster version only four seconds later.
+        if crate::cluster::is_etcd(&server.launch.program) && server.launch.scheme == "http" {
+            server.wait_cluster_version();
+        }
         server
     }
 
@@ -229,16 +234,20 @@ impl Server {
         memory_kib(self.pid()?, name)
     }
 
+    fn wait_cluster_version(&self) {
+        crate::wait::until(TIMEOUT, "the cluster has a version", || {
+            let reply = http_get(self.socket(), "/version");
+            reply.is_ok_and(|reply| !reply.body.contains("not_decided"))
+        });
+    }
+
     /// Waits until a new server changes nothing by itself, and brings its v2 store to index 10.
     /// Servers differ in the number of changes that they make at their start.
     pub fn settle_v2(&self) {
         let until = Instant::now() + Duration::from_secs(20);
         let send = |method, path| http(self.socket(), method, path, "").expect("an answer");
         // The last change that a member makes by itself is the cluster's version.
-        while send("GET", "/version").body.contains("not_decided") {
-            assert!(Instant::now() < until, "{} has no version", self.name());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        self.wait_cluster_version();
         while send("PUT", "/v2/keys/_first").header("x-etcd-index") != Some("10") {
             assert!(Instant::now() < until, "{} is ahead", self.name());
         }

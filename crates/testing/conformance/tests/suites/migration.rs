@@ -182,9 +182,6 @@ fn there_and_back(folder: &'static str, has_snapshots: bool, has_wal_dir: bool) 
         .flags(has_snapshots.then_some("--snapshot-count=17"))
         .start();
     let (address, dir) = (server.socket(), server.data_dir().to_owned());
-    wait::until(LIMIT, "the cluster has a version", || {
-        http_get(address, "/version").is_ok_and(|reply| !reply.body.contains("not_decided"))
-    });
     if programs.release >= "3.4" {
         programs.ctl(
             address,

@@ -84,10 +84,6 @@ fn the_gateway_and_the_metrics_keep_the_names_of_etcd_3_4() {
 fn migrate_check_reports_the_changes_since_the_release_as_the_manual_lists_them() {
     let check = |release, has_auth| {
         let mut server = Server::start(&need!(SUITE, programs::etcd(release)));
-        conformance::wait::until(conformance::process::LIMIT, "the cluster version", || {
-            http_get(server.socket(), "/version")
-                .is_ok_and(|reply| !reply.body.contains("not_decided"))
-        });
         if has_auth {
             enable_auth(&server);
         }
