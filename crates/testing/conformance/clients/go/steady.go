@@ -72,17 +72,20 @@ func steady(endpoints []string) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-	leases, err := client.Leases(ctx)
-	check(err, "list the leases")
-	if len(leases.Leases) != holders {
-		fail(fmt.Sprintf("%d of %d leases are left", len(leases.Leases), holders))
+	// A list of leases is not linearizable, and the stalled member may not have applied the last grant.
+	leased, err := client.Get(ctx, "leased/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	check(err, "count the leased keys")
+	if leased.Count != holders {
+		fail(fmt.Sprintf("%d of %d leases are left", leased.Count, holders))
 	}
 }
 
-// hold keeps a lease alive, and counts the events of a watch that requires a leader.
+// hold keeps a lease with one key alive, and counts the events of a watch that requires a leader.
 func hold(ctx context.Context, client *clientv3.Client, events *int64) {
 	lease, err := client.Grant(ctx, 5)
 	check(err, "grant a lease")
+	_, err = client.Put(ctx, fmt.Sprint("leased/", lease.ID), "", clientv3.WithLease(lease.ID))
+	check(err, "attach a key to a lease")
 	renewals, err := client.KeepAlive(context.Background(), lease.ID)
 	check(err, "renew a lease")
 	go func() {

@@ -1,5 +1,6 @@
 //! What each kind of client sees while one member's disk is stalled.
 
+use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
@@ -45,16 +46,19 @@ fn the_go_client_is_unharmed(parameters: Parameters, leader: usize) {
     cluster.form().unwrap();
     cluster.lead(leader).unwrap();
     cluster.wait_status(1, "Tolerates 1");
+    let errors = cluster[1].path("client-errors");
     let mut client = Command::new(program.path)
         .args(["steady", &endpoints(&cluster)])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .stderr(File::create(&errors).unwrap())
         .spawn()
         .unwrap();
+    let cause = || fs::read_to_string(&errors).unwrap();
     let mut lines = BufReader::new(client.stdout.take().unwrap())
         .lines()
         .map(Result::unwrap);
-    assert!(lines.any(|line| line == "ready"));
+    assert!(lines.any(|line| line == "ready"), "{}", cause());
 
     let frozen = cluster.freeze_disk(0).unwrap();
     for seconds in [7, 3] {
@@ -62,8 +66,8 @@ fn the_go_client_is_unharmed(parameters: Parameters, leader: usize) {
         // After a failure the client has exited, and its output names the cause.
         let _ = writeln!(client.stdin.as_ref().unwrap());
     }
-    let output = Vec::from_iter(lines);
-    assert!(client.wait().unwrap().success(), "{output:?}");
+    lines.for_each(drop);
+    assert!(client.wait().unwrap().success(), "{}", cause());
     cluster.wait_log(0, "sending clients to them");
     drop(frozen);
 }
