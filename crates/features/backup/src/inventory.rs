@@ -362,10 +362,17 @@ impl History {
                 (uncut.to_mut().objects).insert(*object, Listed { size, ..*listed });
             }
         }
-        for full_backup in uncut
-            .all_full_backups()
+
+        // A delayed request may recreate the head of a full backup that retention has deleted.
+        let full_backups = uncut.all_full_backups();
+        let has_expired = |at: Point| {
+            at.index < self.expired()
+                && (self.recorded_retention())
+                    .is_some_and(|(_, retention)| !retention.outlasts_log(at, &full_backups))
+        };
+        for full_backup in full_backups
             .iter()
-            .filter(|full_backup| full_backup.missing > 0)
+            .filter(|full_backup| full_backup.missing > 0 && !has_expired(full_backup.at))
         {
             let (head, missing) = (full_backup.head, full_backup.missing);
             found.push((

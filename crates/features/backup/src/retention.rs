@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cleanup::Cleanup;
-use crate::{DAY_MS, FullBackup, HOUR_MS, History, Inventory, Kind, Object, Timeline};
+use crate::{DAY_MS, FullBackup, HOUR_MS, History, Inventory, Kind, Object, Point, Timeline};
 
 /// The retention periods. Each timeline always keeps its last two full backups and the log after
 /// them.
@@ -47,6 +47,23 @@ impl Retention {
             days: self.days.max(other.days),
             weeks: self.weeks.max(other.weeks),
         }
+    }
+
+    /// The length and the number of the periods whose first full backup is kept.
+    fn calendar(self) -> [(u64, u64); 2] {
+        [(DAY_MS, self.days), (7 * DAY_MS, self.weeks)]
+    }
+
+    /// Whether a full backup at `at` is kept after its log, as the first of a day or a week.
+    pub(crate) fn outlasts_log(self, at: Point, full_backups: &[FullBackup]) -> bool {
+        self.calendar().into_iter().any(|(period, count)| {
+            let comes_first = |other: &FullBackup| {
+                other.missing == 0
+                    && other.at.index < at.index
+                    && other.at.time_ms / period == at.time_ms / period
+            };
+            count > 0 && !full_backups.iter().any(comes_first)
+        })
     }
 
     /// The deletions of the leader that writes `own`.
@@ -98,7 +115,7 @@ impl Retention {
             .iter()
             .map(|full_backup| full_backup.head)
             .collect();
-        for (period, count) in [(DAY_MS, self.days), (7 * DAY_MS, self.weeks)] {
+        for (period, count) in self.calendar() {
             let mut seen = BTreeSet::new();
             let firsts = (full_backups.iter())
                 .filter(|full_backup| seen.insert(full_backup.at.time_ms / period));

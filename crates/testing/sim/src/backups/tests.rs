@@ -15,7 +15,7 @@ mod timelines;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-const FOUND_BUGS: [u64; 4] = [579, 918, 1306, 1902];
+const FOUND_BUGS: [u64; 5] = [515, 579, 918, 1306, 1902];
 
 #[test]
 fn every_reported_point_can_be_restored() {

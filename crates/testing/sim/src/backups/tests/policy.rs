@@ -79,3 +79,34 @@ fn retention_is_shortened_only_when_every_voter_sets_it() {
         (2, None)
     );
 }
+
+#[test]
+fn an_expired_full_backup_that_reappears_is_no_corruption_but_a_daily_one_must_be_whole() {
+    for daily in [0, 7] {
+        let mut cluster = cluster();
+        configure(&mut cluster, |options| {
+            options.settings.interval_ms = 5_000;
+            options.settings.retention = Retention {
+                days: daily,
+                ..KEEP_NOTHING
+            };
+        });
+        work(&mut cluster, 12);
+        let head = newest(&cluster, HEAD_AND_PART[0]);
+        let content = cluster.store.objects.borrow()[&head].0.clone();
+        work(&mut cluster, 120);
+        assert!(!objects(&cluster).contains(&head));
+
+        // A delayed duplicate of the upload arrives.
+        (cluster.store.put(head.timeline, head.kind, content)).unwrap();
+        assert_eq!(problems_from(&cluster, head.timeline, 0), []);
+
+        if daily > 0 {
+            let mut stored = objects(&cluster).into_iter();
+            let oldest_part = stored.find(|it| HEAD_AND_PART[1](&it.kind)).unwrap();
+            cluster.store.remove(&oldest_part).unwrap();
+            let problems = problems_from(&cluster, head.timeline, 0);
+            assert!(problems[0].what.contains("lacks 1 of its parts"));
+        }
+    }
+}
