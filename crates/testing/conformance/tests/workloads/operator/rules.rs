@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use conformance::grpc;
 use proto::etcdserverpb as pb;
 
-use super::advice;
 use super::data::Keys;
 use super::world::{Outcome, World, require, retry};
 
@@ -102,18 +101,28 @@ pub fn stays_out_of_service(world: &mut World, host: usize) -> Outcome {
     Ok(())
 }
 
-/// A member of a replaced cluster exits, or waits and says why.
+/// A member of a replaced cluster exits, and says why. Only its exit shows that it has stored its
+/// fence.
 pub fn stops_beside_successor(world: &mut World, old: usize, successor: usize) -> Outcome {
     let stopped = retry(&format!("the replaced m{old} stops"), || {
-        let has_stopped = world.cluster.has_ended(old) || advice::reports_conflict(world, old);
-        require(has_stopped, "it runs")
+        require(world.cluster.has_ended(old), "it runs")
     });
     if world.acknowledges(old) && world.acknowledges(successor) {
         return Err(Rule::ReplacedStops.broken(format!(
             "the replaced m{old} and the recovered m{successor} both acknowledge writes"
         )));
     }
-    Rule::ReplacedStops.check(stopped)
+    Rule::ReplacedStops.check(stopped)?;
+
+    let (status, log) = (
+        world.cluster[old].exit_status(),
+        world.cluster[old].last_log(),
+    );
+    let last_line = log.lines().last().unwrap_or_default();
+    Rule::ReplacedStops.check(require(
+        status == Some(1) && log.contains("was replaced by cluster"),
+        format!("m{old} has exited with {status:?}, and names no successor: {last_line}"),
+    ))
 }
 
 /// A copy or an unrelated cluster that runs during the later steps.
