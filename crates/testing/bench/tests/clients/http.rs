@@ -39,7 +39,8 @@ fn server() -> (String, Arc<Store>) {
             .unwrap();
         runtime.block_on(async move {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            while let Ok((socket, _)) = listener.accept().await {
+            loop {
+                let (socket, _) = listener.accept().await.unwrap();
                 let store = served.clone();
                 let service = service_fn(move |request| answer(store.clone(), request));
                 let http = hyper::server::conn::http1::Builder::new();
@@ -172,18 +173,21 @@ fn a_get_of_a_missing_key_is_an_error_with_the_answer() {
 
 #[test]
 fn one_set_answers_all_long_polls_and_none_may_end_before() {
+    // Each poll takes two file descriptors, and the whole process may have only 256.
     let (address, store) = server();
-    let polls = Polls::open(&address, &address, 50).unwrap();
-    assert_eq!(watchers(&address).unwrap(), 50);
+    let polls = Polls::open(&address, &address, 10).unwrap();
+    assert_eq!(watchers(&address).unwrap(), 10);
     polls.answer().unwrap();
     assert_eq!(watchers(&address).unwrap(), 0);
 
-    let polls = Polls::open(&address, &address, 50).unwrap();
+    let polls = Polls::open(&address, &address, 10).unwrap();
     store.sets.send("early".into()).unwrap();
-    while watchers(&address).unwrap() > 0 {}
+    while watchers(&address).unwrap() > 0 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let error = polls.answer().unwrap_err().to_string();
     assert!(
-        error.starts_with("0 of 50 long polls still waited"),
+        error.starts_with("0 of 10 long polls still waited"),
         "{error}"
     );
 }
