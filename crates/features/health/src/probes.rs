@@ -531,10 +531,16 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
     let is_connected = responses.iter().all(|probe| probe.overview.is_none())
         && (responses.iter())
             .any(|probe| probe.read == Some(Read::Served) && probe.metrics.is_connected_to(id));
-    // Without a leader no login succeeds, which leaves only the metrics.
+    // Without a leader no login succeeds, which leaves only the metrics. They have no history ID.
+    let has_other_history = |other: &Neighbor| {
+        use Relation::{Newer, Older, Rival};
+        other.listed == Some(id) && matches!(other.relation, Newer | Older | Rival)
+    };
+    let is_displaced = (responses.iter().flat_map(|probe| &probe.overview))
+        .any(|overview| overview.neighbors.iter().any(has_other_history));
     let own = probes
         .iter()
-        .filter(|probe| probe.metrics.member() == Some(id));
+        .filter(|probe| probe.metrics.member() == Some(id) && !is_displaced);
     let mut own = own.filter(|probe| probe.cluster().is_none());
     let blocked = own.find_map(|probe| probe.metrics.leaderless_report());
     // Of an etcd member, peers know only the version.

@@ -410,6 +410,24 @@ fn probes_are_combined_by_member_id() {
                 });
             }
         }),
+        // A member that was restored alone serves only metrics, with its former ID.
+        ("Unavailable 0 NewerCluster", |probes| {
+            let restored = Neighbor {
+                relation: Relation::Newer,
+                listed: Some(Id(3)),
+                ..Neighbor::default()
+            };
+            probes[0].overview = Some(Overview {
+                neighbors: vec![restored],
+                ..cluster("{},{},null")
+            });
+            let lines = "etcd_server_id{server_id=\"3\"} 1\netcd_server_has_leader 0";
+            probes[2] = Probe {
+                advertiser: Some(Id(3)),
+                metrics: Metrics(lines.to_owned()),
+                ..Probe::default()
+            };
+        }),
         // An emptied founder has the same IDs.
         ("Unavailable 0 RivalCluster", |probes| {
             probes[2].members.drain(..2);
