@@ -300,7 +300,10 @@ impl Uploader {
                 let is_longest = self.schedule.lost.is_none_or(|(_, longest)| {
                     (end.revision, end.index) > (longest.revision, longest.index)
                 });
-                if conflict == Conflict::StartedOver && is_longest {
+                // A forced start has lost writes even if the former cluster is still uploading.
+                let is_loss =
+                    conflict == Conflict::StartedOver || self.lost_by_force(history, end).is_some();
+                if is_loss && is_longest {
                     self.schedule.lost = Some((other, end));
                 }
                 if !known.contains(&(other, conflict)) {

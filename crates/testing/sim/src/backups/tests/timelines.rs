@@ -278,6 +278,35 @@ fn a_forced_start_reports_lost_writes_although_it_has_overtaken_them() {
 }
 
 #[test]
+fn a_forced_start_reports_lost_writes_while_its_former_cluster_continues() {
+    let mut original = with_history(1);
+    original.elect(0);
+    (0..5).for_each(|_| write(&mut original));
+    idle(&mut original, 10);
+
+    let mut forced = with_history(1);
+    forced.elect(0);
+    (0..5).for_each(|_| write(&mut forced));
+    let ancestry = Default::default();
+    forced.commit(&Change::Force { id: 2, ancestry }.request());
+    forced.elect(0);
+    hand_over(&mut original, &mut forced);
+    configure(&mut forced, |_| {});
+    idle(&mut forced, 10);
+    assert!(forced.status(0).lost.is_none());
+
+    hand_over(&mut forced, &mut original);
+    write(&mut original);
+    idle(&mut original, 10);
+
+    hand_over(&mut original, &mut forced);
+    configure(&mut forced, |_| {});
+    idle(&mut forced, 10);
+    let lost = forced.status(0).lost.map(|(timeline, _)| timeline.number);
+    assert_eq!(lost, Some(1));
+}
+
+#[test]
 fn an_idle_leader_notices_an_exchanged_directory() {
     let mut cluster = cluster();
     work(&mut cluster, 5);
