@@ -104,11 +104,13 @@ impl<'a> Opening<'a> {
             for effect in effects {
                 self.perform(effect)?;
             }
-            if let Some(serve) = serve_probes.take_if(|_| control.state.cause().is_some()) {
-                serve(
-                    self.booted()
-                        .is_some_and(|booted| booted.apply.published().view.auth().is_enabled()),
-                )?;
+
+            let is_repair = matches!(request, Request::Repair);
+            let waits = is_repair || control.state.cause().is_some();
+            if let Some(serve) = serve_probes.take_if(|_| waits) {
+                let has_auth = |booted: &Booted| booted.apply.published().view.auth().is_enabled();
+                // Corrupt data cannot show that authentication is disabled.
+                serve(is_repair || self.booted().is_some_and(has_auth))?;
             }
 
             let me = self.machine.identity().member_id;
@@ -298,7 +300,13 @@ impl<'a> Opening<'a> {
             .and_then(Result::err)
             .expect("opening has failed");
         if !self.opener().copy_store(&corruption)? {
-            return Ok(Input::Opened(Err(OpenFailure::Final(corruption.into()))));
+            let mut cause = Cause::from(corruption);
+            cause.detail = format!(
+                "{}. No other member has supplied a copy. If they are down, start them first, and \
+                 then this member: it repairs itself",
+                cause.detail.trim_end_matches('.')
+            );
+            return Ok(Input::Opened(Err(OpenFailure::Final(cause))));
         }
         self.repaired.push(corruption);
         self.reopen()

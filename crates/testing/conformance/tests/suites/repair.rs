@@ -240,3 +240,25 @@ fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
     }
     scene.wait_repaired(2, 1);
 }
+
+#[test]
+fn a_member_that_waits_for_a_copy_answers_status_and_then_asks_for_its_peers() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
+    (0..3).for_each(|member| scene.cluster.kill(member));
+    std::fs::remove_file(scene.file(2, "/catalog-").expect("a catalog")).expect("removed");
+
+    scene.cluster.start(2).expect("it starts");
+    scene.cluster.wait_log(2, "requesting a copy of the store");
+    wait::until(TIMEOUT, "`status` reports the wait", || {
+        let report = scene.cluster.run(2, &["status", "-w", "json"]);
+        report.out.contains("it is waiting for the other members")
+    });
+    wait::until(TIMEOUT, "it gives up", || scene.cluster.has_ended(2));
+    scene.cluster.wait_log(2, "start them first");
+
+    for member in 0..3 {
+        scene.cluster.start(member).expect("it starts");
+    }
+    scene.cluster.wait_ready(2).expect("ready");
+    scene.has_all(2);
+}
