@@ -296,7 +296,7 @@ fn a_forced_start_reports_lost_writes_while_its_former_cluster_continues() {
     assert!(forced.status(0).lost.is_none());
 
     hand_over(&mut forced, &mut original);
-    write(&mut original);
+    work(&mut original, 20);
     idle(&mut original, 10);
 
     hand_over(&mut original, &mut forced);
