@@ -244,7 +244,9 @@ fn a_member_that_has_lost_entries_waits_for_a_quorum_of_the_others() {
 #[test]
 fn a_member_that_waits_for_a_copy_answers_status_and_then_asks_for_its_peers() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
-    (0..3).for_each(|member| scene.cluster.kill(member));
+    // A clean stop writes segments, which cannot be opened without their catalog.
+    scene.cluster.stop(2).expect("an exit");
+    (0..2).for_each(|member| scene.cluster.kill(member));
     std::fs::remove_file(scene.file(2, "/catalog-").expect("a catalog")).expect("removed");
 
     scene.cluster.start(2).expect("it starts");
@@ -255,6 +257,7 @@ fn a_member_that_waits_for_a_copy_answers_status_and_then_asks_for_its_peers() {
     });
     wait::until(TIMEOUT, "it gives up", || scene.cluster.has_ended(2));
     scene.cluster.wait_log(2, "start them first");
+    scene.cluster.kill(2);
 
     for member in 0..3 {
         scene.cluster.start(member).expect("it starts");
