@@ -67,7 +67,7 @@ pub fn await_start(world: &mut World, member: usize) -> Outcome<Start> {
 }
 
 /// Whether `status` on its host says that the member cannot serve with its data.
-fn reports_conflict(world: &World, member: usize) -> bool {
+pub fn reports_conflict(world: &World, member: usize) -> bool {
     let name = &world.cluster[member].name;
     Report::of(world, member).is_ok_and(|report| report.has_reason(name, &CONFLICTS))
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use conformance::grpc;
 use proto::etcdserverpb as pb;
 
+use super::advice;
 use super::data::Keys;
 use super::world::{Outcome, World, require, retry};
 
@@ -101,11 +102,14 @@ pub fn stays_out_of_service(world: &mut World, host: usize) -> Outcome {
     Ok(())
 }
 
-/// A member of a replaced cluster exits, and says why. Only its exit shows that it has stored its
-/// fence.
+/// A member of a replaced cluster exits, or stores its fence and waits, as with `auto`. In both
+/// cases it says why.
 pub fn stops_beside_successor(world: &mut World, old: usize, successor: usize) -> Outcome {
     let stopped = retry(&format!("the replaced m{old} stops"), || {
-        require(world.cluster.has_ended(old), "it runs")
+        // `status` may see the successor before the member does.
+        let is_fenced = world.cluster.data_dir(old).join("member/fenced").exists();
+        let waits = is_fenced && advice::reports_conflict(world, old);
+        require(waits || world.cluster.has_ended(old), "it runs")
     });
     if world.acknowledges(old) && world.acknowledges(successor) {
         return Err(Rule::ReplacedStops.broken(format!(
@@ -113,6 +117,9 @@ pub fn stops_beside_successor(world: &mut World, old: usize, successor: usize) -
         )));
     }
     Rule::ReplacedStops.check(stopped)?;
+    if !world.cluster.has_ended(old) {
+        return Ok(());
+    }
 
     let (status, log) = (
         world.cluster[old].exit_status(),
