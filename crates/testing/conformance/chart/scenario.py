@@ -99,20 +99,22 @@ class Scenario(unittest.TestCase):
         self.api.set_unschedulable(*(f"{self.name}-{ordinal}" for ordinal in ordinals))
         self.kill(*ordinals)
 
+    def delete(self, resource: str, *names: str, missing_ok: bool = False) -> None:
+        """Waits by UID, because kubectl can hang if an object is recreated at once."""
+
+        def uids() -> set[str]:
+            found = (item["metadata"] for item in self.api.get(resource)["items"])
+            return {item["uid"] for item in found if item["name"] in names}
+
+        old = uids()
+        run(KUBECTL, "delete", resource, "--wait=false", f"--ignore-not-found={missing_ok}", *names)
+        until(f"the {resource} to be deleted", lambda: old.isdisjoint(uids()))
+
     def lose_volumes(self, *ordinals: int) -> None:
         names = {f"{self.name}-{ordinal}" for ordinal in ordinals}
         self.stop(*ordinals)
-        claims = [f"data-{name}" for name in names]
-
-        def uids() -> set[str]:
-            found = (item["metadata"] for item in self.api.get("persistentvolumeclaims")["items"])
-            return {claim["uid"] for claim in found if claim["name"] in claims}
-
-        # The controller may recreate a claim at once, so its name need not disappear.
-        old = uids()
-        run(KUBECTL, "delete", "pvc", "--wait=false", *claims)
-        until("the claims to be deleted", lambda: old.isdisjoint(uids()))
-        run(KUBECTL, "delete", "pod", "--ignore-not-found", *names)
+        self.delete("persistentvolumeclaims", *(f"data-{name}" for name in names))
+        self.delete("pods", *names, missing_ok=True)
 
     def await_cluster_version(self) -> None:
         """A new etcd cluster is at 3.0 until its leader has reached every member."""

@@ -52,7 +52,7 @@ class Availability(Scenario):
     def test_a_single_member_returns_within_ten_seconds(self) -> None:
         self.start(1)
         with self.pauses_below(10, clients=1):
-            run(KUBECTL, "delete", "pod", "db-quorate-0")
+            self.delete("pods", "db-quorate-0")
             self.settle()
 
     def test_no_write_hangs_during_a_scale_down_or_a_rollout(self) -> None:

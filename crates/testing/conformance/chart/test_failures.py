@@ -23,7 +23,7 @@ class Failures(Scenario):
         members = self.install({})
         self.kill(0, 1, 2)
         self.assertEqual(self.settle(), members)
-        run(KUBECTL, "delete", "pod", "--all")
+        self.delete("pods", *members)
         self.assertEqual(self.settle(), members)
         self.apply({"config": {"quota-backend-bytes": 8 << 30}})
         self.assertEqual(self.settle(), members)

@@ -73,7 +73,7 @@ class Pods(Scenario):
         self.settle()
         follow("A StatefulSet", 0, "migration", IMAGE=IMAGE)
         self.settle()
-        run(KUBECTL, "delete", "pod", "etcd-0")
+        self.delete("pods", "etcd-0")
         self.settle()
         self.assert_runs("quorate", 0)
 
