@@ -634,10 +634,6 @@ impl IndexMut<usize> for Cluster {
     }
 }
 
-pub(crate) fn is_etcd(program: &Program) -> bool {
-    program.name.starts_with("etcd")
-}
-
 /// Runs a system tool. Returns its output, or its error message if it fails.
 pub(crate) fn tool(program: &str, arguments: &[&str]) -> Result<String, String> {
     let done = Command::new(program)

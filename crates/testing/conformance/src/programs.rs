@@ -15,6 +15,12 @@ pub struct Program {
     pub path: PathBuf,
 }
 
+impl Program {
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.name.starts_with("etcd")
+    }
+}
+
 /// The server under test: `QUORATE_BIN`, or the binary that cargo built beside this test.
 pub fn quorate() -> Result<Program, String> {
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();

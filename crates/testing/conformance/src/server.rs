@@ -96,7 +96,7 @@ impl Launch {
             .unwrap_or_else(|error| panic!("{error}"));
 
         // If etcd misses its own election, it stores its cluster version only four seconds later.
-        if crate::cluster::is_etcd(&server.launch.program) && server.launch.scheme == "http" {
+        if server.launch.program.is_etcd() && server.launch.scheme == "http" {
             server.wait_cluster_version();
         }
         server

@@ -88,7 +88,7 @@ impl Member {
     }
 
     pub fn runs_etcd(&self) -> bool {
-        super::is_etcd(&self.program)
+        self.program.is_etcd()
     }
 
     pub fn socket(&self) -> SocketAddr {

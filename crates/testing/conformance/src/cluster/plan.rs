@@ -32,10 +32,8 @@ impl Plan {
     /// A plain static cluster with one voter for each program.
     pub fn new(programs: &[Program]) -> Plan {
         let mut plan = Plan::with(Parameters::plain(programs.len()));
-        plan.cluster.parameters.etcd_members = programs
-            .iter()
-            .filter(|program| super::is_etcd(program))
-            .count();
+        plan.cluster.parameters.etcd_members =
+            programs.iter().filter(|program| program.is_etcd()).count();
         plan.programs = programs.to_vec();
         plan
     }
