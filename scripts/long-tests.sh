@@ -226,7 +226,8 @@ suites_of() {
 inputs_of() {
     # These areas use the whole workspace or the manual through scripts.
     if [[ $1 =~ ^(chart|nodes|decoders|rust-version|macos|packages)$ ]]; then
-        files .
+        # Fuzzing extends the corpus, which must not invalidate its own result.
+        files . ':!crates/testing/fuzz/corpus'
         return
     fi
 

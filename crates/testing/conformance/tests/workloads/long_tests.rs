@@ -7,11 +7,12 @@ use conformance::{process, programs};
 
 const SETUP: &str = r#"
     git init --quiet
-    mkdir -p scripts bin docs crates/core $SUITES/witness
+    mkdir -p scripts bin docs crates/core crates/testing/fuzz/corpus $SUITES/witness
     cp "$SCRIPT" scripts
     echo target >.gitignore
     for mock in bin/cargo bin/rustc scripts/install-peers.sh; do echo '#!/bin/sh' >$mock; done
     printf '#!/bin/sh\necho "ran $1"; eval "$DURING"' >scripts/ignored-tests.sh
+    printf '#!/bin/sh\necho ran fuzz; echo >>crates/testing/fuzz/corpus/a.txt' >scripts/fuzz.sh
     chmod +x bin/* scripts/*
     touch crates/core/lib.rs docs/page.md $SUITES/main.rs $SUITES/helper.rs $SUITES/other.rs
     echo 'use crate::helper::start;' >$SUITES/witness.rs
@@ -80,4 +81,8 @@ fn only_areas_that_have_not_passed_with_the_same_inputs_run() {
     // A run during which the sources changed proves nothing about either version.
     check("DURING='echo >>crates/core/lib.rs' long", 3, "witness soak");
     check(": >crates/core/lib.rs; long", 0, "witness soak");
+
+    // The inputs that fuzzing finds do not count as such a change.
+    check("scripts/long-tests.sh decoders", 0, "fuzz");
+    check("scripts/long-tests.sh decoders", 0, "");
 }
