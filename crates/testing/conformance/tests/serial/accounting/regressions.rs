@@ -129,8 +129,12 @@ fn data_on_tmpfs_counts_against_the_limit_of_the_cgroup() {
         range_end: "\0".into(),
         prev_kv: true,
     };
-    let deleted: pb::DeleteRangeResponse =
-        admin::call(member, Method::DeleteRange.info().path, &all).expect("a deletion");
+    // The response has over 80 MB. An emulated guest needs longer than `admin::call` waits.
+    let deleted: pb::DeleteRangeResponse = run(async {
+        let client = Client::connect(member).await;
+        client.ask(Method::DeleteRange, all).await
+    })
+    .expect("a deletion");
     assert_eq!(deleted.prev_kvs.len() as u64, accepted);
     admin::compact_all(member).expect("a compaction");
     for number in 0..accepted / 2 {
