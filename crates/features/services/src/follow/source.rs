@@ -29,6 +29,8 @@ pub struct Source {
     pub(super) http: Http,
     /// The name of a server in this process.
     local: Option<Endpoint>,
+    /// Whether there is more than one endpoint.
+    pub(super) can_fail_over: bool,
     credentials: Credentials,
     /// The common name of the client certificate.
     certified: Option<String>,
@@ -45,6 +47,7 @@ impl Source {
         Ok(Source {
             http: Http::new(options.tls.as_ref(), CALL_MAX)?,
             local: None,
+            can_fail_over: options.endpoints.len() > 1,
             credentials: options.credentials.clone(),
             certified: options.tls.as_ref().and_then(|tls| tls.common_name().ok()),
             channel: Channel::new(options)?,
@@ -64,6 +67,7 @@ impl Source {
         Ok(Source {
             http: Http::local(server.clone())?,
             local: Some(Endpoint::in_list(&format!("http://{host}"))),
+            can_fail_over: false,
             credentials: credentials.clone(),
             certified: None,
             channel: Channel::local(server, credentials)?,

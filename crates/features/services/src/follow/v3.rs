@@ -8,10 +8,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use backoff::Backoff;
-use client::{Error, Stream};
+use client::{Client as _, Error, Stream};
 use proto::error::Code;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use proto::methods::Method;
 use proto::mvccpb::event::EventType;
 use tokio::time::{sleep, timeout};
@@ -31,6 +31,7 @@ const PROBES_PER_SEARCH: u32 = 6;
 const REFUSED: &str = "this user cannot read any services, so none are served; set another user \
     with --services-user for a member, or --user for an agent";
 const LACKS_KEYS: &str = "keys skipped for lack of memory may fit now";
+const MOVED: &str = "requests have moved to another member";
 const CORRUPT: &str = "a member has a CORRUPT alarm";
 
 pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
@@ -91,6 +92,7 @@ impl Follower<'_> {
         tokio::select! {
             ended = self.apply(stream, revision) => ended,
             ended = self.until_other_access(&spans) => ended,
+            () = until_failover(source, &spans[0]), if source.can_fail_over => Ok(MOVED.to_owned()),
         }
     }
 
@@ -237,6 +239,25 @@ impl Follower<'_> {
                 return Ok("the permissions have changed".to_owned());
             }
         }
+    }
+}
+
+/// Completes once the channel uses another member.
+///
+/// A member that has stopped applying writes keeps its watches open, and passes the other probes,
+/// which are serializable. But it delays a linearizable read, which starts the channel's failover.
+async fn until_failover(source: &Source, span: &Span) {
+    let request = RangeRequest {
+        key: span.start.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+
+    let watched = source.endpoint().await;
+    while source.endpoint().await == watched {
+        sleep(PROBE_EVERY).await;
+        // An error is no reason to reload: the whole cluster may be slow.
+        let _ = source.call(&request).await;
     }
 }
 

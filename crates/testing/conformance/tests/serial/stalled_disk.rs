@@ -280,3 +280,39 @@ fn a_timeout_of_zero_lets_a_write_outlast_the_stall() {
     drop(frozen);
     assert_eq!(put.join().unwrap().unwrap().status, 200);
 }
+
+#[test]
+#[ignore = "faults: waits twice for the agent's probe"]
+fn an_agent_leaves_a_stalled_member_that_does_not_withdraw() {
+    let cluster = start(Plan::with(Parameters::plain(3)).flags(["--disk-stall-timeout=0"]));
+    let [port] = free_ports();
+    let catalog = SocketAddr::from(([127, 0, 0, 1], port));
+    let line = format!(
+        "agent --endpoints={},{} --listen-dns= --listen-gateway= --listen-catalog={catalog}",
+        cluster.address(0),
+        cluster.address(1)
+    );
+    let _agent = Process::spawn(&mut cluster.tool(2, &line));
+    let register_and_await = |name: &str| {
+        let key = format!("services/{name}/a");
+        admin::put(
+            cluster.address(2),
+            &key,
+            r#"{"Addr":"127.0.0.1:80"}"#.into(),
+        )
+        .unwrap();
+        wait::until(LIMIT, name, || {
+            http_get(catalog, "/services").is_ok_and(|response| response.body.contains(name))
+        });
+    };
+    register_and_await("before-the-stalls");
+
+    // The agent may have chosen either endpoint.
+    for stalled in 0..2 {
+        cluster.wait_status(2, "Tolerates 1");
+        cluster.lead(2).unwrap();
+        let _frozen = cluster.freeze_disk(stalled).unwrap();
+        cluster.put(2, "starts-the-stall");
+        register_and_await(&format!("during-stall-{stalled}"));
+    }
+}
