@@ -24,11 +24,11 @@ const OLD_VERSION_BYTES: u64 = 24;
 /// Memory of a lease in its tree and in the leader's clock, or of its row while a start reads the
 /// catalog.
 const LEASE_BYTES: u64 = 160;
-/// Temporary memory for the deletion of a key.
+/// Temporary memory for the deletion of a key: a copy of its index entry, its old version, and the
+/// position of its tombstone.
 const DELETION_BYTES: u64 = 58;
-/// Deleting long keys needs more: their tombstones are written in slices, while other threads
-/// compress and rewrite the earlier slices. The estimate is half of the keys' bytes, up to this
-/// limit.
+/// The most memory for the buffers of a deletion. Its tombstones are written in slices, while other
+/// threads compress and rewrite the earlier slices.
 const DELETION_BUFFERS_BYTES: u64 = 40 << 20;
 
 /// Size of a row of a small table, of a permission or of a grant, besides its bytes.
@@ -77,6 +77,14 @@ impl IndexSize {
     }
 }
 
+/// Memory for a deletion of all keys, which needs its index entries and its buffers at the same time.
+fn deletion_bytes(live_keys: u64, key_bytes: u64) -> u64 {
+    let buffers = (key_bytes / 5).min(DELETION_BUFFERS_BYTES);
+    // Long keys are few, but their buffers take a larger share.
+    let long_key_buffers = (key_bytes / 2).min(DELETION_BUFFERS_BYTES);
+    (live_keys * DELETION_BYTES + buffers).max(long_key_buffers)
+}
+
 /// The sizes of the resident parts of a state, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
@@ -108,8 +116,7 @@ impl Footprint {
             users: rows(Table::AuthUsers) + rows(Table::AuthRoles) + auth_items,
             members: rows(Table::Members) + rows(Table::MembersRemoved),
             alarms: rows(Table::Alarm),
-            deletion: (state.store.index.weight() * DELETION_BYTES)
-                .max((state.store.key_bytes / 2).min(DELETION_BUFFERS_BYTES)),
+            deletion: deletion_bytes(state.store.index.weight(), state.store.key_bytes),
         }
     }
 
