@@ -160,6 +160,13 @@ impl ReadView {
         self.compacted
     }
 
+    /// Whether deleted keys remain although the newest revision is compacted. A compaction keeps
+    /// the deletions at its own revision, so only one at a new revision can remove them.
+    #[must_use]
+    pub fn needs_revision_to_compact(&self) -> bool {
+        self.compacted == self.revision && self.index.len() > self.key_count()
+    }
+
     /// Index and term of the last entry this view includes.
     #[must_use]
     pub fn applied(&self) -> (u64, u64) {

@@ -172,7 +172,14 @@ impl Limits {
             _ => false,
         };
 
-        if needs_memory && memory.is_short() {
+        // Without this exception, a member that is full of deleted keys could never free them. It
+        // ends as soon as a write is applied.
+        let unblocks_compaction = || {
+            matches!(cost, Cost::Write(bytes) if bytes <= FREE_BYTES as u64)
+                && member.view.load().needs_revision_to_compact()
+        };
+
+        if needs_memory && memory.is_short() && !unblocks_compaction() {
             return Err(Overload::Memory);
         }
         Ok(())

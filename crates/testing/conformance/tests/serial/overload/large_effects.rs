@@ -1,6 +1,7 @@
 //! One entry that changes all keys is applied in the memory that was enough to put them.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use conformance::cluster::{Cluster, admin};
 use conformance::grpc;
@@ -18,10 +19,15 @@ const KEYS: &str = "etcd_debugging_mvcc_keys_total";
 
 /// Puts keys of 64 bytes until there are `count`, or the member refuses them. Returns their number.
 fn fill(member: SocketAddr, count: u64, lease: i64) -> u64 {
+    let key = |number| format!("{:.<64}", format!("/small/{number:07}"));
+    fill_with(member, count, lease, key)
+}
+
+fn fill_with(member: SocketAddr, count: u64, lease: i64, key: fn(u64) -> String) -> u64 {
     for first in (0..count).step_by(125) {
         let put = |number| pb::RequestOp {
             request: Some(Request::RequestPut(pb::PutRequest {
-                key: format!("{:.<64}", format!("/small/{number:07}")).into(),
+                key: key(number).into(),
                 value: "sixteen letters.".into(),
                 lease,
                 ..Default::default()
@@ -62,7 +68,15 @@ fn check_removal(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)
     }
     admin::compact_all(member).expect("a compaction");
     wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
+    compact_and_refill(member);
     capped.check();
+}
+
+fn compact_and_refill(member: SocketAddr) {
+    admin::compact_all(member).expect("a compaction");
+    wait::until(TIMEOUT, "room for many puts", || {
+        fill(member, 1_000, 0) == 1_000
+    });
 }
 
 /// Fills a member with `QUORATE_KEYS`, or as many as fit. Those must be at least `fitting`.
@@ -94,16 +108,54 @@ fn long_keys_that_fill_the_memory_are_deleted_at_once() {
     check_deletion(&mut capped, keys);
 }
 
+/// At this length, the index entries and the buffers of a deletion both need much memory.
+#[test]
+#[ignore = "overload: fills the memory, which is slow"]
+fn medium_keys_that_fill_the_memory_in_random_order_are_deleted_at_once() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let key = |number| {
+        let position = suite::Rng(number).below(1_000_000_000);
+        format!("{:.<200}", format!("/small/{position:09}/{number}"))
+    };
+    let keys = fill_with(capped.server.socket(), 1_000_000, 0, key);
+    assert!((500_000..1_000_000).contains(&keys), "{keys} keys");
+    check_deletion(&mut capped, keys);
+}
+
+#[test]
+fn a_member_full_of_deleted_keys_accepts_the_one_put_that_lets_it_compact_them() {
+    let program = need!(SUITE, programs::quorate());
+    let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
+    let member = capped.server.socket();
+    put(member, "/kept", 1).expect("a put");
+    let key = |number| format!("{:.<4000}", format!("/small/{number:07}"));
+    let keys = fill_with(member, 100_000, 0, key);
+
+    delete_all(member, keys);
+    admin::compact_all(member).expect("a compaction");
+    put(member, "/first", 1).expect("the put that creates a revision");
+    put(member, "/second", 1).expect_err("the deleted keys still fill the memory");
+
+    compact_and_refill(member);
+    capped.check();
+}
+
+fn delete_all(member: SocketAddr, keys: u64) {
+    let request = pb::DeleteRangeRequest {
+        key: "/small/".into(),
+        range_end: "/small0".into(),
+        ..Default::default()
+    };
+    let answer: pb::DeleteRangeResponse =
+        admin::call(member, grpc::DELETE_RANGE, &request).expect("a deletion");
+    assert_eq!(answer.deleted as u64, keys);
+}
+
 fn check_deletion(capped: &mut Capped, keys: u64) {
     check_removal(capped, keys, |member| {
-        let request = pb::DeleteRangeRequest {
-            key: "/small/".into(),
-            range_end: "/small0".into(),
-            ..Default::default()
-        };
-        let answer: pb::DeleteRangeResponse =
-            admin::call(member, grpc::DELETE_RANGE, &request).expect("a deletion");
-        assert_eq!(answer.deleted as u64, keys);
+        delete_all(member, keys);
+        // The peak can come after the response, while the new segments are compressed.
+        std::thread::sleep(Duration::from_secs(3));
     });
 }
 
