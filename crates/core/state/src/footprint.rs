@@ -24,9 +24,10 @@ const OLD_VERSION_BYTES: u64 = 24;
 /// Memory of a lease in its tree and in the leader's clock, or of its row while a start reads the
 /// catalog.
 const LEASE_BYTES: u64 = 160;
-/// Temporary memory for the deletion of a key: a copy of its index entry, its old version, and the
-/// position of its tombstone.
+/// Temporary memory for the deletion of a key: a copy of its index entry, its old version, the position
+/// of its tombstone, and the buffers for a key of [`SHORT_KEY_BYTES`].
 const DELETION_BYTES: u64 = 58;
+const SHORT_KEY_BYTES: u64 = 48;
 /// The most memory for the buffers of a deletion. Its tombstones are written in slices, while other
 /// threads compress and rewrite the earlier slices.
 const DELETION_BUFFERS_BYTES: u64 = 40 << 20;
@@ -79,7 +80,8 @@ impl IndexSize {
 
 /// Memory for a deletion of all keys, which needs its index entries and its buffers at the same time.
 fn deletion_bytes(live_keys: u64, key_bytes: u64) -> u64 {
-    let buffers = (key_bytes / 5).min(DELETION_BUFFERS_BYTES);
+    let excess = key_bytes.saturating_sub(live_keys * SHORT_KEY_BYTES);
+    let buffers = (excess / 4).min(DELETION_BUFFERS_BYTES);
     // Long keys are few, but their buffers take a larger share.
     let long_key_buffers = (key_bytes / 2).min(DELETION_BUFFERS_BYTES);
     (live_keys * DELETION_BYTES + buffers).max(long_key_buffers)

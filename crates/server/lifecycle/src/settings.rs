@@ -134,7 +134,8 @@ pub(super) fn boot_params(
             // The cache grows slowly with the limit, because the page cache holds the rest in less
             // memory.
             cache_bytes: memory.share(8, segments.cache_bytes + memory.limit() / 128),
-            spill_bytes: memory.share(64, segments.spill_bytes),
+            // Writing these tombstones takes about three times their size, because of the footer.
+            spill_bytes: memory.share(256, segments.spill_bytes).max(1 << 20),
             open_files: file_limit().map_or(1, |files| (files / 8).min(4_096) as usize),
             ..segments
         },
