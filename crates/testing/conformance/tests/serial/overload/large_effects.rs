@@ -48,6 +48,15 @@ fn fill_with(member: SocketAddr, count: u64, lease: i64, key: fn(u64) -> String)
 /// The removal is one revision, which a start applies again from the log, and a compaction frees.
 fn check_removal(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)) {
     let member = capped.server.socket();
+    remove_restart_and_compact(capped, keys, remove);
+    // Two transactions, because even a member with low memory accepts the first.
+    wait::until(TIMEOUT, "room for puts", || fill(member, 250, 0) == 250);
+    compact_and_refill(member);
+    capped.check();
+}
+
+fn remove_restart_and_compact(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)) {
+    let member = capped.server.socket();
     let before = admin::revision(member).expect("a revision");
     remove(member);
     for signal in [Signal::KILL, Signal::TERM] {
@@ -67,9 +76,6 @@ fn check_removal(capped: &mut Capped, keys: u64, remove: impl FnOnce(SocketAddr)
         }
     }
     admin::compact_all(member).expect("a compaction");
-    wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
-    compact_and_refill(member);
-    capped.check();
 }
 
 fn compact_and_refill(member: SocketAddr) {
@@ -117,9 +123,18 @@ fn medium_keys_that_fill_the_memory_in_random_order_are_deleted_at_once() {
         let position = suite::Rng(number).below(1_000_000_000);
         format!("{:.<200}", format!("/small/{position:09}/{number}"))
     };
-    let keys = fill_with(capped.server.socket(), 1_000_000, 0, key);
+    let member = capped.server.socket();
+    let keys = fill_with(member, 1_000_000, 0, key);
     assert!((500_000..1_000_000).contains(&keys), "{keys} keys");
-    check_deletion(&mut capped, keys);
+
+    remove_restart_and_compact(&mut capped, keys, |member| {
+        delete_all(member, keys);
+        // The peak can come after the response, while the new segments are compressed.
+        std::thread::sleep(Duration::from_secs(3));
+    });
+    wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
+    compact_and_refill(member);
+    capped.check();
 }
 
 #[test]
@@ -152,11 +167,7 @@ fn delete_all(member: SocketAddr, keys: u64) {
 }
 
 fn check_deletion(capped: &mut Capped, keys: u64) {
-    check_removal(capped, keys, |member| {
-        delete_all(member, keys);
-        // The peak can come after the response, while the new segments are compressed.
-        std::thread::sleep(Duration::from_secs(3));
-    });
+    check_removal(capped, keys, |member| delete_all(member, keys));
 }
 
 #[test]
