@@ -3,6 +3,7 @@
 //! `QUORATE_ARM64_BIN` names the static binary; `scripts/long-tests.sh arm64` builds it.
 
 use std::fs::{self, Permissions};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -65,17 +66,24 @@ fn a_data_directory_moves_between_architectures() {
     }
 }
 
+/// Only a checkpoint truncates the log. Until then, a new member needs no snapshot.
+fn wait_for_checkpoint(member: SocketAddr) {
+    let checkpoints = || metric(member, "etcd_disk_backend_commit_duration_seconds_count");
+    let before = checkpoints();
+    wait::until(TIMEOUT, "a checkpoint", || {
+        admin::put(member, "changed", "v".into()).expect("a put");
+        checkpoints() > before
+    });
+}
+
 #[test]
 #[ignore = "arm64: needs a cross build"]
 fn each_architecture_leads_a_mixed_cluster_and_sends_the_other_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let arm = need!(SUITE, emulated(dir.path(), "-cpu neoverse-n1"));
     let (native, etcdctl) = (need!(SUITE, programs::quorate()), need!(SUITE, etcdctl()));
-    let plan = Plan::new(&[native, arm]).flags([
-        "--snapshot-count=10",
-        "--snapshot-catchup-entries=10",
-        "--election-timeout=5000",
-    ]);
+    let plan = Plan::new(&[native, arm])
+        .flags(["--snapshot-catchup-entries=10", "--election-timeout=5000"]);
     let mut cluster = plan.start().expect("a cluster");
     for (leader, follower) in [(0, 1), (1, 0)] {
         cluster.lead(leader).expect("a leadership transfer");
@@ -88,6 +96,8 @@ fn each_architecture_leads_a_mixed_cluster_and_sends_the_other_a_snapshot() {
             let key = format!("{leader}/{number}");
             admin::put(cluster.address(leader), &key, noise(number, 5_000)).expect("a put");
         }
+        wait_for_checkpoint(cluster.address(leader));
+
         let program = cluster.program(follower).clone();
         let new = cluster.add(&program, true, leader).expect("a learner");
         cluster.promote(new, leader).expect("a voter");
