@@ -20,6 +20,7 @@ pub struct NewerCall {
 pub const NEWER_CALLS: &[NewerCall] = &[
     call("getrandom", libc::SYS_getrandom, "3.17", "`/dev/urandom`, once the kernel has entropy"),
     call("copy_file_range", libc::SYS_copy_file_range, "4.5", "`sendfile`, or `read` and `write`"),
+    call("preadv2", libc::SYS_preadv2, "4.6", "`pread`"),
     call("statx", libc::SYS_statx, "4.11", "`stat`"),
     call("rseq", libc::SYS_rseq, "4.18", "none needed"),
     call("clone3", libc::SYS_clone3, "5.3", "`clone`"),
