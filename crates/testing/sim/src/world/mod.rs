@@ -464,8 +464,16 @@ impl World {
         } else {
             (0, 0)
         };
-        if self.machines[from].is_wiped && is_promise(message) {
-            let kind = message.r#type();
+
+        // Two wiped members look like a bootstrap to each other, so one may vote for the other
+        // (decision 0010). If that elected a leader, the first acknowledgement would fail the run.
+        let kind = message.r#type();
+        let is_bootstrap_vote = self.machines[to].is_wiped
+            && matches!(
+                kind,
+                raftpb::MessageType::MsgVoteResp | raftpb::MessageType::MsgPreVoteResp
+            );
+        if self.machines[from].is_wiped && is_promise(message) && !is_bootstrap_vote {
             return self.fail(format!(
                 "member {} has lost its disk and takes part: {kind:?}",
                 from + 1
