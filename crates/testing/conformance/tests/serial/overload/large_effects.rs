@@ -23,7 +23,7 @@ fn fill(member: SocketAddr, count: u64, lease: i64) -> u64 {
     fill_with(member, count, lease, key)
 }
 
-fn fill_with(member: SocketAddr, count: u64, lease: i64, key: fn(u64) -> String) -> u64 {
+fn fill_with(member: SocketAddr, count: u64, lease: i64, key: impl Fn(u64) -> String) -> u64 {
     for first in (0..count).step_by(125) {
         let put = |number| pb::RequestOp {
             request: Some(Request::RequestPut(pb::PutRequest {
@@ -43,6 +43,21 @@ fn fill_with(member: SocketAddr, count: u64, lease: i64, key: fn(u64) -> String)
         }
     }
     count
+}
+
+/// Puts keys until they alone fill the memory, and returns their number. One rejection does not
+/// prove that, because write buffers can cause it. A restart frees those.
+fn fill_permanently(capped: &mut Capped, key: fn(u64) -> String) -> u64 {
+    let member = capped.server.socket();
+    let mut keys = 0;
+    loop {
+        let added = fill_with(member, 100_000, 0, |number| key(keys + number));
+        if added == 0 {
+            return keys;
+        }
+        keys += added;
+        capped.restart(Signal::TERM);
+    }
 }
 
 /// The removal is one revision, which a start applies again from the log, and a compaction frees.
@@ -144,7 +159,7 @@ fn a_member_full_of_deleted_keys_accepts_the_one_put_that_lets_it_compact_them()
     let member = capped.server.socket();
     put(member, "/kept", 1).expect("a put");
     let key = |number| format!("{:.<4000}", format!("/small/{number:07}"));
-    let keys = fill_with(member, 100_000, 0, key);
+    let keys = fill_permanently(&mut capped, key);
 
     delete_all(member, keys);
     admin::compact_all(member).expect("a compaction");
