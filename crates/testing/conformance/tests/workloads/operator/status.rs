@@ -147,7 +147,11 @@ fn has_cause(world: &World, finding: &Value) -> bool {
             std::fs::read_to_string(format!("/proc/{}/cmdline", world.cluster[*member].pid()));
         line.is_ok_and(|line| line.contains(FORCE))
     };
+    // Only a Quorate leader uploads backups. A read replica soon notices that there is none.
+    let all_voters_run_etcd = world.members.iter().all(|m| world.cluster[*m].runs_etcd());
+
     finding["severity"] == "advice"
+        || all_voters_run_etcd && message.contains("has no upload of the current leader")
         || finding["kind"] == "rotation-exposed"
         || message.contains(FORCE) && world.sound().iter().any(is_forced)
         || finding["kind"] == "data-lost" && world.has_reused_id
