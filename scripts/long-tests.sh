@@ -98,6 +98,8 @@ run_area() {
         lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite serial blackbox::nothing_acknowledged_is_lost ;;
         overload)
             ignored overload
+            # With this seed, unfinished calls arrive when the member is nearly full.
+            QUORATE_SEED=24036 QUORATE_ROUNDS=10 suite serial overload::random_mixes
             for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
             QUORATE_KEYS=3000000 suite serial overload::large_effects --include-ignored
             ;;

@@ -42,6 +42,8 @@ pub(crate) struct Budgets {
     pub(super) waiting: Arc<FairBudget>,
     /// For the watchers that are created while memory is short.
     pub(super) watchers: Arc<FairBudget>,
+    /// For the requests that arrive while memory is short.
+    pub(super) arriving: Arc<FairBudget>,
     response_max: AtomicUsize,
     writes: Arc<MemberGate>,
     tables: Arc<MemberGate>,
@@ -58,6 +60,7 @@ impl Budgets {
             responses: FairBudget::new(0),
             waiting: FairBudget::new(0),
             watchers: FairBudget::new(0),
+            arriving: FairBudget::new(0),
             response_max: AtomicUsize::new(0),
             writes: MemberGate::new(WRITES_WEIGHT_MAX),
             tables: MemberGate::new(TABLES_WEIGHT_MAX),
@@ -93,6 +96,7 @@ impl Budgets {
         self.bodies.resize(share(8, 256 << 20).max(least));
         self.waiting.resize(share(8, 64 << 20));
         self.watchers.resize(share(32, 256 << 20));
+        self.arriving.resize(share(32, 256 << 20));
 
         let responses = member
             .settings()

@@ -5,8 +5,8 @@
 //!
 //! | cost | limit | at the limit |
 //! |---|---|---|
-//! | [`Cost::Received`] | memory is not short, if the request is large | refused |
-//! | [`Cost::Body`] | a fair share of the memory for bodies | refused |
+//! | [`Cost::Received`] | while memory is short, no large request, and a fair share for the others | refused |
+//! | [`Cost::Body`] | the same, and a fair share of the memory for bodies | refused |
 //! | [`Cost::Request`], [`Cost::LongCall`] | requests of one connection | refused |
 //! | [`Cost::Lease`] | memory is not short | refused |
 //! | [`Cost::Write`], [`Cost::V2Write`] | memory, unless it only deletes; writes in flight | refused; waits for its turn |
@@ -47,6 +47,9 @@ const FREE_BYTES: usize = 64 << 10;
 /// Replaces `FREE_BYTES` for a client that exceeds the transport's bound, so that its writes in
 /// flight still get their responses.
 const FREE_BYTES_BEHIND: usize = 1 << 10;
+/// Replaces `FREE_BYTES` for requests while memory is short. The transport's bound is per
+/// connection, so a few hundred unfinished requests could use all the memory that is left.
+const FREE_BYTES_SHORT: usize = 4 << 10;
 /// Requests of one connection that may wait for the replica.
 const REQUESTS_MAX: u32 = 100_000;
 
@@ -58,7 +61,7 @@ fn watcher_bytes(key_bytes: usize) -> usize {
 /// What a request is about to use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cost {
-    /// This many bytes of a request are in memory.
+    /// This many bytes of a request are in memory. Keep the permit while more are expected.
     Received(usize),
     /// The same for a body of plain HTTP that has not ended yet.
     Body(usize),
@@ -157,7 +160,13 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
         .check_memory(&client.shard().member, cost)
         .map_err(refuse)?;
 
+    let is_short = || client.shard().member.settings().memory.is_short();
     let held = match cost {
+        // The request may be a read or a deletion, so some are admitted however much data there is.
+        Cost::Received(bytes) | Cost::Body(bytes) if bytes > FREE_BYTES_SHORT && is_short() => {
+            let part = limits.budgets.arriving.take(client.address_id(), bytes);
+            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Memory))?))
+        }
         Cost::Received(_) | Cost::Body(..=FREE_BYTES) => Some(Held::Nothing),
         Cost::Body(bytes) => {
             let part = limits
@@ -173,7 +182,7 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
             Some(Held::request(caller, matches!(cost, Cost::LongCall)))
         }
         // Watches are reads, so some are admitted however much data there is.
-        Cost::Watcher(bytes) if client.shard().member.settings().memory.is_short() => {
+        Cost::Watcher(bytes) if is_short() => {
             let part = limits
                 .budgets
                 .watchers

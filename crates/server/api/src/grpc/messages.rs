@@ -13,7 +13,7 @@ use transport::grpc::compression::{self, Encoding};
 use transport::grpc::frame::{self, Messages};
 
 use super::{error, status};
-use crate::admission::{Anonymous, Client, Cost, admit_now, refused};
+use crate::admission::{Anonymous, Client, Cost, Permit, admit_now, refused};
 use crate::call::Call;
 use crate::message::{Encoded, Requests, Response, Responses};
 
@@ -24,16 +24,35 @@ const ARRIVAL: Duration = Duration::from_secs(1);
 /// The stream of gRPC messages received from a client.
 pub(crate) struct IncomingMessages {
     messages: Messages,
-    /// Ready when a partially received message must be rejected. Most messages arrive in one piece
-    /// and need no timer.
-    gives_way: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// On the heap, because most messages arrive in one piece.
+    partial: Option<Box<PartialMessage>>,
+}
+
+/// The memory and the time of a message that has arrived in part.
+struct PartialMessage {
+    permit: Option<Permit>,
+    /// Ready when the message must be rejected.
+    timeout: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+impl PartialMessage {
+    fn new(client: &impl Client) -> Box<PartialMessage> {
+        let memory = client.shard().member.settings().memory.clone();
+        Box::new(PartialMessage {
+            permit: None,
+            timeout: Box::pin(async move {
+                tokio::time::sleep(ARRIVAL).await;
+                memory.until(Pressure::Short).await;
+            }),
+        })
+    }
 }
 
 impl IncomingMessages {
     pub(crate) fn new(messages: Messages) -> IncomingMessages {
         IncomingMessages {
             messages,
-            gives_way: None,
+            partial: None,
         }
     }
 
@@ -64,24 +83,22 @@ impl IncomingMessages {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, Error>> {
         if let Poll::Ready(next) = self.messages.poll_next(cx) {
-            self.gives_way = None;
+            self.partial = None;
             return Poll::Ready(next.map_err(error));
         }
         if self.messages.buffered() == 0 {
             return Poll::Pending;
         }
 
-        // A message has arrived in part, and uses memory until it is complete.
-        drop(admit_now(client, Cost::Received(self.messages.buffered()))?);
-        let gives_way = self.gives_way.get_or_insert_with(|| {
-            let memory = client.shard().member.settings().memory.clone();
-            Box::pin(async move {
-                tokio::time::sleep(ARRIVAL).await;
-                memory.until(Pressure::Short).await;
-            })
-        });
-        ready!(gives_way.as_mut().poll(cx));
-        self.gives_way = None;
+        let partial = self
+            .partial
+            .get_or_insert_with(|| PartialMessage::new(client));
+        // Release the old permit first, so that the message is not counted twice.
+        partial.permit = None;
+        partial.permit = Some(admit_now(client, Cost::Received(self.messages.buffered()))?);
+
+        ready!(partial.timeout.as_mut().poll(cx));
+        self.partial = None;
         Poll::Ready(Err(refused(client, Overload::Memory).into()))
     }
 }

@@ -267,6 +267,28 @@ fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
     }
 }
 
+#[test]
+fn many_small_unfinished_requests_stay_within_the_limit() {
+    let program = need!(SUITE, programs::quorate());
+    let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
+    let member = capped.server.socket();
+    put(member, "witness", 10).expect("a put");
+
+    // Together they have 216 MB.
+    let stalled: Vec<_> = (0..60)
+        .map(|_| loads::unfinished_small_puts(member))
+        .collect();
+    capped.check();
+    assert!(capped.server.log().contains("memory is short"));
+    let value = http_get(member, "/v3/text/witness").map(|reply| reply.body.len());
+    assert_eq!(value, Ok(10));
+
+    drop(stalled);
+    wait::until(TIMEOUT, "room for puts", || {
+        put(member, "key", 60_000).is_ok()
+    });
+}
+
 /// `QUORATE_SEED` chooses other mixes, `QUORATE_ROUNDS` more of them. With the usual seed, stalled
 /// clients come when v2 keys and caches have filled most of the memory.
 #[test]

@@ -1,6 +1,6 @@
 //! The kinds of load: requests of each API, and clients that stop halfway.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -158,10 +158,34 @@ pub fn unread_get(member: SocketAddr, path: &str) -> TcpStream {
 
 /// Begins a gRPC call with wide windows, and sends all but the last `lacking` bytes of its message.
 fn unread_call(member: SocketAddr, path: &str, message: &[u8], lacking: u32) -> TcpStream {
-    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-        let length = (payload.len() as u32).to_be_bytes();
-        [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
-    };
+    send(member, &calls(1, path, message, lacking))
+}
+
+/// Begins 60 puts of 60 kB, each without its last byte. Returns when the member has read them.
+pub fn unfinished_small_puts(member: SocketAddr) -> TcpStream {
+    let mut bytes = calls(60, grpc::PUT, &vec![0; 60_000], 1);
+    bytes.extend(frame(6, 0, 0, b"all read"));
+    let mut stream = send(member, &bytes);
+
+    let pong = frame(6, 1, 0, b"all read");
+    let mut received = Vec::new();
+    while !received.ends_with(&pong) {
+        let mut byte = [0];
+        stream
+            .read_exact(&mut byte)
+            .expect("a response to the ping");
+        received.extend(byte);
+    }
+    stream
+}
+
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+/// The start of an HTTP/2 connection with `count` calls like that of [`unread_call`].
+fn calls(count: u8, path: &str, message: &[u8], lacking: u32) -> Vec<u8> {
     // POST, http, and literal values for :path and content-type.
     let head = [
         &[0x83, 0x86, 0x04, path.len() as u8],
@@ -171,12 +195,14 @@ fn unread_call(member: SocketAddr, path: &str, message: &[u8], lacking: u32) -> 
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, b"\0\x04\x40\0\0\0"));
     bytes.extend(frame(8, 0, 0, b"\x40\0\0\0"));
-    bytes.extend(frame(1, 4, 1, &head.concat()));
     let length = (message.len() as u32 + lacking).to_be_bytes();
-    for part in [&[0][..], &length, message].concat().chunks(16 << 10) {
-        bytes.extend(frame(0, 0, 1, part));
+    for stream in (0..count).map(|call| 2 * call + 1) {
+        bytes.extend(frame(1, 4, stream, &head.concat()));
+        for part in [&[0][..], &length, message].concat().chunks(16 << 10) {
+            bytes.extend(frame(0, 0, stream, part));
+        }
     }
-    send(member, &bytes)
+    bytes
 }
 
 /// The member may refuse the request before it has read all of it.
