@@ -35,7 +35,7 @@ const GROWTH_KIB: u64 = 64 * 1024;
 /// Permitted memory per idle connection, in KiB. Real etcd: 29 to 33.
 const IDLE_KIB: f64 = 40.0;
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
     bytes.extend(stream.to_be_bytes());

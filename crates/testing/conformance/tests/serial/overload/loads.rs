@@ -12,6 +12,8 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 
+use crate::hostile::frame;
+
 /// Makes a request, which may be refused. Returns its connection if it leaves that open.
 type Load = fn(SocketAddr, &mut Rng) -> Option<TcpStream>;
 
@@ -179,13 +181,8 @@ pub fn unfinished_small_puts(member: SocketAddr) -> TcpStream {
     stream
 }
 
-fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
-    let length = (payload.len() as u32).to_be_bytes();
-    [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
-}
-
 /// The start of an HTTP/2 connection with `count` calls like that of [`unread_call`].
-fn calls(count: u8, path: &str, message: &[u8], lacking: u32) -> Vec<u8> {
+fn calls(count: u32, path: &str, message: &[u8], lacking: u32) -> Vec<u8> {
     // POST, http, and literal values for :path and content-type.
     let head = [
         &[0x83, 0x86, 0x04, path.len() as u8],
