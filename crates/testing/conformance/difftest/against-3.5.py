@@ -34,7 +34,7 @@ Against all releases, for differences that docs/compat.md explains:
 The compaction between two episodes has a hash, which the next episode may ask for. It covers the episode before and its clean-up:
 
 - The clean-up revokes the leases in the order of their list. etcd lists them by time left, Quorate by id. They are revoked by id.
-- If the servers have chosen lease ids, a second clean-up follows, whose hash does not cover these ids.
+- If the servers have chosen lease ids, two more clean-ups follow, whose hashes do not cover these ids.
 
 What the tester remembers of a watch, to judge the order of its events, is forgotten when the stream makes a new watch with that id. An
 id is free again once its watch is cancelled, and the new watch begins wherever it is told to, so it may well repeat older revisions.
@@ -206,6 +206,9 @@ class Side(difftest.Side):
 
     def reset(self):
         if getattr(self, "autos", None):
+            # The hash of the first compaction covers lease IDs that the server chose. Each further reset
+            # adds two revisions, and operations name up to three revisions before the base.
+            super().reset()
             super().reset()
         super().reset()
 

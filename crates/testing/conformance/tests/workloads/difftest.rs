@@ -151,6 +151,10 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
         {"op": "grant", "m": {"TTL": 1000}}, {"op": "put", "m": {"key": "a", "lease": {"auto": 0}}}
     ]"#;
     replay(&tools, suite, &[out_of_order, HASH, chosen_id, HASH]);
+
+    // Seed 922499005 asked for the hash of the compaction before the last one.
+    let earlier_hash = r#"[{"op": "hashkv", "m": {"revision": {"rel": -2}}}]"#;
+    replay(&tools, suite, &[chosen_id, earlier_hash]);
 }
 
 /// Found by seed 700338070.
