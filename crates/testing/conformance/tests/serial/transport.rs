@@ -390,6 +390,28 @@ fn a_deadline_is_kept_and_a_bad_one_refused() {
     }
 }
 
+/// etcd's Go client can send such a call, as the retry of a write that has reached its deadline.
+#[test]
+fn a_write_that_arrives_after_its_deadline_is_not_applied() {
+    let put = pb::PutRequest {
+        key: "key".into(),
+        ..Default::default()
+    };
+    let put = framed(0, &put.encode_to_vec());
+
+    for server in servers("expired deadlines") {
+        let (socket, name) = (server.socket(), server.name());
+        for (timeout, status) in [("0n", "4"), ("0S", "4"), ("20S", "0")] {
+            let headers = [("grpc-timeout", timeout)];
+            let response = block_on(call(socket, grpc::PUT, &headers, put.clone()));
+            assert_eq!(response.status, status, "{name}: {timeout}");
+        }
+
+        let revision = conformance::cluster::admin::revision(socket).expect("a revision");
+        assert_eq!(revision, 2, "{name}: only the last put is applied");
+    }
+}
+
 /// The result of a request: HTTP status, gRPC status, its text.
 type Came = (u16, Option<String>, Option<String>);
 
