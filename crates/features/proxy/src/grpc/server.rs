@@ -69,7 +69,7 @@ async fn grpc(
     if method == Method::RangeStream {
         return Err(Status::from(&error::RANGE_STREAM_PROXY));
     }
-    let metadata = Metadata::read(&head.headers)?;
+    let metadata = Metadata::accept(&head.headers)?;
     let mut messages = Messages::new(body, proxy.options.request_bytes_max(), metadata.encoding);
     if info.kind == Kind::Unary {
         let request = messages.only().await?;

@@ -4,6 +4,7 @@ use std::str::Utf8Error;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
+use proto::error;
 
 use super::compression::Encoding;
 use super::status::Status;
@@ -23,6 +24,21 @@ pub struct Metadata {
 }
 
 impl Metadata {
+    /// Reads the headers of a call that arrives at a gRPC server.
+    ///
+    /// # Errors
+    /// [`Self::read`] fails, or the deadline has already expired.
+    pub fn accept(headers: &HeaderMap) -> Result<Self, Status> {
+        let metadata = Self::read(headers)?;
+
+        // etcd's Go client retries even a write if our timer for its deadline fires before its own.
+        // The retry has a timeout of zero, and must not apply the write again.
+        if metadata.timeout == Some(Duration::ZERO) {
+            return Err(Status::from(&error::CONTEXT_DEADLINE_EXCEEDED));
+        }
+        Ok(metadata)
+    }
+
     /// Reads and checks the headers of a call.
     ///
     /// # Errors

@@ -74,14 +74,7 @@ pub(crate) fn error(status: Status) -> member::Error {
 fn begin(shard: Rc<Shard>, caller: Rc<Caller>, head: &Parts) -> Result<Call, Box<Response<Body>>> {
     let path = head.uri.path();
     let method = methods::find(path).ok_or_else(|| Box::new(refuse(unknown(path))))?;
-    let metadata = Metadata::read(&head.headers).map_err(|status| Box::new(refuse(status)))?;
-
-    // etcd's Go client retries even a write if our timer for its deadline fires before its own.
-    // The retry has a timeout of zero, and must not apply the write again.
-    if metadata.timeout.is_some_and(|timeout| timeout.is_zero()) {
-        let expired = member::Error::from(&proto::error::CONTEXT_DEADLINE_EXCEEDED);
-        return Err(Box::new(refuse(status(expired))));
-    }
+    let metadata = Metadata::accept(&head.headers).map_err(|status| Box::new(refuse(status)))?;
     Ok(Call::new(shard, caller, method, metadata).traced(&head.headers))
 }
 
