@@ -9,6 +9,7 @@ use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use prost::Message;
 use proto::etcdserverpb as pb;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -120,8 +121,7 @@ pub fn block_on<T>(test: impl Future<Output = T>) -> T {
 #[derive(Clone)]
 pub struct Grpc {
     requests: SendRequest<Bytes>,
-    wants_leader: bool,
-    token: Option<String>,
+    headers: BTreeMap<&'static str, String>,
 }
 
 impl Grpc {
@@ -146,20 +146,23 @@ impl Grpc {
         tokio::spawn(connection);
         Ok(Grpc {
             requests,
-            wants_leader: false,
-            token: None,
+            headers: [("hasleader", "false".to_owned())].into(),
         })
     }
 
     /// The same connection with the header that asks for an error from a member without a leader.
-    pub fn wanting_leader(mut self) -> Grpc {
-        self.wants_leader = true;
-        self
+    pub fn wanting_leader(self) -> Grpc {
+        self.with_header("hasleader", "true")
     }
 
     /// The same connection with the token of a user.
-    pub fn with_token(mut self, token: &str) -> Grpc {
-        self.token = Some(token.to_owned());
+    pub fn with_token(self, token: &str) -> Grpc {
+        self.with_header("token", token)
+    }
+
+    /// The same connection with a header on each call.
+    pub fn with_header(mut self, name: &'static str, value: &str) -> Grpc {
+        self.headers.insert(name, value.to_owned());
         self
     }
 
@@ -211,14 +214,12 @@ impl Grpc {
 
     /// Opens a call and sends only its headers.
     pub async fn open(&self, path: &str) -> Result<Call, Failure> {
-        let request = http::Request::post(format!("http://quorate{path}"))
+        let mut request = http::Request::post(format!("http://quorate{path}"))
             .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .header("hasleader", self.wants_leader.to_string());
-        let request = match &self.token {
-            Some(token) => request.header("token", token),
-            None => request,
-        };
+            .header("te", "trailers");
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
+        }
         let request = request
             .body(())
             .map_err(|e| Failure::Transport(e.to_string()))?;

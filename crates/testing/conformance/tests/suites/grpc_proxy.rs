@@ -234,6 +234,23 @@ fn launch(program: &Program, flags: &str) -> (i32, String) {
 }
 
 /// A validation error and a syntax error. The `commands` crate tests the other texts.
+/// A stream shows the rejection reliably. A unary call that was forwarded reports the same status.
+#[test]
+fn a_call_that_arrives_after_its_deadline_is_not_forwarded() {
+    let (_member, proxy) = need!(SUITE, pair(&[]));
+    let keep_alive = async |timeout| {
+        let client = proxy.connect().await.with_header("grpc-timeout", timeout);
+        let mut call = client.open(grpc::LEASE_KEEP_ALIVE).await.expect("a call");
+        // The rejection may have closed the stream already.
+        let _ = call.send(&pb::LeaseKeepAliveRequest { id: 7 }).await;
+        call.next_bytes().await
+    };
+
+    assert!(block_on(keep_alive("20S")).expect("a response").is_some());
+    let rejection = block_on(keep_alive("0n")).expect_err("an expired deadline");
+    assert_eq!(rejection.message(), "context deadline exceeded");
+}
+
 #[test]
 fn wrong_flags_get_etcds_texts() {
     let program = need!(SUITE, programs::quorate());
