@@ -126,12 +126,16 @@ pub fn metadata(headers: &HeaderMap) -> Result<Metadata, Status> {
         };
         metadata.entry(known).or_insert_with(|| value.clone());
     }
-    Metadata::read(&metadata).map_err(|_| {
+
+    let mut metadata = Metadata::read(&metadata).map_err(|_| {
         let timeout = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
         let timeout = String::from_utf8_lossy(timeout.unwrap_or_default());
         let why = format!("invalid grpc-timeout: {timeout}");
         Status::new(Code::InvalidArgument, why)
-    })
+    })?;
+    // Unlike gRPC, etcd's gateway treats a timeout of zero as no timeout.
+    metadata.timeout = metadata.timeout.filter(|timeout| !timeout.is_zero());
+    Ok(metadata)
 }
 
 fn json(body: Body) -> Response<Body> {
@@ -232,6 +236,10 @@ mod tests {
         assert!(leader.expect("good headers").wants_leader);
         let why = read("grpc-timeout", "soon").expect_err("no time").message;
         assert_eq!(why, "invalid grpc-timeout: soon");
+        for (text, seconds) in [("5S", Some(5)), ("0S", None)] {
+            let timeout = read("grpc-timeout", text).expect("good headers").timeout;
+            assert_eq!(timeout.map(|timeout| timeout.as_secs()), seconds);
+        }
     }
 
     #[test]
