@@ -93,6 +93,13 @@ fn remove_restart_and_compact(capped: &mut Capped, keys: u64, remove: impl FnOnc
     admin::compact_all(member).expect("a compaction");
 }
 
+/// A compaction keeps the deletions at its own revision. If their keys fill the memory, the member
+/// accepts only the one write that allows a later compaction.
+fn free_deleted_keys(member: SocketAddr) {
+    wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
+    compact_and_refill(member);
+}
+
 fn compact_and_refill(member: SocketAddr) {
     admin::compact_all(member).expect("a compaction");
     wait::until(TIMEOUT, "room for many puts", || {
@@ -114,7 +121,7 @@ fn fill_as_asked(member: SocketAddr, lease: i64, usual: u64, fitting: u64) -> u6
 fn all_keys_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let keys = fill_as_asked(capped.server.socket(), 0, 400_000, 1_200_000);
-    check_deletion(&mut capped, keys);
+    check_removal(&mut capped, keys, |member| delete_all(member, keys));
 }
 
 #[test]
@@ -126,7 +133,10 @@ fn long_keys_that_fill_the_memory_are_deleted_at_once() {
     let fitting = (0..5_000).take_while(|number| put(member, &key(*number), 1).is_ok());
     let keys = fitting.count() as u64;
     assert!((2_300..5_000).contains(&keys), "{keys} keys");
-    check_deletion(&mut capped, keys);
+
+    remove_restart_and_compact(&mut capped, keys, |member| delete_all(member, keys));
+    free_deleted_keys(member);
+    capped.check();
 }
 
 /// At this length, the index entries and the buffers of a deletion both need much memory.
@@ -147,8 +157,7 @@ fn medium_keys_that_fill_the_memory_in_random_order_are_deleted_at_once() {
         // The peak can come after the response, while the new segments are compressed.
         std::thread::sleep(Duration::from_secs(3));
     });
-    wait::until(TIMEOUT, "room for puts", || fill(member, 125, 0) > 0);
-    compact_and_refill(member);
+    free_deleted_keys(member);
     capped.check();
 }
 
@@ -179,10 +188,6 @@ fn delete_all(member: SocketAddr, keys: u64) {
     let answer: pb::DeleteRangeResponse =
         admin::call(member, grpc::DELETE_RANGE, &request).expect("a deletion");
     assert_eq!(answer.deleted as u64, keys);
-}
-
-fn check_deletion(capped: &mut Capped, keys: u64) {
-    check_removal(capped, keys, |member| delete_all(member, keys));
 }
 
 #[test]
