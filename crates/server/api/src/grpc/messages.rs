@@ -61,7 +61,24 @@ impl IncomingMessages {
         let first = std::future::poll_fn(|cx| self.poll_next(client, cx)).await?;
         match first {
             Some(message) if self.messages.is_complete() => Ok(message),
-            first => Box::pin(self.messages.end_with(first)).await.map_err(error),
+            first => Box::pin(self.end_with(client, first)).await,
+        }
+    }
+
+    /// Waits for the further bytes that the stream declares. Until they arrive, the message has the
+    /// limits of a partial one.
+    async fn end_with(
+        &mut self,
+        client: &impl Client,
+        first: Option<Bytes>,
+    ) -> Result<Bytes, Error> {
+        let received = first.as_ref().map_or(0, Bytes::len) + self.messages.buffered();
+        let _permit = admit_now(client, Cost::Received(received))?;
+
+        tokio::select! {
+            biased;
+            message = self.messages.end_with(first) => message.map_err(error),
+            () = PartialMessage::new(client).timeout => Err(refused(client, Overload::Memory).into()),
         }
     }
 

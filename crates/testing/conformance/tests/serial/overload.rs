@@ -289,6 +289,40 @@ fn many_small_unfinished_requests_stay_within_the_limit() {
     });
 }
 
+#[test]
+fn calls_that_never_reach_their_declared_length_do_not_block_writes() {
+    let program = need!(SUITE, programs::quorate());
+    let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
+    let member = capped.server.socket();
+    let request = grpc::put_request("stalled", vec![0; 60_000]);
+
+    grpc::block_on(async {
+        // Together they have 216 MB.
+        let mut stalled = Vec::new();
+        for _ in 0..60 {
+            let client = Grpc::connect(member).await.expect("a connection");
+            let client = client.with_header("content-length", "70000");
+            for _ in 0..60 {
+                let mut call = client.open(grpc::PUT).await.expect("a call");
+                // The member may reject the call before it has read the message.
+                let _ = call.send(&request).await;
+                stalled.push(call);
+            }
+        }
+
+        wait::until(TIMEOUT, "low memory", || {
+            capped.server.log().contains("memory is short")
+        });
+        let puts = tokio::task::spawn_blocking(move || {
+            wait::until(TIMEOUT, "room for puts", || {
+                (0..3).all(|_| put(member, "key", 60_000).is_ok())
+            });
+        });
+        puts.await.expect("puts while the calls are open");
+    });
+    capped.check();
+}
+
 /// `QUORATE_SEED` chooses other mixes, `QUORATE_ROUNDS` more of them. With the usual seed, stalled
 /// clients come when v2 keys and caches have filled most of the memory.
 #[test]
