@@ -233,7 +233,6 @@ fn launch(program: &Program, flags: &str) -> (i32, String) {
     (ended.shell_status(), ended.output)
 }
 
-/// A validation error and a syntax error. The `commands` crate tests the other texts.
 /// A stream shows the rejection reliably. A unary call that was forwarded reports the same status.
 #[test]
 fn a_call_that_arrives_after_its_deadline_is_not_forwarded() {
@@ -251,6 +250,7 @@ fn a_call_that_arrives_after_its_deadline_is_not_forwarded() {
     assert_eq!(rejection.message(), "context deadline exceeded");
 }
 
+/// A validation error and a syntax error. The `commands` crate tests the other texts.
 #[test]
 fn wrong_flags_get_etcds_texts() {
     let program = need!(SUITE, programs::quorate());
