@@ -60,7 +60,7 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 38] = [
+const REGRESSIONS: [(Theme, u64); 39] = [
     (Theme::Any, 120),
     (Theme::Histories, 13),
     (Theme::Histories, 18),
@@ -99,6 +99,7 @@ const REGRESSIONS: [(Theme, u64); 38] = [
     (Theme::Rollback, 17_986_370_000_231),
     (Theme::Rollback, 17_987_922_590_033),
     (Theme::Members, 17_988_815_870_096),
+    (Theme::Disks, 17_989_750_750_005),
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.

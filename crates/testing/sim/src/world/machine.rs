@@ -364,11 +364,7 @@ impl World {
                 pre_vote: plan.pre_vote,
                 witness,
                 log_keep_entries: plan.log_keep_entries,
-                log_limits: replica::LogLimits {
-                    spare: plan.log_keep_bytes / 2,
-                    lacked: plan.log_keep_bytes,
-                    recovering: plan.log_keep_bytes.saturating_mul(8),
-                },
+                log_limits: plan.log_limits(),
                 backlog_bytes_max: plan.log_keep_bytes.saturating_mul(4),
                 checkpoint_every_us: plan.checkpoint_every_us,
                 checkpoint_bytes: 1 << 20,

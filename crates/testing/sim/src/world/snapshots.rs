@@ -10,7 +10,7 @@ use proto::raftpb;
 use replica::snapshots::{Outgoing, ends_member};
 use replica::{Input, MemberId, housekeeping};
 use state::BUCKETS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use storage::fault::Fault;
 
 use super::{Event, World};
@@ -26,6 +26,9 @@ pub(super) struct Streams {
     /// Snapshots sent completely, and snapshots installed.
     pub sent: u64,
     pub installed: u64,
+    /// Machines that need another snapshot, because more was written during their last one than a
+    /// leader retains.
+    pub outpaced: BTreeSet<usize>,
 }
 
 struct Stream {
@@ -33,6 +36,8 @@ struct Stream {
     /// The life of the sender.
     life: u64,
     to: usize,
+    /// The last entry that the snapshot contains.
+    index: u64,
     outgoing: Outgoing,
     /// Slices sent.
     step: u64,
@@ -58,6 +63,7 @@ impl World {
     pub(super) fn send_snapshot(&mut self, from: usize, message: raftpb::Message) {
         let to = message.to() as usize - 1;
         let life = self.machines[from].lives;
+        let index = self.life(from).view.applied().0;
         let outgoing = Outgoing::new(self.life(from).view.clone(), message);
         let announced = outgoing.message().clone();
         let is_etcd = self.sends_as_etcd(from);
@@ -68,6 +74,7 @@ impl World {
             from,
             life,
             to,
+            index,
             outgoing,
             step: 0,
             is_ending: false,
@@ -250,11 +257,20 @@ impl World {
 
     fn end_stream(&mut self, id: u64, is_sent: bool) {
         let stream = self.snapshots.streams.remove(&id);
-        let Stream { from, life, to, .. } = stream.expect("the stream is open");
+        let stream = stream.expect("the stream is open");
+        let Stream { from, life, to, .. } = stream;
         let machine = &self.machines[from];
         if machine.lives != life || machine.life.is_none() {
             return;
         }
+
+        let written = self.ledger.bytes_after(stream.index);
+        if is_sent && written > self.plan.log_limits().recovering {
+            self.snapshots.outpaced.insert(to);
+        } else {
+            self.snapshots.outpaced.remove(&to);
+        }
+
         self.snapshots.sent += u64::from(is_sent);
         self.note(from, "snapshot ends", id, u64::from(is_sent));
         let to = MemberId(to as u64 + 1);

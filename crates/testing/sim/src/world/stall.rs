@@ -4,7 +4,7 @@
 
 use replica::{DiskHealth, DiskState, Disks, Input};
 
-use super::World;
+use super::{Event, World};
 
 const STALL_US: u64 = 16_000_000;
 /// Time for a member to withdraw once the others have committed an entry that it lacks.
@@ -63,8 +63,7 @@ impl World {
     }
 
     pub(super) fn check_stall(&mut self, member: usize) {
-        let is_recovering = |world: &World| !world.withdrawn().is_empty();
-        self.run_while(RETURN_US, is_recovering);
+        self.wait_for_return();
         let end_us = self.now_us + STALL_US;
         self.machines[member].stalled_until_us = end_us;
         let lacks_nothing = |world: &World| {
@@ -83,7 +82,7 @@ impl World {
             self.expect_withdrawn(&[member]);
         }
         self.run_until(end_us);
-        self.run_while(RETURN_US, is_recovering);
+        self.wait_for_return();
         self.expect_withdrawn(&[]);
 
         // The stalled member leads no more, so take the one that does.
@@ -94,8 +93,31 @@ impl World {
                 .is_some_and(|life| life.status.is_leader)
         };
         self.check_data_disk(self.machines.iter().position(leads).unwrap_or(member));
-        self.run_while(RETURN_US, is_recovering);
+        self.wait_for_return();
         self.expect_withdrawn(&[]);
+    }
+
+    /// Gives the withdrawn members time to return under load.
+    fn wait_for_return(&mut self) {
+        let is_recovering = |world: &World| !world.withdrawn().is_empty();
+        self.snapshots.outpaced.clear();
+        if self.run_while(RETURN_US, is_recovering) {
+            return;
+        }
+
+        // A leader's log is bounded, so a member that the writes outpace can return only when they
+        // slow down. No other member gets more time.
+        let is_outpaced = |member| self.snapshots.outpaced.contains(member);
+        if !self.withdrawn().iter().all(is_outpaced) {
+            return;
+        }
+        self.links.count("writes paused for a snapshot");
+        self.workload.is_over = true;
+        self.run_while(RETURN_US, is_recovering);
+        self.workload.is_over = false;
+        for client in 0..self.plan.clients {
+            self.schedule(0, Event::Next { client });
+        }
     }
 
     fn expect_withdrawn(&mut self, expected: &[usize]) {
