@@ -60,7 +60,7 @@ struct Args {
 }
 
 /// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 39] = [
+const REGRESSIONS: [(Theme, u64); 41] = [
     (Theme::Any, 120),
     (Theme::Histories, 13),
     (Theme::Histories, 18),
@@ -100,6 +100,8 @@ const REGRESSIONS: [(Theme, u64); 39] = [
     (Theme::Rollback, 17_987_922_590_033),
     (Theme::Members, 17_988_815_870_096),
     (Theme::Disks, 17_989_750_750_005),
+    (Theme::Witness, 17_989_801_304_213),
+    (Theme::Members, 17_989_795_940_634),
 ];
 /// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
 /// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.

@@ -109,7 +109,21 @@ impl World {
             if self.plan.witness.is_some() {
                 return self.pair_survives(&known, member as u64 + 1);
             }
-            known.members.len() == 1 || self.goes_on(&known, member as u64 + 1)
+            let id = member as u64 + 1;
+            known.members.len() == 1 || self.goes_on(&known, id) && self.survivors_go_on(id)
+        })
+    }
+
+    /// Whether the others have a quorum in the newest list of members that they know. If only the
+    /// lost member and a removed one have applied a removal, they still count both as voters.
+    fn survivors_go_on(&self, lost: u64) -> bool {
+        let others = self.machines.iter().filter(|machine| machine.id != lost);
+        let lives = others.filter_map(|machine| machine.life.as_ref());
+        let newest = lives.max_by_key(|life| life.view.applied().0);
+        newest.is_none_or(|life| {
+            let known = life.view.members();
+            let has_left = |id: &u64| self.machines[*id as usize - 1].is_removed;
+            !known.members.keys().any(has_left) || self.goes_on(known, lost)
         })
     }
 
@@ -167,6 +181,7 @@ impl World {
                 && known.get(id).is_some_and(Member::is_started)
                 && !self.changes_asked.contains_key(&id)
                 && !self.machines[id as usize - 1].is_impaired()
+                && !self.machines[id as usize - 1].is_removed
         };
         Voters::count(voters.map(is_sound)).has_quorum()
     }

@@ -255,6 +255,19 @@ impl World {
         self.end_stream(id, false);
     }
 
+    /// Runs without new calls while the condition holds. A leader's log is bounded, so a member that
+    /// the writes outpace can catch up only when they slow down. Use it for no other member.
+    pub(super) fn pause_writes_while(&mut self, most_us: u64, condition: impl Fn(&World) -> bool) {
+        self.links.count("writes paused for a snapshot");
+        self.workload.is_over = true;
+        self.run_while(most_us, condition);
+
+        self.workload.is_over = false;
+        for client in 0..self.plan.clients {
+            self.schedule(0, Event::Next { client });
+        }
+    }
+
     fn end_stream(&mut self, id: u64, is_sent: bool) {
         let stream = self.snapshots.streams.remove(&id);
         let stream = stream.expect("the stream is open");

@@ -4,7 +4,7 @@
 
 use replica::{DiskHealth, DiskState, Disks, Input};
 
-use super::{Event, World};
+use super::World;
 
 const STALL_US: u64 = 16_000_000;
 /// Time for a member to withdraw once the others have committed an entry that it lacks.
@@ -105,18 +105,9 @@ impl World {
             return;
         }
 
-        // A leader's log is bounded, so a member that the writes outpace can return only when they
-        // slow down. No other member gets more time.
         let is_outpaced = |member| self.snapshots.outpaced.contains(member);
-        if !self.withdrawn().iter().all(is_outpaced) {
-            return;
-        }
-        self.links.count("writes paused for a snapshot");
-        self.workload.is_over = true;
-        self.run_while(RETURN_US, is_recovering);
-        self.workload.is_over = false;
-        for client in 0..self.plan.clients {
-            self.schedule(0, Event::Next { client });
+        if self.withdrawn().iter().all(is_outpaced) {
+            self.pause_writes_while(RETURN_US, is_recovering);
         }
     }
 

@@ -83,7 +83,13 @@ impl World {
     }
 
     fn wait_until_ready(&mut self) -> Option<[usize; 2]> {
-        self.require(READY_US, "the members do not become ready", |world| {
+        let is_not_ready = |world: &World| world.ready_pair().is_none();
+        self.snapshots.outpaced.clear();
+        if !self.run_while(READY_US, is_not_ready) && !self.snapshots.outpaced.is_empty() {
+            self.pause_writes_while(READY_US, is_not_ready);
+        }
+
+        self.require(0, "the members do not become ready", |world| {
             world.ready_pair().is_some()
         })?;
         self.ready_pair()
