@@ -218,28 +218,36 @@ fn a_removed_member_fails_its_open_calls_instead_of_letting_them_hang() {
         .start()
         .expect("a cluster");
     cluster.lead(0).expect("a leader");
-    let address = cluster.address(2);
-    let keep_writing = |_| {
-        grpc::block_on(async {
-            let client = Grpc::connect(address).await?;
-            loop {
-                client.put("key", "value").await?;
-            }
-        })
-    };
-    let failures = scope(|scope| {
-        let writers = scope.spawn(|| refusals(8, keep_writing));
-        wait::until(TIMEOUT, "writes", || {
-            admin::revision(address).is_ok_and(|revision| revision > 50)
+
+    grpc::block_on(async {
+        let client = Grpc::connect(cluster.address(2))
+            .await
+            .expect("a connection");
+        let mut calls = Vec::new();
+        for _ in 0..8 {
+            calls.push(client.open(grpc::PUT).await.expect("a stream"));
+        }
+        // A response on the same connection shows that the member has seen those streams.
+        client.put("key", "value").await.expect("a write");
+
+        // The member reads the requests only after its removal, so none of them can commit.
+        cluster.pause(2).expect("a pause");
+        let request = grpc::put_request("key", "late");
+        for call in &mut calls {
+            call.send(&request).await.expect("a request");
+            call.close_sending().expect("its end");
+        }
+        tokio::task::block_in_place(|| {
+            cluster.remove(2, 0).expect("a removal");
+            write(&cluster, 0, 1);
         });
-        cluster.remove(2, 0).expect("a removal");
-        writers.join().expect("no panic")
+        cluster.resume(2).expect("it continues");
+
+        for mut call in calls {
+            let failure = call.next::<pb::PutResponse>().await.expect_err("no commit");
+            assert_eq!(failure.message(), error::STOPPED.text);
+        }
     });
-    // A writer that is between two calls finds the connection closed.
-    assert!(
-        failures.iter().any(|why| why == error::STOPPED.text),
-        "{failures:?}"
-    );
 }
 
 #[test]
