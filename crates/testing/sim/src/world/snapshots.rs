@@ -28,7 +28,7 @@ pub(super) struct Streams {
     pub installed: u64,
     /// Machines that need another snapshot, because more was written during their last one than a
     /// leader retains.
-    pub outpaced: BTreeSet<usize>,
+    outpaced: BTreeSet<usize>,
 }
 
 struct Stream {
@@ -255,9 +255,26 @@ impl World {
         self.end_stream(id, false);
     }
 
-    /// Runs without new calls while the condition holds. A leader's log is bounded, so a member that
-    /// the writes outpace can catch up only when they slow down. Use it for no other member.
-    pub(super) fn pause_writes_while(&mut self, most_us: u64, condition: impl Fn(&World) -> bool) {
+    /// Runs while the condition holds. A leader's log is bounded, so a member that the writes outpace
+    /// can catch up only when they slow down. If that explains all members that the caller waits
+    /// for, they get the same time again without new calls.
+    pub(super) fn run_while_catching_up(
+        &mut self,
+        most_us: u64,
+        condition: impl Fn(&World) -> bool,
+        awaited: impl Fn(&World) -> Vec<usize>,
+    ) {
+        self.snapshots.outpaced.clear();
+        if self.run_while(most_us, &condition) {
+            return;
+        }
+
+        let awaited = awaited(self);
+        let is_outpaced = |member| self.snapshots.outpaced.contains(member);
+        if awaited.is_empty() || !awaited.iter().all(is_outpaced) {
+            return;
+        }
+
         self.links.count("writes paused for a snapshot");
         self.workload.is_over = true;
         self.run_while(most_us, condition);

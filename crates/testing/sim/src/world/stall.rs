@@ -100,15 +100,7 @@ impl World {
     /// Gives the withdrawn members time to return under load.
     fn wait_for_return(&mut self) {
         let is_recovering = |world: &World| !world.withdrawn().is_empty();
-        self.snapshots.outpaced.clear();
-        if self.run_while(RETURN_US, is_recovering) {
-            return;
-        }
-
-        let is_outpaced = |member| self.snapshots.outpaced.contains(member);
-        if self.withdrawn().iter().all(is_outpaced) {
-            self.pause_writes_while(RETURN_US, is_recovering);
-        }
+        self.run_while_catching_up(RETURN_US, is_recovering, World::withdrawn);
     }
 
     fn expect_withdrawn(&mut self, expected: &[usize]) {

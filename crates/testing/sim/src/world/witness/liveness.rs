@@ -84,15 +84,23 @@ impl World {
 
     fn wait_until_ready(&mut self) -> Option<[usize; 2]> {
         let is_not_ready = |world: &World| world.ready_pair().is_none();
-        self.snapshots.outpaced.clear();
-        if !self.run_while(READY_US, is_not_ready) && !self.snapshots.outpaced.is_empty() {
-            self.pause_writes_while(READY_US, is_not_ready);
-        }
+        self.run_while_catching_up(READY_US, is_not_ready, World::followers);
 
         self.require(0, "the members do not become ready", |world| {
             world.ready_pair().is_some()
         })?;
         self.ready_pair()
+    }
+
+    /// The current members that do not lead, whether they run or not.
+    fn followers(&self) -> Vec<usize> {
+        let known = self.newest_members().unwrap_or_default();
+        let leads = |at: &usize| {
+            let life = self.machines[*at].life.as_ref();
+            life.is_some_and(|life| life.status.is_leader)
+        };
+        let members = known.members.keys().map(|id| *id as usize - 1);
+        members.filter(|at| !leads(at)).collect()
     }
 
     /// The two voters, if both report that they are ready and no removal is pending.
