@@ -16,7 +16,7 @@ use super::edge::listed;
 use crate::checker::history::{Change, MemberList, Revision, V2Change};
 use crate::trace::hash_of;
 
-/// What a replica adds to the data of an entry when it enforces its `LogLimits`.
+/// The fixed size of an entry under `LogLimits`. Must match `size` in the replica's `raft_log`.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// Facts about all members together.

@@ -118,12 +118,9 @@ impl World {
     /// lost member and a removed one have applied a removal, they still count both as voters.
     fn survivors_go_on(&self, lost: u64) -> bool {
         let others = self.machines.iter().filter(|machine| machine.id != lost);
-        let lives = others.filter_map(|machine| machine.life.as_ref());
-        let newest = lives.max_by_key(|life| life.view.applied().0);
-        newest.is_none_or(|life| {
-            let known = life.view.members();
+        newest_members_of(others).is_none_or(|known| {
             let has_left = |id: &u64| self.machines[*id as usize - 1].is_removed;
-            !known.members.keys().any(has_left) || self.goes_on(known, lost)
+            !known.members.keys().any(has_left) || self.goes_on(&known, lost)
         })
     }
 
@@ -364,9 +361,7 @@ impl World {
 
     /// The list of members as known to the member that has applied most.
     pub(super) fn newest_members(&self) -> Option<Membership> {
-        let lives = self.machines.iter().filter_map(|m| m.life.as_ref());
-        let newest = lives.max_by_key(|life| life.view.applied().0)?;
-        Some(newest.view.members().clone())
+        newest_members_of(self.machines.iter())
     }
 
     /// Ends the process of a removed member for good.
@@ -398,4 +393,10 @@ impl World {
                 && self.links.is_open(other, member)
         })
     }
+}
+
+fn newest_members_of<'a>(machines: impl Iterator<Item = &'a Machine>) -> Option<Membership> {
+    let lives = machines.filter_map(|machine| machine.life.as_ref());
+    let newest = lives.max_by_key(|life| life.view.applied().0)?;
+    Some(newest.view.members().clone())
 }
