@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use storage::disk::{Disk as _, MemDisk};
 
-use super::machine::{Life, Work};
+use super::machine::{Life, Machine, Work};
 use super::{Event, Heal, Moment, World};
 use crate::checker::history::Outcome;
 use crate::plan::RATE;
@@ -163,10 +163,7 @@ impl World {
 
     /// Any member, the leader more often than the others.
     pub(super) fn choose_member(&mut self) -> usize {
-        let leader = self
-            .machines
-            .iter()
-            .position(|m| m.life.as_ref().is_some_and(|life| life.status.is_leader));
+        let leader = self.machines.iter().position(Machine::leads);
         match leader {
             Some(leader) if self.rng.faults.chance(400) => leader,
             _ => self.rng.faults.below(self.machines.len() as u64) as usize,

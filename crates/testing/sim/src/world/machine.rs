@@ -155,6 +155,11 @@ impl Machine {
         !self.rotten.is_empty() || self.is_lost || self.is_wiped
     }
 
+    /// Whether it runs and considers itself the leader. It may be paused, or already replaced.
+    pub fn leads(&self) -> bool {
+        self.life.as_ref().is_some_and(|life| life.status.is_leader)
+    }
+
     pub fn new(id: u64, disk: MemDisk) -> Machine {
         Machine {
             id,

@@ -353,10 +353,9 @@ impl World {
 
     /// The first member that leads, or believes so, and is not paused.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |life: &Life| life.status.is_leader;
-        self.machines.iter().position(|machine| {
-            machine.paused_until_us <= self.now_us && machine.life.as_ref().is_some_and(leads)
-        })
+        self.machines
+            .iter()
+            .position(|machine| machine.paused_until_us <= self.now_us && machine.leads())
     }
 
     /// The list of members as known to the member that has applied most.

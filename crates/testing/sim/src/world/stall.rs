@@ -5,6 +5,7 @@
 use replica::{DiskHealth, DiskState, Disks, Input};
 
 use super::World;
+use super::machine::Machine;
 
 const STALL_US: u64 = 16_000_000;
 /// Time for a member to withdraw once the others have committed an entry that it lacks.
@@ -51,8 +52,7 @@ impl World {
 
         let index = self.ledger.index_last();
         let commits = self.run_while(RETURN_US, |world| world.ledger.index_last() == index);
-        let life = self.machines[member].life.as_ref();
-        let leads = life.is_some_and(|life| life.status.is_leader);
+        let leads = self.machines[member].leads();
         if self.failure.is_none() && !self.is_over && (leads || !commits) {
             self.fail(format!(
                 "the data disk of machine {member} holds up the cluster: {}",
@@ -86,13 +86,8 @@ impl World {
         self.expect_withdrawn(&[]);
 
         // The stalled member leads no more, so take the one that does.
-        let leads = |machine: &super::machine::Machine| {
-            machine
-                .life
-                .as_ref()
-                .is_some_and(|life| life.status.is_leader)
-        };
-        self.check_data_disk(self.machines.iter().position(leads).unwrap_or(member));
+        let leader = self.machines.iter().position(Machine::leads);
+        self.check_data_disk(leader.unwrap_or(member));
         self.wait_for_return();
         self.expect_withdrawn(&[]);
     }

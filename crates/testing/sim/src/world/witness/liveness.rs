@@ -95,12 +95,8 @@ impl World {
     /// The current members that do not lead, whether they run or not.
     fn followers(&self) -> Vec<usize> {
         let known = self.newest_members().unwrap_or_default();
-        let leads = |at: &usize| {
-            let life = self.machines[*at].life.as_ref();
-            life.is_some_and(|life| life.status.is_leader)
-        };
         let members = known.members.keys().map(|id| *id as usize - 1);
-        members.filter(|at| !leads(at)).collect()
+        members.filter(|at| !self.machines[*at].leads()).collect()
     }
 
     /// The two voters, if both report that they are ready and no removal is pending.
