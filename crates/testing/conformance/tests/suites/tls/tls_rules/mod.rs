@@ -188,8 +188,11 @@ fn show(issued: &Issued) -> (SocketAddr, Receiver<bool>) {
     let config = ServerConfig::builder().with_no_client_auth();
     let mut config = config.with_cert_resolver(certified(issued));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let address = listener.local_addr().expect("an address");
+    // Dialers retry after their listener has closed, so its port must not be reused soon, as one
+    // that the kernel chooses could be.
+    let [port] = free_ports();
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let listener = TcpListener::bind(address).expect("a port");
     let (report, outcome) = channel();
     let config = Arc::new(config);
     std::thread::spawn(move || {
