@@ -48,7 +48,12 @@ fn real_tools_and_ours_say_the_same_of_our_snapshot() {
         tool.run(&["snapshot", "status", text(&file), "-w", format])
             .out
     };
-    let count = |text: String, status: &Value| text.replace(&status["totalKey"].to_string(), "N");
+    // Mask the key count only as a whole field: the hash may contain the same digits.
+    let count = |text: String, status: &Value| {
+        let keys = &status["totalKey"];
+        text.replace(&format!(" {keys},"), " N,")
+            .replace(&format!(" {keys}\n"), " N\n")
+    };
     let theirs = Tool::real(&etcdutl).status(&file);
     for format in ["simple", "fields"] {
         let ours = count(of(&Tool::ours(&quorate), format), &ours);
