@@ -10,316 +10,30 @@ mod documents;
 mod sources;
 
 use conformance::programs::repository;
-use sources::{RustFile, all_rust_files, crates, in_crate, names, read, rust_files, without_text};
+use sources::{
+    Manifest, RustFile, all_rust_files, crates, in_crate, names, read, rust_files, without_text,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The crates that each crate may use (normal and build dependencies). Core crates first.
-const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("backoff", &[]),
-    ("go", &[]),
-    ("machine", &[]),
-    ("protobuf-build", &[]),
-    ("contain", &["backoff"]),
-    ("yaml-events", &[]),
-    ("proto", &[]),
-    ("protojson", &["go", "proto"]),
-    ("pki", &["go"]),
-    ("ca", &["machine", "pki"]),
-    ("health", &["cluster", "proto"]),
-    ("top", &["proto", "state"]),
-    ("storage", &["proto"]),
-    ("state", &["go", "proto", "storage"]),
-    ("cluster", &["state", "storage"]),
-    ("replica", &["cluster", "proto", "storage", "state"]),
-    ("migrate", &["cluster", "proto", "storage", "state"]),
-    (
-        "backup",
-        &["backoff", "cluster", "go", "proto", "storage", "state"],
-    ),
-    (
-        "archive",
-        &["backoff", "backup", "contain", "go", "machine", "transport"],
-    ),
-    ("witness", WITNESS),
-    (
-        "trial",
-        &[
-            "backoff",
-            "archive",
-            "backup",
-            "client",
-            "cluster",
-            "machine",
-            "migrate",
-            "proto",
-            "state",
-            "storage",
-            "top",
-            "transport",
-        ],
-    ),
-    ("keys", &["client", "proto", "yaml-events"]),
-    ("http2", &[]),
-    ("logging", &["go"]),
-    (
-        "transport",
-        &[
-            "go",
-            "proto",
-            "protojson",
-            "pki",
-            "logging",
-            "http2",
-            "machine",
-        ],
-    ),
-    ("client", &["backoff", "go", "proto", "transport"]),
-    (
-        "services",
-        &[
-            "backoff",
-            "go",
-            "client",
-            "contain",
-            "machine",
-            "proto",
-            "transport",
-        ],
-    ),
-    (
-        "console",
-        &[
-            "health",
-            "go",
-            "client",
-            "proto",
-            "protojson",
-            "services",
-            "transport",
-        ],
-    ),
-    (
-        "discovery",
-        &["backoff", "go", "client", "proto", "transport"],
-    ),
-    (
-        "proxy",
-        &[
-            "backoff",
-            "go",
-            "client",
-            "discovery",
-            "machine",
-            "proto",
-            "protojson",
-            "transport",
-            "logging",
-        ],
-    ),
-    (
-        "config",
-        &[
-            // For the settings types of these features, which `config` builds.
-            "backup",
-            "services",
-            "go",
-            "machine",
-            "state",
-            "logging",
-            "transport",
-            "yaml-events",
-        ],
-    ),
-    ("audit-log", &["go", "proto", "logging", "transport"]),
-    (
-        "auth",
-        &[
-            "limits",
-            "go",
-            "proto",
-            "machine",
-            "transport",
-            "state",
-            "replica",
-        ],
-    ),
-    (
-        "limits",
-        &["proto", "machine", "transport", "storage", "state"],
-    ),
-    (
-        "metrics",
-        &[
-            "limits",
-            "contain",
-            "health",
-            "proto",
-            "top",
-            "transport",
-            "state",
-            "replica",
-        ],
-    ),
-    ("member", MEMBER),
-    ("api", API),
-    ("cli", &["client", "go", "machine", "storage", "transport"]),
-    (
-        "ctl",
-        &[
-            "cluster",
-            "health",
-            "cli",
-            "client",
-            "config",
-            "discovery",
-            "go",
-            "machine",
-            "migrate",
-            "proto",
-            "state",
-            "storage",
-        ],
-    ),
-    (
-        "commands",
-        &[
-            "keys",
-            "backoff",
-            "top",
-            "cluster",
-            "witness",
-            "ca",
-            "health",
-            "pki",
-            "archive",
-            "backup",
-            "trial",
-            "cli",
-            "client",
-            "config",
-            "console",
-            "ctl",
-            "go",
-            "lifecycle",
-            "logging",
-            "machine",
-            "member",
-            "migrate",
-            "proto",
-            "proxy",
-            "services",
-            "state",
-            "storage",
-            "transport",
-        ],
-    ),
-    ("lifecycle", LIFECYCLE),
-    ("quorate", QUORATE),
-    (
-        "sim",
-        &[
-            "cluster", "proto", "storage", "state", "replica", "backup", "migrate",
-        ],
-    ),
-    // `sim` for its checker, which also judges what real clients saw.
-    ("conformance", &["machine", "proto", "sim", "slow-syncs"]),
-    ("bench", &["http2", "proto", "slow-syncs"]),
-    ("slow-syncs", &[]),
-    ("fuzz", &[]),
-    ("model-check", &[]),
+/// The folders of `crates/`, from top to bottom. A crate may use those of its own and lower groups.
+const GROUPS: &[&str] = &[
+    "testing", "quorate", "program", "server", "features", "network", "core", "support",
 ];
 
-const WITNESS: &[&str] = &[
-    "backoff", "archive", "client", "contain", "proto", "replica",
-];
-const MEMBER: &[&str] = &[
-    "audit-log",
-    "auth",
-    "limits",
-    "metrics",
-    "backoff",
-    "top",
-    "cluster",
-    "witness",
-    "ca",
-    "health",
-    "contain",
-    "go",
-    "machine",
-    "archive",
-    "backup",
-    "config",
-    "client",
-    "proto",
-    "storage",
-    "state",
-    "replica",
-    "logging",
-    "transport",
-];
-const API: &[&str] = &[
-    "audit-log",
-    "auth",
-    "limits",
-    "metrics",
-    "top",
-    "health",
-    "witness",
-    "machine",
-    "ca",
-    "protojson",
-    "contain",
-    "go",
-    "member",
-    "config",
-    "console",
-    "services",
-    "client",
-    "proto",
-    "state",
-    "replica",
-    "logging",
-    "transport",
-];
-const LIFECYCLE: &[&str] = &[
-    "audit-log",
-    "auth",
-    "limits",
-    "backoff",
-    "health",
-    "cluster",
-    "witness",
-    "machine",
-    "ca",
-    "go",
-    "api",
-    "archive",
-    "backup",
-    "client",
-    "discovery",
-    "services",
-    "member",
-    "migrate",
-    "config",
-    "proto",
-    "storage",
-    "state",
-    "replica",
-    "logging",
-    "transport",
-];
-const QUORATE: &[&str] = &[
-    "limits",
-    "machine",
-    "contain",
-    "lifecycle",
-    "api",
-    "config",
-    "commands",
-    "client",
-    "proto",
-    "logging",
-    "transport",
+/// Dependencies that the order permits, but the design does not: who, on what, and why. Either side
+/// is a crate or a group. An indirect dependency counts too.
+const FORBIDDEN_DEPENDENCIES: &[(&str, &str, &str)] = &[
+    ("core", "machine", "it reaches the operating system"),
+    ("core", "logging", "it starts threads"),
+    ("network", "storage", "it knows no stored data"),
+    ("services", "storage", "a client, even inside a member"),
+    ("proxy", "storage", "it stores no data"),
+    ("keys", "storage", "a client"),
+    ("cli", "server", "it only parses and prints"),
+    ("ctl", "member", "it works on files, or as a client"),
+    ("conformance", "network", "its clients are independent"),
+    ("bench", "transport", "its clients are independent"),
+    ("sim", "transport", "it simulates the network"),
 ];
 
 /// The modules of `member` from top to bottom. A module names only modules of lower layers.
@@ -415,31 +129,51 @@ const LINES_MAX: usize = 900;
 
 #[test]
 fn crates_have_only_the_allowed_dependencies() {
-    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let crates = crates();
-    let known: BTreeSet<&str> = allowed.keys().copied().collect();
-    let found: BTreeSet<&str> = crates.keys().map(String::as_str).collect();
-    assert_eq!(
-        found, known,
-        "ALLOWED_DEPENDENCIES must list exactly the crates of the workspace"
-    );
+    let rank = |name: &str| {
+        let group = &crates[name].group;
+        let found = GROUPS.iter().position(|listed| listed == group);
+        found.unwrap_or_else(|| panic!("GROUPS lacks {group}"))
+    };
+    let is_part = |name: &str, part: &str| name == part || crates[name].group == part;
+
+    for part in FORBIDDEN_DEPENDENCIES
+        .iter()
+        .flat_map(|rule| [rule.0, rule.1])
+    {
+        let exists = crates.keys().any(|name| is_part(name, part));
+        assert!(exists, "{part} is neither a crate nor a group");
+    }
+
     let mut wrong = Vec::new();
-    for (name, manifest) in &crates {
-        for dependency in manifest
-            .dependencies
-            .iter()
-            .filter(|d| known.contains(d.as_str()))
-        {
-            if !allowed[name.as_str()].contains(&dependency.as_str()) {
-                wrong.push(format!("{name} -> {dependency}"));
+    for name in crates.keys() {
+        for used in used_crates(&crates, name) {
+            if rank(used) < rank(name) {
+                wrong.push(format!("{name} -> {used}: a higher group"));
+            }
+            for (user, target, why) in FORBIDDEN_DEPENDENCIES {
+                if is_part(name, user) && is_part(used, target) {
+                    wrong.push(format!("{name} -> {used}: {why}"));
+                }
             }
         }
     }
     assert!(
         wrong.is_empty(),
-        "dependencies that the architecture does not allow: {}",
-        wrong.join(", ")
+        "dependencies that the architecture does not allow:\n{}",
+        wrong.join("\n")
     );
+}
+
+/// The workspace's crates that `name` is built from, directly or indirectly.
+fn used_crates<'a>(crates: &'a BTreeMap<String, Manifest>, name: &'a str) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![name];
+    while let Some(next) = pending.pop() {
+        let used = crates[next].dependencies.iter().map(String::as_str);
+        pending.extend(used.filter(|used| crates.contains_key(*used) && found.insert(*used)));
+    }
+    found
 }
 
 /// The module of `member` that a path begins with, as [`MEMBER_LAYERS`] names it.

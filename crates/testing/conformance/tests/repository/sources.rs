@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The dependencies in a manifest: crate names, by kind.
+#[derive(Default)]
 pub struct Manifest {
+    /// The folder of `crates/` that contains the crate.
+    pub group: String,
     pub dependencies: BTreeSet<String>,
     dev_dependencies: BTreeSet<String>,
 }
@@ -21,10 +24,13 @@ impl Manifest {
 
 /// The crates of the workspace, by folder name.
 pub fn crates() -> BTreeMap<String, Manifest> {
-    let manifest = |folder| parse_manifest(&read(&format!("{folder}/Cargo.toml")));
+    let manifest = |folder: &str| Manifest {
+        group: folder.split('/').nth(1).expect("a group").to_owned(),
+        ..parse_manifest(&read(&format!("{folder}/Cargo.toml")))
+    };
     let folders = crate_folders().into_iter();
     folders
-        .map(|(name, folder)| (name, manifest(folder)))
+        .map(|(name, folder)| (name, manifest(&folder)))
         .collect()
 }
 
@@ -53,10 +59,7 @@ pub fn in_crate(name: &str, path: &str) -> String {
 /// `[target.….]` and `[dependencies.name]` forms. This is enough TOML for manifests written by
 /// hand.
 fn parse_manifest(text: &str) -> Manifest {
-    let mut manifest = Manifest {
-        dependencies: BTreeSet::new(),
-        dev_dependencies: BTreeSet::new(),
-    };
+    let mut manifest = Manifest::default();
     let mut section = String::new();
     for line in text
         .lines()
