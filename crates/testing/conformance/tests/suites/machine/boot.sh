@@ -29,6 +29,9 @@ echo force-unsafe-io >etc/dpkg/dpkg.cfg.d/in-memory
 # The index of the manual pages would take seconds after each package.
 rm -f var/lib/man-db/auto-update
 hostname walkthrough
+# The overlay omits mounts, so under Docker it would show the empty file below the container's own.
+rm -f etc/hosts
+printf '127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n' >etc/hosts
 ip link set lo up
 
 mount -t proc proc proc
