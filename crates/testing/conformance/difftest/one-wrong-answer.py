@@ -1,10 +1,11 @@
-"""Tests the tester: falsifies the first response to a put of server A or B, once, as a race in that server would.
+"""Tests the tester: falsifies server A's or B's first response to a put or a HashKV, as a race in that server would.
 
-    python one-wrong-answer.py A|B [what difftest.py takes]
+    python one-wrong-answer.py A|B put|hashkv [what difftest.py takes]
 """
 import sys
 
 SIDE = "AB".index(sys.argv.pop(1))
+OP = sys.argv.pop(1)
 import difftest
 
 
@@ -13,8 +14,12 @@ class Tester(difftest.Tester):
 
     def unary(self, op, timeout=5):
         answers = super().unary(op, timeout)
-        if op["op"] == "put" and "header" in answers[SIDE] and not self.is_done:
-            answers[SIDE]["header"]["revision"], self.is_done = "r-1", True
+        if op["op"] == OP and "header" in answers[SIDE] and not self.is_done:
+            self.is_done = True
+            if OP == "hashkv":
+                answers[SIDE]["hash"] += 1
+            else:
+                answers[SIDE]["header"]["revision"] = "r-1"
         return answers
 
 

@@ -198,12 +198,17 @@ fn replay(tools: &Tools, suite: &str, episodes: &[&str]) {
 #[test]
 fn a_race_fails_the_run_unless_it_is_the_references() {
     let tools = need!("difftest races", Tools::find());
-    for (side, option, code) in [("B", None, 1), ("A", None, 0), ("A", Some("--strict"), 1)] {
-        let arguments = [side, "--features", "kv", "--ops", "30"];
+    for (side, operation, option, code) in [
+        ("B", "put", None, 1),
+        ("B", "hashkv", None, 1),
+        ("A", "put", None, 0),
+        ("A", "put", Some("--strict"), 1),
+    ] {
+        let arguments = [side, operation, "--features", "kv", "--ops", "30"];
         let mut command = tools.self_test("one-wrong-answer.py", &arguments);
         let done = CommandOutput::from(command.args(option).output().expect("Python starts"));
         assert!(done.out.contains("UNCONFIRMED"), "{side}: {done:?}");
-        assert_eq!(done.code, code, "{side} {option:?}: {done:?}");
+        assert_eq!(done.code, code, "{side} {operation} {option:?}: {done:?}");
     }
 }
 
