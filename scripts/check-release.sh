@@ -1,23 +1,24 @@
 #!/usr/bin/env bash
-# Builds the release artifacts of the current commit in two clones, verifies them, and checks that both
-# builds are identical. Needs root. docs/releasing.md has the other requirements, and the variables.
+# Checks that a release is reproducible: builds the current commit again in a clone, from the release's
+# PGO profile, and compares every file. Needs root. docs/releasing.md has the other requirements.
+#
+#   scripts/check-release.sh DIRECTORY      the output of scripts/release.sh
 set -euo pipefail
-cd "$(dirname "$0")/.."
+# shellcheck source=scripts/release/common.sh
+source "$(dirname "$0")/release/common.sh"
+
+[[ -f ${1:-}/SHA256SUMS ]] || die 'usage: scripts/check-release.sh DIRECTORY'
+release=$(realpath "$1")
+cd "$repository"
+use_cross_toolchain
 
 QUORATE_PEERS=$(realpath -m "${QUORATE_PEERS:-${CARGO_TARGET_DIR:-target}/peers}")
 export QUORATE_PEERS
-scripts/install-peers.sh "$QUORATE_PEERS"
-scripts/install-cross.sh
-# shellcheck disable=SC1091 # install-cross.sh writes it.
-. target/cross/env
-
-builds=$(mktemp -d)
-trap 'rm -rf "$builds"' EXIT
+build=$(mktemp -d)
+trap 'rm -rf "$build"' EXIT
 unset CARGO_TARGET_DIR
-for clone in first second; do git clone --quiet . "$builds/$clone"; done
+git clone --quiet . "$build/clone"
 
-# Training is not deterministic, so the second build uses the profile of the first.
-"$builds/first/scripts/release.sh" "$builds/first.out"
-QUORATE_PGO=${QUORATE_PGO:-$(echo "$builds"/first.out/*-pgo-*.tar.gz)} \
-    "$builds/second/scripts/release.sh" "$builds/second.out"
-"$builds/first/scripts/verify-release.sh" "$builds"/{first,second}.out
+# Training is not deterministic.
+QUORATE_PGO=${QUORATE_PGO:-$(echo "$release"/*-pgo-*.tar.gz)} "$build/clone/scripts/release.sh" "$build/again"
+scripts/verify-release.sh "$build/again" "$release"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the shell scripts, the GitHub workflows, the Python examples, the site's build and the chart's tests.
+# Lints the scripts, the GitHub workflows, the Python examples, the site's build and the chart's tests.
 # Also lints the workload benchmark, and runs its unit tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -16,10 +16,10 @@ go test -C "$workloads" ./report
 
 linters=${tools%/*}/python-linters
 [[ -x $linters/bin/ruff ]] || scripts/install-peers.sh "${tools%/*}" python-linters
-"$linters/bin/ruff" check --no-cache --config 'src = ["examples/python"]' examples/python site
-"$linters/bin/ruff" format --check --no-cache examples/python site
+"$linters/bin/ruff" check --no-cache --config 'src = ["examples/python"]' examples/python scripts site
+"$linters/bin/ruff" format --check --no-cache examples/python scripts site
 # etcd3 and grpc have no type information.
-PYTHONPATH=$linters python3 -m mypy --strict --ignore-missing-imports --cache-dir /dev/null examples/python site
+PYTHONPATH=$linters python3 -m mypy --strict --ignore-missing-imports --cache-dir /dev/null examples/python scripts site
 cd crates/testing/conformance/chart
 "$linters/bin/ruff" check --no-cache
 "$linters/bin/ruff" format --check --no-cache

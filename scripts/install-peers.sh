@@ -30,6 +30,8 @@
 #   go-client/    client                      a program of ours on etcd's Go client 3.5.0, built with the machine's Go
 #   availability-clients/  clients            the clients of the availability test, on etcd's Go client 3.6.5
 #   protoc/       protoc                      the Rust crate etcd-client asks for it when it is built
+#   nextest/      cargo-nextest               conda-forge's: runs the black-box tests
+#   rsync/        rsync                       Debian's: updates CI's copy of the checkout
 #   cargo-deny/   cargo-deny
 #   actionlint/   actionlint, shellcheck      linters, where there is a micromamba (optional)
 #   python-linters/  ruff, mypy               for the chart's tests (optional)
@@ -50,6 +52,8 @@
 #   patroni-old/     3.0.2, 4.0.6             releases of Patroni that expect the gateway of etcd 3.5; they use the libraries of patroni/
 #   go-client-3.5/   client                   go-client on etcd's Go client 3.5.21
 #   go-client-3.6/   client                   the same on 3.6.5
+#   go-programs/     mtls, register, …        the Go programs of examples/, and a client with a certificate
+#   rust-programs/   register, …              the Rust program of examples/, and one on the crate etcd-client
 #   rust-VERSION/    cargo, rustc             conda-forge's: the `rust-version` of Cargo.toml
 #   guest/           bin/, vmlinuz, initrd/   Debian's kernel, QEMU and mkfs programs, for scripts/guest.sh
 #   helm-3/          helm                     conda-forge's
@@ -76,12 +80,12 @@ rust_version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 
 say() { printf 'install-peers: %s\n' "$*"; }
 
-# part NAME PROBE FUNCTION [SOURCE]: runs FUNCTION in an empty folder and moves the result to $peers/NAME, unless PROBE is there
-# and was made by the same function from the same SOURCE, a path in the repository.
+# part NAME PROBE FUNCTION [SOURCE...]: runs FUNCTION in an empty folder and moves the result to $peers/NAME, unless PROBE is there
+# and was made by the same function from the same SOURCEs, which are paths in the repository.
 part() {
     local name=$1 probe=$2 build=$3 stage recipe
     [ -z "$only" ] || [ "$only" = "$name" ] || return 0
-    recipe=$({ declare -f "$build"; [ -z "${4:-}" ] || find "$root/$4" -type f -print0 | sort -z | xargs -0 cat; } | cksum)
+    recipe=$({ declare -f "$build"; [ $# = 3 ] || (cd "$root" && find "${@:4}" -type f -print0 | sort -z | xargs -0 cat); } | cksum)
     if [ -e "$peers/$name/$probe" ] && [ "$(cat "$peers/$name/.recipe" 2>/dev/null)" = "$recipe" ]; then
         say "$name: already there"
         return 0
@@ -398,6 +402,19 @@ site_tools() {
         ./mdbook --version && ./lychee --version
 }
 
+nextest() {
+    micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" --override-channels --channel conda-forge \
+        --no-deps cargo-nextest=0.9.132 && cp conda/bin/cargo-nextest . && rm -rf conda && ./cargo-nextest --version
+}
+
+# apt needs its other libraries too.
+debians_rsync() {
+    deb rsync libpopt0 && rm -rf debs root/usr/share && mkdir bin &&
+        printf '%s\n' '#!/bin/sh' 'root=$(dirname "$(readlink -f "$0")")/../root' \
+            'LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-gnu*) exec "$root/usr/bin/rsync" "$@"' >bin/rsync &&
+        chmod +x bin/rsync && bin/rsync --version
+}
+
 python_linters() {
     python3 -m pip install --quiet --disable-pip-version-check --target . ruff==0.17.8 mypy==2.5.0
 }
@@ -518,6 +535,23 @@ availability_clients() {
         "$go" build -mod=readonly -modfile=etcd-3.6.mod -trimpath -o "$1/clients" ./availability )
 }
 
+# The tests have no network, so they cannot build these themselves.
+go_programs() {
+    local go
+    go=$(command -v go || echo /usr/local/go/bin/go)
+    "$go" build -C "$root/examples/go" -mod=readonly -trimpath -o "$1/" ./... &&
+        "$go" build -C "$root/$clients/go" -mod=readonly -trimpath -o "$1/" ./mtls
+}
+
+rust_programs() {
+    local package
+    for package in examples/rust "$clients/rust"; do
+        RUSTFLAGS='' PROTOC=$peers/protoc/bin/protoc cargo build --quiet --locked \
+            --manifest-path "$root/$package/Cargo.toml" --target-dir target || return 1
+    done
+    mv target/debug/{register,etcd-client-check} . && rm -rf target
+}
+
 # Its module names no dependencies. Ours does, and leaves out the other backends, which take minutes to build.
 confd() {
     local go module
@@ -537,6 +571,8 @@ h2spec() {
 }
 
 clients=crates/testing/conformance/clients
+required nextest cargo-nextest nextest
+required rsync bin/rsync debians_rsync
 required etcd-3.5.1 etcd etcd_3_5_1
 required etcd-3.4 etcd etcd_3_4
 required python bin/python python_clients
@@ -567,6 +603,8 @@ on_request cyclonedx cyclonedx/__init__.py cyclonedx
 on_request patroni-old 4.0.6/patroni/__init__.py patroni_old
 on_request go-client-3.5 client go_client_3_5 "$clients/go"
 on_request go-client-3.6 client go_client_3_6 "$clients/go"
+on_request go-programs mtls go_programs examples/go "$clients/go"
+on_request rust-programs register rust_programs examples/rust "$clients/rust"
 on_request "rust-$rust_version" bin/rustc oldest_rust
 on_request guest vmlinuz guest
 on_request helm-3 helm helm_3

@@ -1,332 +1,272 @@
 #!/usr/bin/env bash
-# Runs the tests that .ci/run leaves out, on the release binary and with new seeds. Needs root and an
-# idle machine; all areas together take many hours. Ends with a list of what ran and what did not.
+# Runs the tests that .ci/run leaves out, with new seeds. Needs root and an idle machine; each group takes hours.
 #
-#   scripts/long-tests.sh [--force | --status] [AREA...]      (default: all)
+#   scripts/long-tests.sh [GROUP [STEP...]]      stress, search, compat or release (default: all, in this order)
+#   scripts/long-tests.sh --status               the latest result of each step, with its commit
 #
-# Each result is recorded in target/long-tests with a hash of the product and of the area's tests. An area
-# that has passed with the current hash is skipped, unless you give --force. --status only prints the list.
+#   QUORATE_ETCD_3_6, QUORATE_ETCD_3_7   directories with those releases' binaries, for "compat etcd"
+#   QUORATE_PREVIOUS_BIN                 the previous release (default: built from the Git history)
+#   QUORATE_ARTIFACTS                    what "release" tests (default: built by scripts/release.sh)
 #
-# The areas "chart" and "nodes" need cgroup v1. The area "faults" compares with the newest etcd release that is given.
-# The area "etcd" needs QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7: directories with those releases' binaries.
-# The area "upgrade" builds the previous release from the Git history, unless QUORATE_PREVIOUS_BIN is its binary.
-# Exit status: 1 if an area failed, 2 for invalid arguments, 3 if a selected area has no result.
+# Logs and results are in target/long-tests. Exit status: 1 if a step failed, 2 for invalid arguments.
+
+# shellcheck disable=SC2317,SC2329 # `step` calls the functions by name.
 set -euo pipefail
 shopt -s inherit_errexit
 
-areas=(v2 v3 etcd faults lost guest overload cpus accounting operator placement witness secure backups large bench soak chart nodes console
-    upgrade systemd integrations decoders simulator planted model rust-version macos arm64 packages)
+groups=(stress search compat release)
 
-mode=resume
-if [[ ${1:-} == --force || ${1:-} == --status ]]; then
-    mode=${1#--}
-    shift
-fi
-
-declare -A results
-[[ $# -gt 0 ]] || set -- "${areas[@]}"
-for area in "${areas[@]}"; do results[$area]='not run: not selected'; done
-for area in "$@"; do
-    if [[ -z $area || -z ${results[$area]:-} ]]; then
-        printf 'usage: scripts/long-tests.sh [--force | --status] [AREA...]\nareas: %s\n' "${areas[*]}" >&2
-        echo 'scripts/check-release.sh tests the release builds.' >&2
-        exit 2
-    fi
-done
-
-declare -A etcd=()
-for version in 3.6 3.7; do
-    variable=QUORATE_ETCD_${version/./_}
-    [[ -n ${!variable:-} ]] || continue
-    if [[ $("${!variable}/etcd" --version 2>&1) != "etcd Version: $version."* ]]; then
-        echo "long-tests.sh: $variable must be a directory with the etcd binary of release $version" >&2
-        exit 2
-    fi
-    etcd[$version]=$(realpath "${!variable}")
-done
-
-[[ -z ${QUORATE_PREVIOUS_BIN:-} ]] || QUORATE_PREVIOUS_BIN=$(realpath -e "$QUORATE_PREVIOUS_BIN") || exit 2
-
-cd "$(dirname "$0")/.."
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-export QUORATE_BIN=$target/release/quorate QUORATE_PEERS=${QUORATE_PEERS:-$target/peers}
-# The differential tester fails on every difference, also on one that a busy machine could explain.
-export QUORATE_STRICT=1
-
-# Runs the tests of program $1 whose names contain $2, and fails if there is none. $3 is a further option.
-suite() {
-    cargo test --locked --workspace --test "$1" "$2" -- --list | grep ': test$'
-    cargo test --locked --workspace --test "$1" "$2" -- --nocapture ${3:+"$3"}
+stress() {
+    step availability availability
+    step operator operator
+    step durability durability
+    step overload overload
+    step cpus cpus
+    step accounting accounting
+    step backups env QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups
+    step init scripts/bench-init.sh "$QUORATE_BIN"
+    step others others
 }
 
-ignored() { scripts/ignored-tests.sh "$1"; }
+search() {
+    step simulator simulate
+    step witness simulate --witness --days 30
+    step planted scripts/planted-defects.sh
+    step model cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1
+    step decoders decoders
+}
+
+compat() {
+    step difftest difftest
+    step etcd ignored "$etcd_tests"
+    step chart chart
+    step upgrade upgrade
+    step programs programs
+}
+
+release() {
+    step artifacts shipped scripts/verify-release.sh "$artifacts"
+    step suites shipped tests
+    step long shipped ignored "$release_tests"
+    step bench shipped bench
+    step platforms platforms
+}
+
+# The ignored tests of each step, as nextest filters. "stress others" runs all that none of them selects.
+availability_tests='test(/^availability::/)'
+operator_tests='test(/^operator::/)'
+etcd_tests='test(/^(mixed|migration|backups::history)::|::etcd_3_6_/)'
+chart_tests='test(/^chart::/)'
+upgrade_tests='test(/^upgrade::/)'
+program_tests='test(/^(applications|console|etcdctl|examples|manual|metrics|older_clients|services|switch)::/)
+    | test(/^(backups::undo|hosts::(addresses|unit)|secure::clients|snapshot|snapshot_restore|v2_programs)::/)
+    | test(/^clients::.*_as_documented$|_kube_apiserver$/)'
+release_tests='test(/^(arm64|hosts::kernel|large_store|soak)::|every_load_of_the_generator/)'
+
+tests() { scripts/test.sh --profile long "$@"; }
+
+# ignored FILTER [OPTION...]
+ignored() { tests --run-ignored only -E "$@"; }
+
+install_peers() { for part in "$@"; do scripts/install-peers.sh "$QUORATE_PEERS" "$part"; done; }
+
+others() {
+    install_peers guest
+    ignored "not ($availability_tests | $operator_tests | $etcd_tests | $chart_tests | $upgrade_tests
+        | $program_tests | $release_tests)" --tests
+}
+
+# Compares with the newest etcd that is installed.
+availability() {
+    for version in 3.6 3.7; do
+        [[ ! -e $QUORATE_PEERS/etcd-$version/etcd ]] || export QUORATE_REFERENCE=etcd-$version
+    done
+    QUORATE_SEEDS=50 ignored "$availability_tests"
+}
+
+operator() { QUORATE_SEEDS=100 ignored "$operator_tests"; }
+
+durability() { QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 tests blackbox::nothing_acknowledged_is_lost; }
+
+overload() {
+    # With the first seed, unfinished calls arrive when the member is nearly full.
+    for seed in 24036 $(seq "$QUORATE_SEED" $((QUORATE_SEED + 19))); do
+        QUORATE_SEED=$seed QUORATE_ROUNDS=10 tests overload::random_mixes
+    done
+    QUORATE_KEYS=3000000 tests --run-ignored all overload::large_effects
+}
+
+cpus() {
+    for count in 8 64; do
+        QUORATE_CPUS=$count tests --run-ignored all -E 'test(/^overload::|cluster::/)'
+    done
+}
+
+accounting() {
+    # Millions of small items; then each row on a member of its own.
+    QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 tests --run-ignored all accounting::
+    QUORATE_ALONE=1 tests --run-ignored all accounting::
+}
+
+# The simulator exits with 3 if it finds only liveness failures, which do not block a release.
+simulate() { "$target/release/quorate-sim" --ci --fresh "$@" || [[ $? == 3 ]]; }
+
+decoders() {
+    QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
+    scripts/fuzz.sh
+}
+
+difftest() {
+    QUORATE_OPS=100000 tests difftest::random_operations
+    QUORATE_OPS=20000 tests difftest::operations_through_the_gateway
+    QUORATE_OPS=30000 tests difftest::users_of_all_services
+    for reference in etcd-3.4 etcd-3.5.1; do
+        QUORATE_REFERENCE=$reference QUORATE_OPS=20000 tests difftest::random_requests_to_the_v2_api
+    done
+}
+
+chart() {
+    install_peers helm-3
+    ignored "$chart_tests"
+}
+
+upgrade() {
+    if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
+        mkdir -p "$target/previous"
+        git archive cd950833 | tar -x -C "$target/previous"
+        (cd "$target/previous" && cargo build --locked --target-dir target)
+        export QUORATE_PREVIOUS_BIN=$target/previous/target/debug/quorate
+    fi
+    ignored "$upgrade_tests"
+}
+
+programs() {
+    install_peers go-client-3.5 go-client-3.6 go-programs rust-programs patroni-old
+    ignored "$program_tests"
+}
+
+# Runs a command with the binaries of the release archives. Builds the artifacts only if they are missing.
+shipped() {
+    local arch binary
+    [[ -e $artifacts/SHA256SUMS ]] || (
+        # shellcheck source=scripts/release/common.sh
+        source scripts/release/common.sh
+        use_cross_toolchain
+        scripts/release.sh "$artifacts"
+    )
+
+    for arch in amd64 arm64; do
+        mkdir -p "$records/$arch"
+        tar -xzf "$artifacts"/quorate-v*-linux-"$arch".tar.gz -C "$records/$arch" \
+            --strip-components 1 --wildcards --no-wildcards-match-slash '*/quorate'
+    done
+    binary=$records/amd64/quorate
+    if [[ $("$binary" version) != *"Git SHA: ${commit%+changes}"* ]]; then
+        echo "long-tests.sh: $artifacts is not a build of $commit; check out the artifacts' commit" >&2
+        return 1
+    fi
+    QUORATE_BIN=$binary QUORATE_ARM64_BIN=$records/arm64/quorate "$@"
+}
+
+bench() { cargo run --release --locked -p bench -- run --quorate "$QUORATE_BIN" --only store,backups --check; }
+
+platforms() {
+    scripts/check-rust-version.sh
+    scripts/check-macos.sh
+    scripts/check-without-protoc.sh library
+    scripts/check-without-protoc.sh program
+    cargo test --locked --workspace --features machine/portable --test binary --target-dir target/portable
+}
+
+# step NAME COMMAND...: in the mode "list" it prints the name, and in the mode "run" it runs a selected step.
+step() {
+    local name="$group $1" log=$records/$group-$1.log start=$SECONDS result=passed
+    shift
+    if [[ $mode == list ]]; then
+        echo "$name"
+        return
+    fi
+    grep -qxF "$name" <<<"$selected" || return 0
+
+    export QUORATE_SEED=$((SRANDOM % 1000000000))
+    printf '\n== %s, with QUORATE_SEED=%d\n' "$name" "$QUORATE_SEED"
+    # Inside a condition, Bash would ignore the failures within the step.
+    set +e
+    (set -e; "$@") 2>&1 | tee "$log"
+    [[ ${PIPESTATUS[0]} == 0 ]] || result=FAILED status=1
+    set -e
+
+    if [[ $result == passed ]] && grep -qE '^(FLAKY|LIVENESS) ' "$log"; then
+        result='passed; see the FLAKY or LIVENESS lines of its log'
+    fi
+    printf '%-20s %-20s %s %6d s  seed %-9d  %s\n' "$name" "$commit" "$(date -u '+%F %R')" \
+        $((SECONDS - start)) "$QUORATE_SEED" "$result" >>"$records/results.txt"
+}
+
+each_step() {
+    local mode=$1 group
+    for group in "${groups[@]}"; do "$group"; done
+}
+
+print_results() {
+    while read -r name; do
+        grep "^$name " "$records/results.txt" | tail -n 1 || printf '%-20s not run\n' "$name"
+    done <<<"$1"
+}
 
 # Makes the given etcd releases available as peers.
 link_etcd() {
-    for version in "${!etcd[@]}"; do
+    local version variable
+    for version in 3.6 3.7; do
+        variable=QUORATE_ETCD_${version/./_}
+        [[ -n ${!variable:-} ]] || continue
+        if [[ $("${!variable}/etcd" --version 2>&1) != "etcd Version: $version."* ]]; then
+            echo "long-tests.sh: $variable must be a directory with the etcd binary of release $version" >&2
+            exit 2
+        fi
         mkdir -p "$QUORATE_PEERS/etcd-$version"
-        [[ ${etcd[$version]} -ef $QUORATE_PEERS/etcd-$version ]] ||
-            ln -sf "${etcd[$version]}"/etcd* "$QUORATE_PEERS/etcd-$version"
+        [[ ${!variable} -ef $QUORATE_PEERS/etcd-$version ]] || ln -sf "${!variable}"/etcd* "$QUORATE_PEERS/etcd-$version"
     done
 }
 
-run_area() {
-    case $1 in
-        v2)
-            ignored v2
-            for reference in etcd-3.4 etcd-3.5.1; do
-                QUORATE_REFERENCE=$reference QUORATE_OPS=20000 suite workloads difftest::random_requests_to_the_v2_api
-            done
-            ;;
-        v3)
-            ignored v3
-            QUORATE_OPS=100000 suite workloads difftest::random_operations
-            QUORATE_SEED=$RANDOM QUORATE_OPS=20000 suite workloads difftest::operations_through_the_gateway
-            QUORATE_SEED=$RANDOM QUORATE_OPS=30000 suite workloads difftest::users_of_all_services
-            ;;
-        etcd)
-            link_etcd
-            ignored etcd
-            ;;
-        faults)
-            link_etcd
-            for version in 3.6 3.7; do
-                [[ -z ${etcd[$version]:-} ]] || export QUORATE_REFERENCE=etcd-$version
-            done
-            QUORATE_SEEDS=50 ignored faults
-            ;;
-        lost) QUORATE_KILLS=200 QUORATE_POWER_CUTS=50 suite serial blackbox::nothing_acknowledged_is_lost ;;
-        overload)
-            ignored overload
-            # With this seed, unfinished calls arrive when the member is nearly full.
-            QUORATE_SEED=24036 QUORATE_ROUNDS=10 suite serial overload::random_mixes
-            for _ in {1..20}; do QUORATE_SEED=$RANDOM QUORATE_ROUNDS=10 suite serial overload::random_mixes; done
-            QUORATE_KEYS=3000000 suite serial overload::large_effects --include-ignored
-            ;;
-        cpus)
-            ignored cpus
-            for count in 8 64; do
-                QUORATE_CPUS=$count suite serial overload:: --include-ignored
-                QUORATE_CPUS=$count suite suites cluster::
-            done
-            ;;
-        accounting)
-            ignored accounting
-            # Millions of small items; then each row on a member of its own.
-            QUORATE_ITEM_BYTES=64 QUORATE_MEMORY_MIB=256 suite serial accounting:: --include-ignored
-            QUORATE_ALONE=1 suite serial accounting:: --include-ignored
-            ;;
-        guest)
-            scripts/install-peers.sh "$QUORATE_PEERS" guest
-            ignored guest
-            ;;
-        operator) QUORATE_SEEDS=100 ignored operator ;;
-        upgrade)
-            if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
-                rm -rf "$target/previous"
-                mkdir -p "$target/previous"
-                git archive cd950833 | tar -x -C "$target/previous"
-                (cd "$target/previous" && cargo build --locked --target-dir target)
-                export QUORATE_PREVIOUS_BIN=$target/previous/target/debug/quorate
-            fi
-            ignored upgrade
-            ;;
-        witness) ignored witness ;;
-        secure)
-            ignored secure
-            scripts/bench-init.sh "$QUORATE_BIN"
-            ;;
-        placement) ignored placement ;;
-        large) ignored large ;;
-        chart)
-            scripts/install-peers.sh "$QUORATE_PEERS" helm-3
-            ignored chart
-            ;;
-        nodes) ignored nodes ;;
-        soak) ignored soak ;;
-        console) ignored console ;;
-        systemd) ignored systemd ;;
-        backups)
-            ignored backups
-            QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups
-            ;;
-        bench)
-            ignored bench
-            cargo run --release --locked -p bench -- run --quorate "$QUORATE_BIN" --only store,backups --check
-            ;;
-        integrations)
-            for peer in go-client-3.5 go-client-3.6 patroni-old; do scripts/install-peers.sh "$QUORATE_PEERS" "$peer"; done
-            ignored integrations
-            ;;
-        decoders)
-            QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
-            scripts/fuzz.sh
-            ;;
-        simulator)
-            "$target/release/quorate-sim" --ci --fresh
-            "$target/release/quorate-sim" --ci --fresh --witness --days 30
-            ;;
-        planted) scripts/planted-defects.sh ;;
-        rust-version) scripts/check-rust-version.sh ;;
-        model) cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1 ;;
-        macos)
-            scripts/check-macos.sh
-            scripts/check-without-protoc.sh library
-            scripts/check-without-protoc.sh program
-            cargo test --locked --workspace --features machine/portable --test binary --target-dir target/portable
-            ;;
-        arm64)
-            scripts/install-cross.sh
-            # shellcheck source=/dev/null
-            (. target/cross/env && scripts/build-static.sh arm64)
-            QUORATE_ARM64_BIN="$PWD/target/static/quorate-arm64" ignored arm64
-            ;;
-        packages)
-            env -u QUORATE_BIN scripts/package.sh
-            QUORATE_BIN="$PWD/target/static/quorate" cargo test --locked --workspace --test smoke --test serial --test suites --test workloads
-            QUORATE_BIN="$PWD/target/static/quorate" ignored packages
-            ;;
-    esac
-}
-
-# Like grep, but finding nothing is no error.
-search() { grep "$@" || [[ $? == 1 ]]; }
-
-# Prints the existing files that match the Git pathspecs, whether they are committed or not.
-files() {
-    git ls-files -z --cached --others --exclude-standard -- "$@" |
-        while IFS= read -r -d '' file; do [[ ! -f $file ]] || echo "$file"; done
-}
-
-# Prints an area's branch of run_area.
-commands_of() { declare -f run_area | sed -n "/^ *$1)\$/,/^ *;;/p"; }
-
-# Prints the files of the black-box suites that an area runs, and of the suites that those import.
-suites_of() {
-    local suite found pending sources
-    local -A seen=()
-    found=$(
-        files "$tests"/{serial,suites,workloads} | { xargs -r -d '\n' grep -l "^ *#\[ignore = \"$1: " || true; } |
-            cut -d / -f 5,6 | sed 's/\.rs$//'
-        commands_of "$1" | sed -nE 's,.*\bsuite (\w+) (\w+)::.*,\1/\2,p'
-    )
-    while [[ -n $found ]]; do
-        pending=$found found=
-        for suite in $pending; do
-            [[ -z ${seen[$suite]:-} && -f $tests/$suite.rs ]] || continue
-            seen[$suite]=yes
-            mapfile -t sources < <(files "$tests/$suite"{,.rs})
-            printf '%s\n' "${sources[@]}"
-            # Any word of such a path may name another suite, as in `use crate::{a::b, c}`.
-            found+=" $(search -ohzE '\b(crate|super)::(super::)*(\w+|\{[^;]*)' "${sources[@]}" |
-                tr -cs '[:alnum:]_' '\n' | sort -u | sed "s,^,${suite%/*}/,")"
-        done
-    done
-}
-
-# Prints the files on which an area's result depends: all but those that it is known not to use.
-inputs_of() {
-    # These areas use the whole workspace or the manual through scripts.
-    if [[ $1 =~ ^(chart|nodes|decoders|rust-version|macos|packages)$ ]]; then
-        # Fuzzing extends the corpus, which must not invalidate its own result.
-        files . ':!crates/testing/fuzz/corpus'
-        return
-    fi
-
-    local suites text path unused=(.ci .github scripts/long-tests.sh "$tests"/{serial,suites,workloads,repository})
-    suites=$(suites_of "$1")
-    text=$(commands_of "$1" && printf %s "$suites" | xargs -r -d '\n' grep -hIvE '^\s*//')
-    for path in examples site crates/testing/{bench,fuzz,model-check,conformance/{chart,difftest}}; do
-        grep -qwF "${path##*/}" <<<"$text" || unused+=("$path")
-    done
-    grep -qE '\bdocs\b|\.md\b' <<<"$text" || unused+=(docs '*.md')
-
-    files . "${unused[@]/#/:!}"
-    [[ -z $suites ]] || echo "$suites"
-}
-
-# Hashes the product's sources and not its binary, which changes with every commit.
-hash_of() {
-    {
-        inputs_of "$1" | LC_ALL=C sort -u | xargs -d '\n' sha256sum
-        commands_of "$1"
-        rustc -vV
-        # Variables such as QUORATE_SOAK_SECONDS change what a pass means.
-        env | search -E '^(QUORATE_|RUSTFLAGS=)' | search -vE '^QUORATE_(BIN|PEERS|CI_CACHE|ETCD_3_.|PREVIOUS_BIN)=' | LC_ALL=C sort
-        case $1 in
-            etcd | faults) for version in "${!etcd[@]}"; do sha256sum <"${etcd[$version]}/etcd"; done ;;
-            upgrade) sha256sum <"${QUORATE_PREVIOUS_BIN:-/dev/null}" ;;
-        esac
-    } | sha256sum | cut -c 1-16
-}
-
-# Prints why an area cannot run on this machine, or nothing.
-obstacle() {
-    case $1 in
-        etcd) [[ ${#etcd[@]} == 2 ]] || echo 'set QUORATE_ETCD_3_6 and QUORATE_ETCD_3_7' ;;
-        chart | nodes) grep -q :cpuacct: /proc/self/cgroup || echo 'needs cgroup v1, with a hierarchy for each controller' ;;
-        guest) [[ $(uname -m) == x86_64 ]] || echo 'needs an x86-64 host' ;;
-    esac
-}
-
-# Runs area $1, whose hash is $2, and replaces its record.
-run_and_record() {
-    local start area_status result
-    rm -f "$records/$1"
-    # Built for each area, because the sources may have changed since the previous one.
-    cargo build --release --locked -p quorate -p sim
-
-    start=$SECONDS
-    # Inside a condition, bash would ignore the failures within the area.
-    set +e
-    (set -e; run_area "$1") 2>&1 | tee "$records/$1.log"
-    area_status=$?
-    set -e
-
-    result="$((SECONDS - start)) s, at $(date -u '+%F %R') UTC"
-    if [[ $area_status != 0 ]]; then
-        echo "$2 FAILED after $result; see $records/$1.log" >"$records/$1"
-    elif [[ $(hash_of "$1") == "$2" ]]; then
-        echo "$2 passed in $result" >"$records/$1"
-    else
-        echo "$2 NOT RUN: its inputs changed during the run" >"$records/$1"
-    fi
-}
-
-# Prints the result of area $1 for the hash $2.
-result_of() {
-    local hash='' result reason
-    [[ ! -s $records/$1 ]] || read -r hash result <"$records/$1"
-    if [[ $hash == "$2" ]]; then
-        echo "$result"
-        return
-    fi
-    reason=$(obstacle "$1")
-    echo "NOT RUN: ${reason:-no result for the current inputs}"
-}
-
-tests=crates/testing/conformance/tests
-records=$target/long-tests
-mkdir -p "$records"
-
-status=0 has_peers=
-for area in "$@"; do
-    hash=$(hash_of "$area")
-    if [[ $mode != status && -z $(obstacle "$area") ]] && [[ $mode == force || $(result_of "$area" "$hash") != passed* ]]; then
-        [[ -n $has_peers ]] || scripts/install-peers.sh "$QUORATE_PEERS"
-        has_peers=yes
-        printf '\n== %s\n' "$area"
-        run_and_record "$area" "$hash"
-    fi
-
-    results[$area]=$(result_of "$area" "$hash")
-    case ${results[$area]} in
-        passed*) ;;
-        FAILED*) status=1 ;;
-        *) [[ $status == 1 ]] || status=3 ;;
-    esac
+for variable in QUORATE_{ETCD_3_6,ETCD_3_7,PREVIOUS_BIN,ARTIFACTS}; do
+    [[ -z ${!variable:-} ]] || printf -v "$variable" %s "$(realpath -m "${!variable}")"
 done
+cd "$(dirname "$0")/.."
 
-printf '\n== summary\n'
-for area in "${areas[@]}"; do printf '%-14s %s\n' "$area" "${results[$area]}"; done
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+records=$target/long-tests
+commit=$(git rev-parse HEAD | cut -c 1-12)
+artifacts=${QUORATE_ARTIFACTS:-$PWD/target/artifacts/$commit}
+[[ -z $(git status --porcelain) ]] || commit+=+changes
+export QUORATE_BIN=$target/release/quorate QUORATE_PEERS=${QUORATE_PEERS:-$target/peers}
+# The differential tester fails on every difference, also on one that a busy machine could explain.
+export QUORATE_STRICT=1
+mkdir -p "$records"
+touch "$records/results.txt"
+
+all=$(each_step list)
+if [[ $* == --status ]]; then
+    print_results "$all"
+    exit
+fi
+
+case $# in
+    0) selected=$all ;;
+    1) selected=$(grep "^$1 " <<<"$all" || echo "$1") ;;
+    *) selected=$(for name in "${@:2}"; do echo "$1 $name"; done) ;;
+esac
+if grep -qvxF "$all" <<<"$selected"; then
+    printf 'usage: scripts/long-tests.sh [--status | GROUP [STEP...]], with:\n%s\n' "$all" >&2
+    exit 2
+fi
+
+link_etcd
+scripts/install-peers.sh "$QUORATE_PEERS"
+cargo build --release --locked -p quorate -p sim
+
+status=0
+each_step run
+printf '\n== results\n'
+print_results "$selected"
 exit "$status"

@@ -44,6 +44,14 @@ peer() {
     echo "$peers/$1"
 }
 
+# Selects the toolchain of install-cross.sh, unless Rust can already build for arm64.
+use_cross_toolchain() {
+    [[ ! -d $(rustc --print target-libdir --target aarch64-unknown-linux-gnu) ]] || return 0
+    "$repository/scripts/install-cross.sh"
+    # shellcheck source=/dev/null
+    source "$repository/target/cross/env"
+}
+
 check_advisories() {
     [[ -n ${QUORATE_SKIP_ADVISORIES:-} ]] || "$repository/scripts/check-advisories.sh" ||
         die 'the vulnerability check did not pass; set QUORATE_SKIP_ADVISORIES=1 to skip it'

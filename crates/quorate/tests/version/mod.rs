@@ -38,7 +38,7 @@ fn the_program_reports_its_version_and_commit() {
 }
 
 #[test]
-#[ignore = "ci: needs git"]
+#[ignore = "needs git"]
 fn checkouts_and_archives_know_their_commit() {
     let directory = tempfile::tempdir().expect("a directory");
     let root = directory.path();

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "ci: needs root"]
+    #[ignore = "needs root"]
     fn a_process_above_the_limit_is_killed_and_one_below_it_is_not() {
         let group = MemoryCgroup::create(16 << 20).expect("a cgroup");
         let dir = group.dir.clone();

@@ -22,14 +22,12 @@
 //! crates of ours: `proto` for the messages on the wire, and `sim` for its checker of histories.
 //!
 //! Start with `tests/smoke`, which plain `cargo test` runs. Each other suite is a module of
-//! `serial`, `suites` or `workloads`, which run only when they are named:
-//! `cargo test -p conformance --test suites etcdctl::`.
+//! `serial`, `suites` or `workloads`, which need root: `scripts/test.sh etcdctl::`.
 //!
 //! | variable | meaning |
 //! |---|---|
 //! | `QUORATE_BIN` | the server to test. Default: the binary that cargo built beside the test |
 //! | `QUORATE_PEERS` | the folder filled by `scripts/install-peers.sh`. Default: `target/peers` |
-//! | `QUORATE_COMMIT_SEED` | replaces the clock as the source of new seeds (CI) |
 //! | `QUORATE_OPS`, `QUORATE_ROUNDS`, `QUORATE_SEED` | amount of work, and the seed to repeat |
 //! | `QUORATE_BLACKBOX_SECONDS`, `QUORATE_KILLS`, `QUORATE_POWER_CUTS` | length of `blackbox` |
 //! | `QUORATE_SEEDS`, `QUORATE_JOBS` | number of seeds of `operator`, and how many run at once |

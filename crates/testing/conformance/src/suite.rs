@@ -4,9 +4,10 @@
 //! would count it as passed.
 
 use std::io::Write;
+use std::path::PathBuf;
 
-/// Prints a line from a passing test. The test runner hides the `println!` output of passing tests,
-/// but not this.
+/// Prints a line that `cargo test` shows even for a passing test. `scripts/test.sh` shows it with
+/// `--no-capture`.
 pub fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -21,13 +22,16 @@ pub fn number(name: &str, default: u64) -> u64 {
     }
 }
 
-/// `QUORATE_SEED`, or the seed that CI derives from the commit, or a new one. The caller prints it.
+/// `QUORATE_SEED`, which the long tests choose at random, or a fixed seed. The caller prints it.
 pub fn seed() -> u64 {
-    let clock = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(1, |d| d.as_millis() as u64);
-    let default = number("QUORATE_COMMIT_SEED", clock);
-    number("QUORATE_SEED", default % 1_000_000_007)
+    number("QUORATE_SEED", 1)
+}
+
+/// The directory that the tests of one run share. Only `scripts/test.sh` provides it, so it also
+/// shows that the test has private network and mount namespaces.
+pub fn run_dir() -> Result<PathBuf, String> {
+    let dir = std::env::var_os("QUORATE_RUN_DIR").map(PathBuf::from);
+    dir.ok_or_else(|| "run this test with scripts/test.sh".to_owned())
 }
 
 /// A seeded random number generator (SplitMix64), the same on every platform.
@@ -47,31 +51,6 @@ impl Rng {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }
-}
-
-/// Sets how many tests of this test program run at once. `--test-threads` overrides it.
-///
-/// Cargo has no such setting for one program, and the test runner reads only its environment. So the
-/// variable is set before `main`.
-#[macro_export]
-macro_rules! test_threads {
-    ($count:literal) => {
-        #[used]
-        #[unsafe(link_section = ".init_array")]
-        static SET_TEST_THREADS: extern "C" fn() = {
-            extern "C" fn set() {
-                // SAFETY: before `main` the process has one thread.
-                unsafe { std::env::set_var("RUST_TEST_THREADS", stringify!($count)) };
-            }
-            set
-        };
-
-        #[test]
-        fn the_number_of_test_threads_is_set() {
-            let threads = std::env::var("RUST_TEST_THREADS");
-            assert_eq!(threads.as_deref(), Ok(stringify!($count)));
-        }
-    };
 }
 
 /// `let x = need!("suite", expr)`: the value of an `Ok`. An `Err` fails the test.

@@ -70,7 +70,7 @@ macro_rules! safe {
             }
 
             #[test]
-            #[ignore = "model: a long search"]
+            #[ignore = "a long search"]
             fn is_safe_within_larger_bounds() {
                 verify(Scenario { goals: GOALS, ..scenario!($settings $large) });
             }

@@ -139,7 +139,7 @@ fn a_command_outlasts_a_throttled_listing() {
 }
 
 #[test]
-#[ignore = "backups: waits 23 seconds"]
+#[ignore = "waits 23 seconds"]
 fn a_command_waits_for_a_slow_page() {
     let (url, _) = serve(|_, _| {
         std::thread::sleep(Duration::from_secs(23));

@@ -7,17 +7,17 @@
 //!   are lost when the queue is full.
 //! - Delay and random loss: see [`super::packet_faults`].
 //!
-//! The first two use `ip` and `tc` of iproute2. Names contain the process id, so that simultaneous
-//! runs do not collide. Each run removes the leftovers of killed ones.
+//! The first two use `ip` and `tc` of iproute2. Everything is inside the test's own namespaces
+//! (`scripts/isolate.sh`), so names and addresses need only be unique within the process.
 
 use super::packet_faults::{LinkQuality, PacketFaults, enter};
 use super::tool;
-use crate::suite::Rng;
+use crate::suite::{self, Rng};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
-/// All names are this prefix, the process id, `x`, and a number.
+/// All names are this prefix and a number.
 const PREFIX: &str = "qb";
 /// Host number of the bridge itself. Clients use it.
 const OWN_HOST: u8 = 254;
@@ -37,14 +37,13 @@ impl Network {
 
     /// Creates the bridge. The error says what is missing on this machine.
     pub fn create() -> Result<Network, String> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        remove_leftovers()?;
+        static MADE: AtomicU16 = AtomicU16::new(0);
+        suite::run_dir()?;
         let number = MADE.fetch_add(1, Ordering::Relaxed);
-        let name = format!("{PREFIX}{}x{number}", std::process::id());
-        let subnet = free_subnet(std::process::id().wrapping_mul(31).wrapping_add(number))?;
+        let [high, low] = number.to_be_bytes();
         let network = Network {
-            name,
-            subnet,
+            name: format!("{PREFIX}{number}"),
+            subnet: [10, 64 + high, low],
             hosts: 0,
         };
         let own = format!("{}/24", network.host_address(OWN_HOST));
@@ -240,79 +239,4 @@ impl Drop for Network {
 /// The file through which a namespace can be entered.
 pub(super) fn path(namespace: &str) -> PathBuf {
     PathBuf::from("/run/netns").join(namespace)
-}
-
-/// A network of 254 addresses that this machine does not use yet.
-fn free_subnet(start: u32) -> Result<[u8; 3], String> {
-    for step in 0..64 {
-        let number = start.wrapping_add(step).wrapping_mul(7);
-        let subnet = [10, 64 + (number >> 8) as u8 % 128, number as u8];
-        let [a, b, c] = subnet;
-        if tool(
-            "ip",
-            &["-4", "addr", "show", "to", &format!("{a}.{b}.{c}.0/24")],
-        )?
-        .is_empty()
-        {
-            return Ok(subnet);
-        }
-    }
-    Err("no free network among 64".into())
-}
-
-/// Removes bridges, interfaces and namespaces of processes that have ended.
-fn remove_leftovers() -> Result<(), String> {
-    for line in tool("ip", &["netns", "list"])?.lines() {
-        let name = line.split(' ').next().unwrap_or_default();
-        if is_left_over(name) {
-            let _ = tool("ip", &["netns", "del", name]);
-        }
-    }
-    for line in tool("ip", &["-br", "link"])?.lines() {
-        let name = line.split([' ', '@']).next().unwrap_or_default();
-        if is_left_over(name) {
-            let _ = tool("ip", &["link", "del", name]);
-        }
-    }
-    Ok(())
-}
-
-fn is_left_over(name: &str) -> bool {
-    owner(name).is_some_and(|pid| !PathBuf::from(format!("/proc/{pid}")).exists())
-}
-
-/// The process id in a name; `None` if the name is not ours.
-fn owner(name: &str) -> Option<u32> {
-    let (pid, number) = name.strip_prefix(PREFIX)?.split_once('x')?;
-    number
-        .starts_with(|c: char| c.is_ascii_digit())
-        .then_some(())?;
-    pid.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_names_of_runs_that_are_gone_are_left_over() {
-        assert_eq!(owner("qb123x0"), Some(123));
-        assert_eq!(owner("qb123x0-2"), Some(123));
-        assert_eq!(owner("qb123x4v1"), Some(123));
-        for foreign in ["lo", "qbx1", "qb12", "eth0", "qb1xy"] {
-            assert_eq!(owner(foreign), None, "{foreign}");
-        }
-        assert!(!is_left_over(&format!("qb{}x0", std::process::id())));
-        assert!(is_left_over("qb4194305x0"), "above the largest process id");
-    }
-
-    #[test]
-    fn names_fit_into_what_the_kernel_allows() {
-        let network = std::mem::ManuallyDrop::new(Network {
-            name: format!("{PREFIX}4194304x99"),
-            subnet: [10, 64, 0],
-            hosts: 0,
-        });
-        assert!(network.outside(8).len() <= 15, "{}", network.outside(8));
-    }
 }

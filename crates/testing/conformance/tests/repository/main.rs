@@ -432,32 +432,6 @@ fn no_dependency_is_pinned_or_called_by_a_private_symbol() {
     }
 }
 
-/// `scripts/ignored-tests.sh` finds a test by the area in its reason.
-#[test]
-fn every_ignored_test_names_an_area_that_runs_it() {
-    let script = read("scripts/long-tests.sh");
-    // The model check has a feature of its own, and its area runs all its ignored tests.
-    let runs =
-        |area: &str| ["ci", "model"].contains(&area) || names(&script, &format!("ignored {area}"));
-    for file in all_rust_files() {
-        for line in file
-            .text
-            .lines()
-            .filter(|line| line.trim().starts_with("#[ignore"))
-        {
-            let reason = line
-                .split('"')
-                .nth(1)
-                .and_then(|text| text.split_once(": "));
-            assert!(
-                reason.is_some_and(|(area, _)| runs(area)),
-                "{}: {line}",
-                file.name
-            );
-        }
-    }
-}
-
 #[test]
 fn every_dependency_is_used() {
     let mut unused = Vec::new();

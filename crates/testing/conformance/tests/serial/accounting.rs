@@ -180,9 +180,9 @@ macro_rules! kinds {
 
 kinds! {
     keys_are_accounted_for: Keys,
-    #[ignore = "accounting: takes half a minute"]
+    #[ignore = "takes half a minute"]
     history_is_accounted_for: History,
-    #[ignore = "accounting: takes a minute"]
+    #[ignore = "takes a minute"]
     leases_are_accounted_for: Leases,
     leased_keys_are_accounted_for: LeasedKeys,
     users_and_roles_are_accounted_for: Users,
@@ -191,8 +191,8 @@ kinds! {
     alarms_are_accounted_for: Alarms,
     watchers_are_accounted_for: Watchers,
     streams_are_accounted_for: Streams,
-    #[ignore = "accounting: takes 15 seconds"]
+    #[ignore = "takes 15 seconds"]
     v2_data_is_accounted_for: V2,
-    #[ignore = "accounting: takes 15 seconds"]
+    #[ignore = "takes 15 seconds"]
     calls_through_gateways_are_accounted_for: OfMethod,
 }

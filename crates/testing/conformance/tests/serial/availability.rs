@@ -34,7 +34,7 @@ fn common_faults_are_no_worse_than_with_etcd() {
 }
 
 #[test]
-#[ignore = "faults: each seed takes half a minute"]
+#[ignore = "each seed takes half a minute"]
 fn random_faults_are_no_worse_than_with_etcd() {
     let seeds = (suite::seed()..).take(suite::number("QUORATE_SEEDS", 1) as usize);
     let scenarios = seeds.map(|seed| (format!("seed-{seed}"), Scenario::from_seed(seed)));
@@ -42,7 +42,7 @@ fn random_faults_are_no_worse_than_with_etcd() {
 }
 
 #[test]
-#[ignore = "faults: takes several minutes"]
+#[ignore = "takes several minutes"]
 fn documented_faults_are_no_worse_than_with_etcd() {
     let results = run_all(numbered("documented", scenario::documented()));
     if std::env::var_os("UPDATE_DOCS").is_some() {

@@ -142,33 +142,33 @@ fn lost_keys(file_system: &str, setup: &str) -> BTreeSet<u64> {
 }
 
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn power_failures_lose_no_write_on_ext4() {
     assert_eq!(lost_keys("ext4", ""), BTreeSet::new());
 }
 
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn power_failures_lose_no_write_on_xfs() {
     assert_eq!(lost_keys("xfs", ""), BTreeSet::new());
 }
 
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn power_failures_lose_no_write_on_btrfs() {
     assert_eq!(lost_keys("btrfs", ""), BTreeSet::new());
 }
 
 /// Shows that the tests above can fail.
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn power_failures_lose_writes_without_fsync() {
     // btrfs returns to its last commit. Other file systems may leave files that prevent a start.
     assert!(!lost_keys("btrfs", "export ETCD_UNSAFE_NO_FSYNC=true").is_empty());
 }
 
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn a_member_keeps_to_the_cgroup_v2_limits_of_its_slice() {
     const LIMIT: usize = 128 << 20;
     const ROOM: usize = LIMIT / 2;
@@ -196,7 +196,7 @@ fn a_member_keeps_to_the_cgroup_v2_limits_of_its_slice() {
 
 /// Runs the tests of this program that insist on a real cgroup.
 #[test]
-#[ignore = "guest: needs QEMU"]
+#[ignore = "needs QEMU"]
 fn files_on_tmpfs_count_against_a_cgroup_v2_limit() {
     let program = std::env::current_exe().expect("the test program");
     let mut guest = Guest::boot(&[

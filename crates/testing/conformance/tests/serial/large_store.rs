@@ -66,7 +66,7 @@ fn serves(member: SocketAddr, count: u64) {
 
 /// `QUORATE_GB` is the size. The disk needs a third more than that.
 #[test]
-#[ignore = "large: takes minutes"]
+#[ignore = "takes minutes"]
 fn it_serves_compacts_restarts_and_gains_a_member() {
     let ours = need!(SUITE, programs::quorate());
     let folder = tempfile::tempdir().expect("a scratch folder");

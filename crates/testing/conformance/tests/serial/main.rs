@@ -24,5 +24,3 @@ mod stalled_disk;
 mod tls_lifecycle;
 mod traces;
 mod transport;
-
-conformance::test_threads!(1);

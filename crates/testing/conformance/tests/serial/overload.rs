@@ -75,7 +75,7 @@ fn v2_sets_end_in_a_refusal_and_the_member_starts_with_those_it_accepted() {
 }
 
 #[test]
-#[ignore = "overload: takes minutes"]
+#[ignore = "takes minutes"]
 fn a_member_starts_again_with_1_200_000_keys() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
@@ -94,7 +94,7 @@ fn a_member_starts_again_with_1_200_000_keys() {
 }
 
 #[test]
-#[ignore = "overload: takes minutes"]
+#[ignore = "takes minutes"]
 fn concurrent_large_writes_keep_a_cluster_within_its_limit() {
     let mut cluster = Cluster::unstarted(&need!(SUITE, programs::quorate()), 3);
     let repository = tempfile::tempdir().expect("a directory");
@@ -164,7 +164,7 @@ fn v2_sets_keep_to_the_quota_until_keys_are_deleted() {
 }
 
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn many_clients_list_20_mb_of_v2_keys_at_once_beside_others_that_do_not_read() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let (member, value) = (capped.server.socket(), "v".repeat(50_000));
@@ -188,7 +188,7 @@ fn many_clients_list_20_mb_of_v2_keys_at_once_beside_others_that_do_not_read() {
 }
 
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn watchers_that_arrive_one_by_one_and_never_read_keep_no_reader_from_its_events() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();

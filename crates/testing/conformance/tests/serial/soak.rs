@@ -165,7 +165,7 @@ fn background_work(members: &[Member]) -> [(&'static str, u64); 5] {
 }
 
 #[test]
-#[ignore = "soak: takes two hours"]
+#[ignore = "takes two hours"]
 fn resource_use_is_level_with_every_feature_enabled() {
     let duration = Duration::from_secs(suite::number("QUORATE_SOAK_SECONDS", 7200));
     let interval = Duration::from_millis(suite::number("QUORATE_SOAK_ROUND_MS", 1500));
@@ -205,7 +205,7 @@ fn resource_use_is_level_with_every_feature_enabled() {
 /// Sequential writes reach a follower in one read each. If an entry shares the read buffer, the
 /// 5,000 entries of the Raft log hold 20 MiB. That growth ends too early for the soak to detect it.
 #[test]
-#[ignore = "soak: takes minutes"]
+#[ignore = "takes minutes"]
 fn log_entries_do_not_retain_read_buffers() {
     let plan = Plan::with(Parameters::plain(3)).flags(["--unsafe-no-fsync"]);
     let cluster = plan.start().expect("a cluster");

@@ -83,7 +83,7 @@ fn a_stalled_follower_fails_no_request_watch_or_lease() {
 }
 
 #[test]
-#[ignore = "witness: two more stalls under load"]
+#[ignore = "two more stalls under load"]
 fn a_stall_in_a_pair_with_a_witness_fails_no_request_watch_or_lease() {
     for leader in [0, 1] {
         the_go_client_is_unharmed(
@@ -97,7 +97,7 @@ fn a_stall_in_a_pair_with_a_witness_fails_no_request_watch_or_lease() {
 }
 
 #[test]
-#[ignore = "integrations: starts a real kube-apiserver"]
+#[ignore = "starts a real kube-apiserver"]
 fn a_stall_fails_no_request_and_freezes_no_cache_of_kube_apiserver() {
     let program = need!(SUITE, programs::peer("kube-apiserver", "kube-apiserver"));
     let (cluster, dir) = (
@@ -282,7 +282,7 @@ fn a_timeout_of_zero_lets_a_write_outlast_the_stall() {
 }
 
 #[test]
-#[ignore = "faults: waits twice for the agent's probe"]
+#[ignore = "waits twice for the agent's probe"]
 fn an_agent_leaves_a_stalled_member_that_does_not_withdraw() {
     let cluster = start(Plan::with(Parameters::plain(3)).flags(["--disk-stall-timeout=0"]));
     let [port] = free_ports();

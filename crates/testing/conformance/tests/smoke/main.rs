@@ -12,8 +12,24 @@ mod recovery;
 use conformance::cluster::{Cluster, Parameters, Plan};
 use conformance::ctl::CommandOutput;
 
-// A fixed number bounds the open files, whatever the number of cores.
-conformance::test_threads!(4);
+/// A fixed number of concurrent tests bounds the open files, whatever the number of cores.
+///
+/// Cargo has no such setting for one program, and the test runner reads only its environment. So the
+/// variable is set before `main`. `--test-threads` overrides it.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static SET_TEST_THREADS: extern "C" fn() = {
+    extern "C" fn set() {
+        // SAFETY: before `main` the process has one thread.
+        unsafe { std::env::set_var("RUST_TEST_THREADS", "4") };
+    }
+    set
+};
+
+#[test]
+fn the_number_of_test_threads_is_set() {
+    assert_eq!(std::env::var("RUST_TEST_THREADS").as_deref(), Ok("4"));
+}
 
 fn plan(parameters: Parameters) -> Plan {
     Plan::with(parameters).wait_percent(20)

@@ -46,7 +46,7 @@ fn without_each_member(machines: &[Machine; 3], check: impl Fn(&Machine)) {
 }
 
 #[test]
-#[ignore = "integrations: runs Traefik"]
+#[ignore = "runs Traefik"]
 fn traefik_gets_new_routes_while_any_member_is_down() {
     let machines = cluster_with("Traefik", "consumers", "/etc/traefik/traefik.yml");
     let one = &machines[0];
@@ -72,7 +72,7 @@ fn traefik_gets_new_routes_while_any_member_is_down() {
 }
 
 #[test]
-#[ignore = "integrations: runs SeaweedFS"]
+#[ignore = "runs SeaweedFS"]
 fn seaweedfs_stores_files_while_any_member_is_down() {
     let machines = cluster_with("SeaweedFS", "seaweedfs", "/etc/seaweedfs/filer.toml");
     let one = &machines[0];
@@ -102,7 +102,7 @@ fn seaweedfs_stores_files_while_any_member_is_down() {
 }
 
 #[test]
-#[ignore = "integrations: waits for Patroni's default timeouts"]
+#[ignore = "waits for Patroni's default timeouts"]
 fn postgresql_survives_the_loss_of_one_of_two_machines() {
     let [one, two, store] = need!(SUITE, Machine::installed(None));
     let [witness, commands, settings] = recipe("Patroni");

@@ -4,7 +4,7 @@
 //! For the v3 API the answers of etcd 3.7.1, the tool and the server, are recorded in
 //! `etcdctl-3.7.txt`; our tool must get them from our server. To record them again, after a change
 //! of the command lines, name a folder with `etcd` and `etcdctl` of that release:
-//! `QUORATE_RECORD=FOLDER cargo test -p conformance --test suites recorded`.
+//! `QUORATE_RECORD=FOLDER scripts/test.sh recorded`.
 //!
 //! For the v2 API both tools run, each on a new server of etcd 3.4. And etcd's tools of 3.4 and 3.5
 //! run on that server and on ours.

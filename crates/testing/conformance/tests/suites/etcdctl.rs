@@ -39,7 +39,7 @@ fn etcdctl_3_5_1_gets_the_answers_of_etcd() {
 }
 
 #[test]
-#[ignore = "v3: CI runs it with etcdctl 3.5"]
+#[ignore = "CI runs it with etcdctl 3.5"]
 fn etcdctl_3_4_gets_the_answers_of_etcd() {
     compare_all("etcdctl 3.4", "etcd-3.4");
 }

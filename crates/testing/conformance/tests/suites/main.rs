@@ -68,5 +68,3 @@ mod v2;
 mod v2_programs;
 mod walkthrough;
 mod witness;
-
-conformance::test_threads!(5);

@@ -260,7 +260,7 @@ fn etcd_3_5_is_taken_over_and_comes_back() {
 }
 
 #[test]
-#[ignore = "etcd: needs etcd 3.6 and 3.7"]
+#[ignore = "needs etcd 3.6 and 3.7"]
 fn every_release_is_taken_over_in_every_layout() {
     for folder in [
         "etcd-3.2",

@@ -108,7 +108,7 @@ fn migrate_check_reports_the_changes_since_the_release_as_the_manual_lists_them(
 }
 
 #[test]
-#[ignore = "integrations: needs the peer patroni-old"]
+#[ignore = "needs the peer patroni-old"]
 fn an_old_patroni_with_a_password_keeps_its_lock_through_a_migration() {
     for release in ["3.0.2", "4.0.6"] {
         let old = format!("{release}/patroni/__init__.py");

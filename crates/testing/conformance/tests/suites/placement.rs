@@ -145,7 +145,7 @@ fn a_manual_transfer_overrides_priorities_and_a_shutdown_follows_them() {
 }
 
 #[test]
-#[ignore = "placement: needs an idle machine"]
+#[ignore = "needs an idle machine"]
 fn every_member_takes_writes_within_ten_seconds_of_any_kind_of_cut() {
     let ours = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd_reference());
@@ -198,7 +198,7 @@ fn every_member_takes_writes_within_ten_seconds_of_any_kind_of_cut() {
 }
 
 #[test]
-#[ignore = "placement: needs an idle machine"]
+#[ignore = "needs an idle machine"]
 fn five_members_move_the_leader_only_to_reach_more_voters() {
     let ours = need!(SUITE, programs::quorate());
     let cluster = need!(SUITE, networked(&vec![ours; 5], &[]));
@@ -226,7 +226,7 @@ fn five_members_move_the_leader_only_to_reach_more_voters() {
 }
 
 #[test]
-#[ignore = "placement: needs an idle machine"]
+#[ignore = "needs an idle machine"]
 fn a_preferred_member_does_not_lead_while_it_keeps_restarting_or_its_disk_is_full() {
     let ours = need!(SUITE, programs::quorate());
     let plan = Plan::new(&vec![ours; 3]).disk(Disk::Memory(256));

@@ -304,7 +304,7 @@ fn a_new_voter_with_a_small_quota_raises_no_alarm_and_stops_once_it_can_be_spare
 }
 
 #[test]
-#[ignore = "faults: waits for a stalled disk"]
+#[ignore = "waits for a stalled disk"]
 fn a_stalled_data_disk_does_not_make_a_small_quota_acceptable() {
     let mut cluster = plan(need!(SUITE, programs::quorate()), 1)
         .start()

@@ -12,7 +12,7 @@ use conformance::proxies::{proxy_of, until};
 use conformance::server::{Launch, Server, free_ports, http, http_get};
 use serde_json::{Value, json};
 
-const UPDATE: &str = "UPDATE_DOCS=1 cargo test --workspace --test binary --test suites reference::";
+const UPDATE: &str = "UPDATE_DOCS=1 scripts/test.sh reference::";
 
 const INTRODUCTION: &str = "\
 A member serves these metrics in the Prometheus text format at `/metrics`, on its client URLs and on

@@ -93,7 +93,7 @@ fn etcd_boots_from_our_snapshot_has_the_same_data_and_gives_it_back() {
 }
 
 #[test]
-#[ignore = "v3: needs Debian's latest etcd 3.5"]
+#[ignore = "needs Debian's latest etcd 3.5"]
 fn the_latest_etcd_3_5_boots_from_our_snapshot_and_gives_it_back() {
     check_round_trip("etcd-3.4", "etcdctl", "etcd-late");
 }

@@ -45,7 +45,7 @@ fn files_of_every_etcd_are_judged_restored_and_served_alike() {
 }
 
 #[test]
-#[ignore = "v3: needs Debian's latest etcd 3.5"]
+#[ignore = "needs Debian's latest etcd 3.5"]
 fn files_of_the_latest_etcd_3_5_are_judged_restored_and_served_alike() {
     check_files_of("etcd-late");
 }

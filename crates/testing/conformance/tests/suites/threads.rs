@@ -35,7 +35,7 @@ fn the_option_overrides_gomaxprocs_and_the_memory_limit() {
 
 /// This also shows that `QUORATE_CPUS` has an effect on this machine.
 #[test]
-#[ignore = "cpus: needs a dynamically linked binary, and no CPU quota"]
+#[ignore = "needs a dynamically linked binary, and no CPU quota"]
 fn the_default_is_one_thread_per_cpu_up_to_eight() {
     for (count, expected) in [(3, 3), (64, 8)] {
         let launch = launch("--memory-limit=16GiB")

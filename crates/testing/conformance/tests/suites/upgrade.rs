@@ -104,13 +104,13 @@ fn discover(cluster: &mut Cluster, program: &Program, flags: &[String]) {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_static_cluster_is_upgraded() {
     form_and_upgrade(Parameters::plain(3));
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_from_auto_is_upgraded() {
     form_and_upgrade(Parameters {
         bootstrap: Bootstrap::Auto,
@@ -119,13 +119,13 @@ fn a_cluster_from_auto_is_upgraded() {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_from_init_is_upgraded() {
     form_and_upgrade(Parameters::managed(3));
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_pair_with_a_witness_is_upgraded() {
     form_and_upgrade(Parameters {
         witness: true,
@@ -134,7 +134,7 @@ fn a_pair_with_a_witness_is_upgraded() {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_that_grew_from_one_member_is_upgraded() {
     let mut cluster = Plan::new(&[previous()]).start().unwrap();
     for _ in 0..2 {
@@ -145,7 +145,7 @@ fn a_cluster_that_grew_from_one_member_is_upgraded() {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_from_srv_records_is_upgraded() {
     let mut cluster = Cluster::unstarted(&previous(), 3);
     let dns = Dns::start(&discovery::records("etcd-server", "a.test", &cluster)).unwrap();
@@ -158,7 +158,7 @@ fn a_cluster_from_srv_records_is_upgraded() {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_from_a_discovery_url_is_upgraded() {
     let service = Server::start(&current());
     let url = discovery::create_list(&service, "t", 3);
@@ -168,7 +168,7 @@ fn a_cluster_from_a_discovery_url_is_upgraded() {
 }
 
 #[test]
-#[ignore = "upgrade: needs the binary of an earlier release"]
+#[ignore = "needs the binary of an earlier release"]
 fn a_cluster_from_a_discovery_token_is_upgraded() {
     let service = Server::start(&current());
     admin::put(

@@ -26,7 +26,7 @@ const STREAMING: &str = "select count(*) from pg_stat_replication \
     where state = 'streaming' and application_name <> 'pg_basebackup'";
 
 #[test]
-#[ignore = "integrations: CI runs it with the v3 API"]
+#[ignore = "CI runs it with the v3 API"]
 fn patroni_fails_over_a_postgresql() {
     fail_over("Patroni", "--enable-v2", "etcd", &[]);
 }
@@ -185,7 +185,7 @@ fn confd_writes_a_file_anew_when_a_key_changes() {
 /// The tests start clusters themselves, on fixed ports, and mostly sleep. So all classes run at
 /// once, each in a network namespace of its own.
 #[test]
-#[ignore = "v2: takes a minute"]
+#[ignore = "takes a minute"]
 fn python_etcd_passes_its_own_integration_tests() {
     let suite = "python-etcd's tests";
     let library = need!(suite, programs::peer("python-etcd", "etcd/client.py"));

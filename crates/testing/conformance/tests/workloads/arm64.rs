@@ -1,6 +1,6 @@
 //! The arm64 binary under QEMU, mixed with the native one, and driven by etcd's own `etcdctl`.
 //!
-//! `QUORATE_ARM64_BIN` names the static binary; `scripts/long-tests.sh arm64` builds it.
+//! `QUORATE_ARM64_BIN` names the static binary; `scripts/long-tests.sh release` builds it.
 
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ fn etcdctl() -> Result<Program, String> {
 }
 
 #[test]
-#[ignore = "arm64: needs a cross build"]
+#[ignore = "needs a cross build"]
 fn a_data_directory_moves_between_architectures() {
     const VALUES: u64 = 260;
     const BYTES: usize = 100_000;
@@ -77,7 +77,7 @@ fn wait_for_checkpoint(member: SocketAddr) {
 }
 
 #[test]
-#[ignore = "arm64: needs a cross build"]
+#[ignore = "needs a cross build"]
 fn each_architecture_leads_a_mixed_cluster_and_sends_the_other_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let arm = need!(SUITE, emulated(dir.path(), "-cpu neoverse-n1"));
@@ -126,7 +126,7 @@ fn released_ranges(trace: &Path) -> Vec<(u64, u64)> {
 /// A kernel with larger pages would reject such an address, or round the length up and erase live
 /// data. So this test checks the arguments.
 #[test]
-#[ignore = "arm64: needs a cross build"]
+#[ignore = "needs a cross build"]
 fn the_allocator_releases_whole_pages_of_16_and_64_kib() {
     for page in [16_u64 << 10, 64 << 10] {
         let dir = tempfile::tempdir().expect("a directory");

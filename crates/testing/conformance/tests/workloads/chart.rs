@@ -1,7 +1,6 @@
 //! The Helm chart and the image under a real kubelet. The tests are in `crates/testing/conformance/chart/`.
 
 use std::process::Command;
-use std::sync::Mutex;
 
 use conformance::need;
 use conformance::programs::{self, peer};
@@ -15,9 +14,6 @@ fn run(helm: &str, args: &str) {
     need!(SUITE, peer("kubelet", "bin/kubelet"));
     need!(SUITE, peer("consumers", "coredns"));
     need!(SUITE, programs::etcd("etcd-3.5.1"));
-    // Two nodes would starve each other.
-    static NODE: Mutex<()> = Mutex::new(());
-    let _turn = NODE.lock();
     let output = Command::new(need!(SUITE, peer("python", "bin/python")).path)
         .arg(programs::repository().join("crates/testing/conformance/chart/run.py"))
         .args(args.split(' '))
@@ -36,19 +32,19 @@ fn the_chart_renders() {
 }
 
 #[test]
-#[ignore = "chart: the node needs cgroup v1"]
+#[ignore = "the node needs cgroup v1"]
 fn the_chart_installs_and_restarts() {
     run("helm", "--dns-ttl=0 test_install");
 }
 
 #[test]
-#[ignore = "chart: takes minutes"]
+#[ignore = "takes minutes"]
 fn restarts_and_scale_downs_interrupt_clients_only_briefly() {
     run("helm", "--jobs=1 test_availability");
 }
 
 #[test]
-#[ignore = "chart: takes minutes"]
+#[ignore = "takes minutes"]
 fn failures_repairs_scaling_and_adoption_lose_no_write() {
     run(
         "helm",
@@ -57,20 +53,20 @@ fn failures_repairs_scaling_and_adoption_lose_no_write() {
 }
 
 #[test]
-#[ignore = "chart: takes minutes"]
+#[ignore = "takes minutes"]
 fn kubeadm_migrates_upgrades_and_rolls_back() {
     run("helm", "--kubeadm test_migration.Kubeadm");
 }
 
 #[test]
-#[ignore = "nodes: runs three control planes"]
+#[ignore = "runs three control planes"]
 fn three_kubeadm_nodes_migrate_recover_and_run_the_chart() {
     need!(SUITE, peer("dns-tools", "bin/haproxy"));
     run("helm", "--nodes test_nodes");
 }
 
 #[test]
-#[ignore = "chart: takes minutes"]
+#[ignore = "takes minutes"]
 fn helm_3_installs_and_adopts() {
     run(
         "helm-3",

@@ -4,13 +4,13 @@
 
 use conformance::ctl::Ctl;
 use conformance::need;
-use conformance::programs::{self, Program, repository, target_folder};
+use conformance::programs::{self, Program, repository};
 use conformance::server::{Launch, Server, http, http_get, http_with};
 use conformance::tls::World;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -142,7 +142,7 @@ fn nodes_etcd3_works_as_documented() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn javas_jetcd_works_as_documented() {
     let suite = "Java jetcd";
     let found = need!(suite, programs::peer("jetcd", "lib/jetcd-core.jar"));
@@ -161,11 +161,10 @@ fn javas_jetcd_works_as_documented() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn the_rust_crate_etcd_client_works_as_documented() {
     let suite = "Rust etcd-client";
-    let protoc = need!(suite, programs::peer("protoc", "bin/protoc"));
-    let client = need!(suite, build_rust_client(&protoc));
+    let client = need!(suite, programs::peer("rust-programs", "etcd-client-check")).path;
     let quorate = need!(suite, programs::quorate());
     let command = |scheme: &str, server: &Server, arguments: &[&str]| {
         let mut command = Command::new(&client);
@@ -306,7 +305,7 @@ const LOADS: &[&[&str]] = &[
 /// The load generator counts wrong and missing answers as errors, and exits with 1 if there were
 /// any.
 #[test]
-#[ignore = "bench: runs every load"]
+#[ignore = "runs every load"]
 fn every_load_of_the_generator_ends_without_errors() {
     let suite = "quorate-bench";
     let bench = need!(suite, programs::beside_quorate("quorate-bench"));
@@ -330,28 +329,6 @@ fn every_load_of_the_generator_ends_without_errors() {
         }
         expect_success(&format!("{suite} {}", load.join(" ")), &mut command);
     }
-}
-
-fn build_rust_client(protoc: &Program) -> Result<PathBuf, String> {
-    let folder = target_folder().join("clients");
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo
-        .args(["build", "--quiet", "--locked"])
-        .current_dir(repository().join("crates/testing/conformance/clients/rust"));
-    cargo
-        .env("PROTOC", &protoc.path)
-        .env("CARGO_TARGET_DIR", &folder)
-        .env_remove("RUSTFLAGS");
-    let built = cargo
-        .output()
-        .map_err(|error| format!("cargo cannot be started: {error}"))?;
-    if !built.status.success() {
-        return Err(format!(
-            "its build failed: {}",
-            String::from_utf8_lossy(&built.stderr)
-        ));
-    }
-    Ok(folder.join("debug/etcd-client-check"))
 }
 
 fn expect_success(suite: &str, command: &mut Command) {

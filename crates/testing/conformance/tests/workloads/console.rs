@@ -35,7 +35,7 @@ fn its_modules_convert_and_judge() {
 }
 
 #[test]
-#[ignore = "console: keeps a browser busy"]
+#[ignore = "keeps a browser busy"]
 fn keys_are_found_changed_and_watched() {
     run("keys", &[]);
 }
@@ -53,7 +53,7 @@ fn formatting_never_changes_a_value() {
 }
 
 #[test]
-#[ignore = "console: keeps a browser busy"]
+#[ignore = "keeps a browser busy"]
 fn everyday_work_matches_its_equivalent_commands() {
     run("everyday", &[]);
 }

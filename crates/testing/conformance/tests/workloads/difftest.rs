@@ -3,8 +3,8 @@
 //!
 //! The tester is in `difftest/`, with a README.
 //! `difftest/quorate.rules` lists the permitted differences, each with its reason.
-//! `difftest/against-3.5.py` leaves out the operations that cannot be compared. Each run has a new
-//! seed. `QUORATE_SEED` repeats a run, `QUORATE_OPS` makes it longer.
+//! `difftest/against-3.5.py` leaves out the operations that cannot be compared. `QUORATE_SEED`
+//! selects other operations, and `QUORATE_OPS` makes a run longer.
 //!
 //! A difference that three replays do not show again fails the suite too, unless it was etcd whose
 //! response changed, or a short deadline of the tester passed. With `QUORATE_STRICT=1` these fail as

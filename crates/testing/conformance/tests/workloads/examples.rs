@@ -7,11 +7,10 @@ mod pages;
 mod recipes;
 
 use conformance::need;
-use conformance::programs::{self, repository, target_folder};
+use conformance::programs::{self, repository};
 use conformance::server::{Launch, Server};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 const SUITE: &str = "examples";
@@ -76,13 +75,12 @@ fn wait(what: &str, is_so: impl FnMut() -> bool) {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn services_are_found_while_their_programs_run() {
     let suite = "examples: register";
     let python = need!(suite, programs::peer("python", "bin/python"));
-    let protoc = need!(suite, programs::peer("protoc", "bin/protoc"));
-    let go = need!(suite, build_go());
-    let rust = need!(suite, build_rust(&protoc.path));
+    let go = need!(suite, programs::peer("go-programs", "register"));
+    let rust = need!(suite, programs::peer("rust-programs", "register"));
     let server = need!(
         suite,
         programs::quorate().map(|program| Server::start(&program))
@@ -91,8 +89,8 @@ fn services_are_found_while_their_programs_run() {
     let script = repository().join("examples/python/register.py");
     let v3 = [
         Example::new(&[&python.path, &script], &server),
-        Example::new(&[&go.join("register")], &server),
-        Example::new(&[&rust], &server),
+        Example::new(&[&go.path], &server),
+        Example::new(&[&rust.path], &server),
     ];
     let running = [0, 1, 2].map(|n| v3[n].start(&["web", &format!("10.0.0.{n}:80")]));
     for example in &v3 {
@@ -115,15 +113,15 @@ fn a_service_is_found_with_curl_alone() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn one_of_two_processes_leads() {
     let suite = "examples: elect";
-    let go = need!(suite, build_go());
+    let go = need!(suite, programs::peer("go-programs", "elect"));
     let server = need!(
         suite,
         programs::quorate().map(|program| Server::start(&program))
     );
-    let elect = Example::new(&[&go.join("elect")], &server);
+    let elect = Example::new(&[&go.path], &server);
     let mut first = elect.start(&["backup", "one"]);
     assert_eq!(first_line(&mut first), "one leads");
     let mut second = elect.start(&["backup", "two"]);
@@ -184,8 +182,7 @@ fn python(name: &str) -> Command {
 }
 
 fn go(name: &str) -> Command {
-    static DIR: LazyLock<PathBuf> = LazyLock::new(|| need!(SUITE, build_go()));
-    Command::new(DIR.join(name))
+    Command::new(need!(SUITE, programs::peer("go-programs", name)).path)
 }
 
 fn java(_name: &str) -> Command {
@@ -205,53 +202,5 @@ fn node(_name: &str) -> Command {
 }
 
 fn rust(_name: &str) -> Command {
-    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
-        let protoc = need!(SUITE, programs::peer("protoc", "bin/protoc"));
-        need!(SUITE, build_rust(&protoc.path))
-    });
-    Command::new(&*PROGRAM)
-}
-
-/// Builds the programs in Go. The folder has one for each.
-fn build_go() -> Result<PathBuf, String> {
-    let folder = target_folder().join("examples");
-    std::fs::create_dir_all(&folder).map_err(|why| why.to_string())?;
-    let found = Command::new("go").arg("version").output();
-    let go = found.map_or("/usr/local/go/bin/go", |_| "go");
-    let mut build = Command::new(go);
-    // With the flags of install-peers.sh, Go has its own libraries built already.
-    build
-        .args(["build", "-mod=readonly", "-trimpath", "-o"])
-        .arg(&folder);
-    build
-        .arg("./...")
-        .current_dir(repository().join("examples/go"));
-    succeed(&mut build)?;
-    Ok(folder)
-}
-
-/// Builds the program in Rust, with the libraries of `clients/rust`.
-fn build_rust(protoc: &Path) -> Result<PathBuf, String> {
-    let folder = target_folder().join("clients");
-    let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--quiet", "--locked"]);
-    build.current_dir(repository().join("examples/rust"));
-    build.env("PROTOC", protoc).env("CARGO_TARGET_DIR", &folder);
-    build.env_remove("RUSTFLAGS");
-    succeed(&mut build)?;
-    Ok(folder.join("debug/register"))
-}
-
-fn succeed(command: &mut Command) -> Result<(), String> {
-    let done = command
-        .output()
-        .map_err(|why| format!("{command:?}: {why}"))?;
-    if done.status.success() {
-        Ok(())
-    } else {
-        Err(format!(
-            "{command:?}: {}",
-            String::from_utf8_lossy(&done.stderr)
-        ))
-    }
+    Command::new(need!(SUITE, programs::peer("rust-programs", "register")).path)
 }

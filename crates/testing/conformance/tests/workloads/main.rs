@@ -10,10 +10,7 @@ mod difftest;
 mod edge;
 mod examples;
 mod kill;
-mod long_tests;
 mod mixed;
 mod operator;
 mod site;
 mod snapshot_corruption;
-
-conformance::test_threads!(2);

@@ -132,7 +132,7 @@ fn members_of_etcd_3_4_are_replaced_in_place_and_come_back() {
 }
 
 #[test]
-#[ignore = "etcd: needs etcd 3.6 and 3.7"]
+#[ignore = "needs etcd 3.6 and 3.7"]
 fn members_of_other_releases_are_replaced_in_place_and_come_back() {
     for release in ["3.6", "3.7"] {
         replace_in_place(&format!("etcd-{release}"), release);
@@ -193,7 +193,7 @@ fn replace_in_place(folder: &str, release: &str) {
 
 /// etcd 3.7 makes up a v2 store for each snapshot. Each new member gets another one.
 #[test]
-#[ignore = "etcd: needs etcd 3.7"]
+#[ignore = "needs etcd 3.7"]
 fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
     let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
     let mut cluster = ok(Plan::new(&vec![theirs; 3]).start());
@@ -217,7 +217,7 @@ fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
 
 /// The index in the snapshot is below that of the member, and the snapshot has no keys.
 #[test]
-#[ignore = "etcd: needs etcd 3.7"]
+#[ignore = "needs etcd 3.7"]
 fn a_member_keeps_its_v2_keys_through_a_snapshot_of_etcd_3_7() {
     let (ours, theirs) = (ok(programs::quorate()), ok(programs::etcd("etcd-3.7")));
     let mut cluster = ok(Plan::new(&vec![ours; 2]).start());

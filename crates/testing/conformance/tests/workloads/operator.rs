@@ -39,10 +39,7 @@ const SUITE: &str = "operator";
 
 const SCENARIOS: &str = "crates/testing/conformance/tests/workloads/operator/scenarios";
 
-/// The number of scenarios that CI runs at once.
-const JOBS: usize = 7;
-
-/// The stored scenarios of `ci` or `long`. CI's slowest come first, so that its run ends sooner.
+/// The stored scenarios of `ci` or `long`.
 fn stored(tier: &str) -> Vec<(String, Plan)> {
     scenario::load(&programs::repository().join(SCENARIOS).join(tier))
 }
@@ -59,25 +56,84 @@ fn selected() -> Vec<(String, Plan)> {
         .collect()
 }
 
-fn jobs() -> usize {
-    suite::number("QUORATE_JOBS", 4).max(1) as usize
+/// Makes a test, with the given attribute, of each file in a directory of [`SCENARIOS`].
+macro_rules! scenarios {
+    ($tier:ident: $attribute:meta, [$($name:ident,)+]) => {
+        mod $tier {
+            $(
+                #[test]
+                #[$attribute]
+                fn $name() {
+                    super::run_stored(stringify!($tier), stringify!($name));
+                }
+            )+
+
+            #[test]
+            fn every_file_is_a_test() {
+                super::assert_listed(stringify!($tier), &[$(stringify!($name)),+]);
+            }
+        }
+    };
+}
+
+scenarios! {
+    ci: cfg(test), [
+        backup_of_diverged,
+        copy_with_witness,
+        departed_founder,
+        founder_without_data,
+        leave_beside_full_disk,
+        lost_volumes,
+        migration,
+        mistaken_restore,
+        old_majority,
+        read_only_witness,
+        recovery_during_rotation,
+        remaining_actions,
+        repair_from_diverged,
+        return_after_recovery,
+        stall_with_witness,
+        wiped_founder,
+    ]
+}
+
+scenarios! {
+    long: ignore = "takes a minute", [
+        add_kill_all,
+        change_addresses_migrate_from_etcd,
+        corrupt_restore_a_backup,
+        diverge_migrate_from_etcd,
+        force_recover,
+        migrate_from_etcd_plain_copy,
+        migrate_from_etcd_restart_in_a_loop,
+        neighbor_force,
+        neighbor_recover,
+        old_copy_add,
+        old_copy_restore_a_snapshot,
+        restore_a_snapshot_change_addresses,
+        restore_a_snapshot_corrupt,
+        restore_a_snapshot_rejoin,
+        stale_flag_force,
+        wipe_diverge,
+    ]
+}
+
+fn run_stored(tier: &str, name: &str) {
+    let file = format!("{SCENARIOS}/{tier}/{}.txt", name.replace('_', "-"));
+    run_all(scenario::load(&programs::repository().join(file)), 1);
+}
+
+fn assert_listed(tier: &str, tests: &[&str]) {
+    for (name, _) in stored(tier) {
+        let test = name.replace('-', "_");
+        assert!(tests.contains(&&*test), "add {test} to the list {tier}");
+    }
 }
 
 #[test]
-fn fixed_scenarios_pass() {
-    run_all(stored("ci"), JOBS);
-}
-
-#[test]
-#[ignore = "operator: takes minutes"]
-fn long_scenarios_pass() {
-    run_all(stored("long"), jobs());
-}
-
-#[test]
-#[ignore = "operator: runs QUORATE_SCENARIO, QUORATE_SEEDS seeds from QUORATE_SEED on, or fresh ones"]
+#[ignore = "runs QUORATE_SCENARIO, or QUORATE_SEEDS seeds from QUORATE_SEED on"]
 fn any_seeds_pass() {
-    run_all(selected(), jobs());
+    run_all(selected(), suite::number("QUORATE_JOBS", 4).max(1));
 }
 
 #[test]
@@ -129,14 +185,14 @@ fn fixed_scenarios_run_with_and_without_each_feature() {
 }
 
 #[test]
-#[ignore = "operator: prints the steps of QUORATE_SEEDS seeds from QUORATE_SEED on"]
+#[ignore = "prints the steps of QUORATE_SEEDS seeds from QUORATE_SEED on"]
 fn show_steps() {
     for (name, plan) in selected() {
         note(&format!("# {name}\n{}", scenario::format(&plan)));
     }
 }
 
-fn run_all(plans: Vec<(String, Plan)>, jobs: usize) {
+fn run_all(plans: Vec<(String, Plan)>, jobs: u64) {
     let quorate = need!(SUITE, programs::quorate());
     let etcd = need!(SUITE, programs::etcd(ETCD));
     let queue = Mutex::new(plans.into_iter());
@@ -193,7 +249,7 @@ fn run(name: &str, plan: Plan, quorate: &Program, etcd: &Program) -> Outcome {
     std::fs::write(&file, text).expect("the scenario is saved");
     Err(format!(
         "=== {name}\n{}\n--- steps\n{}\n{tails}\n--- full logs: {}\n--- to repeat: QUORATE_SCENARIO={} \
-         cargo test --workspace --test binary --test workloads operator::any -- --ignored\n",
+         scripts/test.sh operator::any -- --ignored\n",
         violations.join("\n"),
         world.journal.text(),
         logs.display(),

@@ -200,7 +200,7 @@ fn headers_and_footers_are_made_again_from_sound_records_only() {
 #[test]
 #[cfg(target_os = "linux")]
 #[allow(clippy::disallowed_methods, reason = "reads the kernel's I/O counters")]
-#[ignore = "ci: needs a temporary directory on a block device"]
+#[ignore = "needs a temporary directory on a block device"]
 fn a_scrub_reads_everything_from_the_device() {
     use crate::disk::{Disk as _, Open, OsDisk};
     let device_bytes = |work: &dyn Fn()| {

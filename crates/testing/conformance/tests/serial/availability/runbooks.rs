@@ -56,13 +56,13 @@ fn restore_in_turn(site: &mut Site, token: &str) -> Outcome {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn members_are_restored_in_turn_with_the_same_token() {
     compare(Etcd::MayFail, |site| restore_in_turn(site, TOKEN));
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn members_are_restored_in_turn_with_new_tokens() {
     compare(Etcd::Succeeds, |site| {
         restore_in_turn(site, "second")?;
@@ -71,7 +71,7 @@ fn members_are_restored_in_turn_with_new_tokens() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn one_snapshot_is_restored_four_times() {
     compare(Etcd::Succeeds, |site| {
         site.save_snapshot(0)?;
@@ -88,7 +88,7 @@ fn one_snapshot_is_restored_four_times() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn all_members_are_stopped_wiped_and_started() {
     compare(Etcd::Succeeds, |site| {
         site.stop(&ALL)?;
@@ -102,7 +102,7 @@ fn all_members_are_stopped_wiped_and_started() {
 
 /// The steps of kubespray's quorum recovery.
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn the_survivor_is_restored_from_its_own_snapshot_and_the_others_are_added() {
     compare(Etcd::Succeeds, |site| {
         site.kill(&[1, 2]);
@@ -118,7 +118,7 @@ fn the_survivor_is_restored_from_its_own_snapshot_and_the_others_are_added() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn a_forced_cluster_outlasts_its_returning_members_and_adds_them_again() {
     compare(Etcd::Succeeds, |site| {
         // A forced start drops what its WAL does not show as committed, which can be the last write.
@@ -142,7 +142,7 @@ fn a_forced_cluster_outlasts_its_returning_members_and_adds_them_again() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn a_removed_host_boots_empty_and_is_added_again() {
     compare(Etcd::Succeeds, |site| {
         let id = site.cluster.id(2)?;
@@ -159,7 +159,7 @@ fn a_removed_host_boots_empty_and_is_added_again() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn each_directory_moves_to_a_new_disk() {
     compare(Etcd::Succeeds, |site| {
         for member in ALL {
@@ -175,7 +175,7 @@ fn each_directory_moves_to_a_new_disk() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn a_directory_moves_after_a_premature_start_on_the_empty_disk() {
     compare(Etcd::Succeeds, |site| {
         site.stop(&[2])?;
@@ -191,7 +191,7 @@ fn a_directory_moves_after_a_premature_start_on_the_empty_disk() {
 }
 
 #[test]
-#[ignore = "faults: restarts two clusters several times"]
+#[ignore = "restarts two clusters several times"]
 fn each_directory_moves_to_a_new_address() {
     compare(Etcd::Succeeds, |site| {
         for member in ALL {

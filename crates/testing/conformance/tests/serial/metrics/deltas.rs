@@ -206,7 +206,7 @@ const WITHOUT_A_LEADER: &[Step] = &[
 ];
 
 #[test]
-#[ignore = "v3: waits for request timeouts"]
+#[ignore = "waits for request timeouts"]
 fn members_in_trouble_move_the_same_series_as_on_etcd() {
     let programs = [
         need!(SUITE, programs::quorate()),

@@ -117,7 +117,7 @@ fn fill_as_asked(member: SocketAddr, lease: i64, usual: u64, fitting: u64) -> u6
 }
 
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn all_keys_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let keys = fill_as_asked(capped.server.socket(), 0, 400_000, 1_200_000);
@@ -125,7 +125,7 @@ fn all_keys_are_deleted_at_once() {
 }
 
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn long_keys_that_fill_the_memory_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
@@ -141,7 +141,7 @@ fn long_keys_that_fill_the_memory_are_deleted_at_once() {
 
 /// At this length, the index entries and the buffers of a deletion both need much memory.
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn medium_keys_that_fill_the_memory_in_random_order_are_deleted_at_once() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let key = |number| {
@@ -227,7 +227,7 @@ fn a_start_that_cannot_fit_says_how_much_it_needs() {
 }
 
 #[test]
-#[ignore = "overload: fills the memory, which is slow"]
+#[ignore = "fills the memory, which is slow"]
 fn a_member_takes_a_snapshot_that_does_not_fit_beside_its_index() {
     let program = need!(SUITE, programs::quorate());
     let (_, high) = need!(SUITE, capped::memory_high(&program, 72 << 20));

@@ -281,7 +281,7 @@ fn etcd_3_5_gains_point_in_time_recovery() {
 }
 
 #[test]
-#[ignore = "etcd: needs etcd 3.6 and 3.7"]
+#[ignore = "needs etcd 3.6 and 3.7"]
 fn etcd_3_6_and_3_7_gain_point_in_time_recovery() {
     follows_and_recovers(&release("etcd-3.6"));
     follows_and_recovers(&release("etcd-3.7"));

@@ -22,7 +22,7 @@ fn put_behind_nat(machine: &Machine) {
 }
 
 #[test]
-#[ignore = "systemd: waits for dropped connections"]
+#[ignore = "waits for dropped connections"]
 fn members_that_cannot_reach_their_own_addresses_form_and_manage_a_cluster() {
     let machines = need!(SUITE, Machine::installed::<2>(None));
     machines.iter().for_each(put_behind_nat);
@@ -54,7 +54,7 @@ fn members_that_cannot_reach_their_own_addresses_form_and_manage_a_cluster() {
 }
 
 #[test]
-#[ignore = "systemd: boots two machines"]
+#[ignore = "boots two machines"]
 fn init_and_join_advertise_the_stable_ipv6_address() {
     let machines = need!(SUITE, Machine::installed::<2>(None));
     for machine in &machines {

@@ -81,7 +81,7 @@ fn the_manual_lists_each_newer_system_call() {
 }
 
 #[test]
-#[ignore = "packages: repeats the smoke tests, for the static binary"]
+#[ignore = "repeats the smoke tests, for the static binary"]
 fn every_feature_works_without_the_newer_system_calls() {
     for mode in ["ENOSYS", "EPERM"] {
         let folder = tempfile::tempdir().expect("a folder");

@@ -7,7 +7,7 @@ use crate::machine::{ADDRESSES, Machine};
 
 /// The smoke tests run as the service, so each of their processes inherits its restrictions.
 #[test]
-#[ignore = "systemd: repeats the smoke tests"]
+#[ignore = "repeats the smoke tests"]
 fn every_feature_works_under_the_restrictions() {
     let [machine] = need!(SUITE, Machine::installed(None));
     machine.bring(&smoke_tests(), "/opt/smoke");
@@ -21,7 +21,7 @@ fn every_feature_works_under_the_restrictions() {
 }
 
 #[test]
-#[ignore = "systemd: CI runs the procedures without systemd"]
+#[ignore = "CI runs the procedures without systemd"]
 fn members_with_different_uids_share_backups_and_are_moved_replaced_and_rewound() {
     const URL: &str = "file:///mnt/backup/prod";
     let shared = tempfile::tempdir().expect("a folder");

@@ -36,7 +36,7 @@ const WITHOUT_SYSTEMD: &[(&str, &str)] = &[
 ];
 
 #[test]
-#[ignore = "systemd: CI runs it without systemd"]
+#[ignore = "CI runs it without systemd"]
 fn every_procedure_recovers_the_data_with_systemd() {
     let packages = need!(SUITE, packages::debs());
     let shared = tempfile::tempdir().expect("a directory");

@@ -23,13 +23,13 @@ fn both_pages_work_as_printed() {
 }
 
 #[test]
-#[ignore = "systemd: CI enables TLS on three members"]
+#[ignore = "CI enables TLS on three members"]
 fn tls_can_be_enabled_on_two_members() {
     follow_page(Growth::None);
 }
 
 #[test]
-#[ignore = "systemd: CI enables TLS on three members"]
+#[ignore = "CI enables TLS on three members"]
 fn tls_can_be_enabled_with_a_witness() {
     follow_page(Growth::Witness);
 }

@@ -57,28 +57,21 @@ fn issued_files_work_with_python() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a Go program"]
+#[ignore = "needs a client that is slow to compile"]
 fn issued_files_work_with_the_go_client() {
-    let is_installed = |go: &&str| Command::new(go).arg("version").output().is_ok();
-    let go = ["go", "/usr/local/go/bin/go"]
-        .into_iter()
-        .find(is_installed);
-    let go = need!(SUITE, go.ok_or("Go is not installed"));
+    let client = need!(SUITE, programs::peer("go-programs", "mtls"));
     works_across_a_rotation(|node| {
-        // The compilation has no time limit.
-        let output = Command::new(go)
-            .args(["run", "-mod=readonly", "-trimpath", "./mtls"])
+        let output = Command::new(&client.path)
             .arg(format!("https://{}", node.socket()))
             .arg(node.path("shop"))
-            .current_dir(programs::repository().join("crates/testing/conformance/clients/go"))
             .output()
-            .expect("Go starts");
+            .expect("the client starts");
         assert!(output.status.success(), "{output:?}");
     });
 }
 
 #[test]
-#[ignore = "integrations: needs kube-apiserver"]
+#[ignore = "needs kube-apiserver"]
 fn issued_files_work_with_kube_apiserver() {
     let program = need!(SUITE, programs::peer("kube-apiserver", "kube-apiserver"));
     let ([one], [port]) = (cluster(""), free_ports());

@@ -42,7 +42,7 @@ fn three_members_keep_their_keys_leases_and_users() {
 }
 
 #[test]
-#[ignore = "secure: repeats the conversion with another source"]
+#[ignore = "repeats the conversion with another source"]
 fn three_etcd_members_with_tls_and_users_are_converted() {
     need!(SUITE, programs::etcd_reference());
     check_conversion(true);

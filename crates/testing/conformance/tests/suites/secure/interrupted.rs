@@ -64,7 +64,7 @@ fn the_same_command_completes_after_a_kill_at_each_step() {
 }
 
 #[test]
-#[ignore = "secure: takes minutes, with a fresh seed"]
+#[ignore = "takes minutes, with a fresh seed"]
 fn the_same_command_completes_after_a_kill_at_any_time() {
     let mut rng = Rng(suite::seed());
     println!("QUORATE_SEED={}", rng.0);

@@ -123,7 +123,7 @@ fn no_request_fails_during_renewals_and_a_ca_rotation() {
 }
 
 #[test]
-#[ignore = "secure: takes five minutes"]
+#[ignore = "takes five minutes"]
 fn no_request_fails_during_ten_renewals_of_one_minute_certificates() {
     renew_and_rotate_under_load("1m", 10);
 }

@@ -164,7 +164,7 @@ fn our_own_clients_reload_their_files_and_survive_half_written_ones() {
 }
 
 #[test]
-#[ignore = "secure: waits for periodic checks"]
+#[ignore = "waits for periodic checks"]
 fn the_certificate_for_a_witness_is_reported_and_reloaded() {
     let [mut store] = cluster("");
     store.ok("cert issue pair --role root --ttl 2d --dir m");

@@ -206,7 +206,7 @@ impl Year {
 }
 
 #[test]
-#[ignore = "secure: takes four minutes"]
+#[ignore = "takes four minutes"]
 fn access_and_backups_stay_correct_for_a_year() {
     let mut year = Year::begin(&need!(SUITE, programs::peer("age", "age-keygen")).path);
     year.nodes[0].issue("former");

@@ -127,7 +127,7 @@ fn metadata_does_not_crash_the_go_client() {
 }
 
 #[test]
-#[ignore = "integrations: needs the peers go-client-3.5 and go-client-3.6, which take minutes to build"]
+#[ignore = "needs the peers go-client-3.5 and go-client-3.6, which take minutes to build"]
 fn metadata_does_not_crash_later_go_clients() {
     go_client_survives_metadata("go-client-3.5");
     go_client_survives_metadata("go-client-3.6");

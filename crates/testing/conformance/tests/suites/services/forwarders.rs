@@ -180,7 +180,7 @@ fn names_resolve_through_dnsmasq() {
 }
 
 #[test]
-#[ignore = "integrations: CI runs it with dnsmasq"]
+#[ignore = "CI runs it with dnsmasq"]
 fn names_resolve_through_unbound() {
     let unbound = need!("services", programs::peer("unbound", "bin/unbound"));
     let stubs = example("/etc/unbound/unbound.conf.d/quorate.conf")
@@ -211,7 +211,7 @@ forward-zone:
 }
 
 #[test]
-#[ignore = "integrations: CI runs it with dnsmasq"]
+#[ignore = "CI runs it with dnsmasq"]
 fn names_resolve_through_coredns() {
     let coredns = need!("services", programs::peer("consumers", "coredns"));
     let config = example("Corefile") + ".:53 {\nforward . 127.0.0.1:UPSTREAM\ncache\n}\n";

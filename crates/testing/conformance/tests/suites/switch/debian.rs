@@ -52,7 +52,7 @@ fn apt_replaces_etcd_server_whose_purge_then_takes_nothing_and_there_is_a_way_ba
 }
 
 #[test]
-#[ignore = "systemd: CI runs it with apt"]
+#[ignore = "CI runs it with apt"]
 fn dpkg_replaces_etcd_server_and_an_upgrade_changes_no_option() {
     let machine = need!(SUITE, with_etcd_server());
     // Our own unit forbids writing there.

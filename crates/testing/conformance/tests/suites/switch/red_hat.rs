@@ -13,7 +13,7 @@ sed -i 's|localhost:2379|&,http://localhost:4001|' /etc/etcd/etcd.conf
 systemctl enable --now etcd"#;
 
 #[test]
-#[ignore = "systemd: CI runs it with apt"]
+#[ignore = "CI runs it with apt"]
 fn one_transaction_replaces_the_package_and_another_brings_it_back() {
     let etcd = need!(SUITE, programs::etcd("etcd-3.3")).path;
     let ours = need!(SUITE, packages::rpms());

@@ -106,7 +106,7 @@ fn a_deleted_restored_foreign_or_corrupt_key_allows_no_takeover() {
 }
 
 #[test]
-#[ignore = "witness: repeats the previous test"]
+#[ignore = "repeats the previous test"]
 fn damaged_records_in_etcd_and_seaweedfs_allow_no_takeover() {
     let weed = programs::peer("seaweedfs", "weed");
     for program in [programs::etcd_reference(), weed] {

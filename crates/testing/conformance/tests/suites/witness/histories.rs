@@ -201,13 +201,13 @@ fn takeovers_through_seaweedfs_are_linearizable() {
 }
 
 #[test]
-#[ignore = "witness: takes minutes"]
+#[ignore = "takes minutes"]
 fn random_faults_with_etcd_are_linearizable() {
     check_random_faults(programs::etcd_reference());
 }
 
 #[test]
-#[ignore = "witness: takes minutes"]
+#[ignore = "takes minutes"]
 fn random_faults_with_seaweedfs_are_linearizable() {
     check_random_faults(programs::peer("seaweedfs", "weed"));
 }

@@ -94,7 +94,7 @@ fn a_holder_that_cannot_release_hands_over_at_shutdown() {
 }
 
 #[test]
-#[ignore = "witness: waits for the periodic check"]
+#[ignore = "waits for the periodic check"]
 fn a_store_that_refuses_writes_is_reported_until_it_accepts_them() {
     let pair = Pair::start(Store::quorate(), &[]);
     let alarm = |action| {
@@ -112,7 +112,7 @@ fn a_store_that_refuses_writes_is_reported_until_it_accepts_them() {
 }
 
 #[test]
-#[ignore = "witness: waits for the periodic check"]
+#[ignore = "waits for the periodic check"]
 fn a_healthy_pair_rewrites_a_record_whose_stamp_has_changed() {
     let mut pair = Pair::start(Store::quorate(), &[]);
     let record = pair.store.read().unwrap();

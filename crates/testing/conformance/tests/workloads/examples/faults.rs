@@ -39,13 +39,13 @@ fn the_python_recipes_are_safe_under_faults() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn the_go_recipes_are_safe_under_faults() {
     run_all(go, SCENARIOS);
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn the_rust_registration_is_safe_under_faults() {
     a_registration_returns_after_a_partition_and_ends_with_a_signal(&mut Fixture::new(rust));
 }
@@ -201,7 +201,7 @@ fn a_followed_file_keeps_its_permissions_and_outlasts_a_failed_reload() {
 }
 
 #[test]
-#[ignore = "integrations: CI runs the Python recipes"]
+#[ignore = "CI runs the Python recipes"]
 fn the_shell_registration_is_safe_under_faults() {
     let fixture = Fixture::new(|_| {
         let mut script = Command::new(repository().join("examples/register.sh"));
@@ -241,7 +241,7 @@ fn the_shell_registration_is_safe_under_faults() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn every_language_logs_in_and_gives_up_on_a_wrong_setting_or_a_partition() {
     std::thread::scope(|scope| {
         for language in [python, go, java, node, rust] {

@@ -18,25 +18,25 @@ fn the_python_recipes_survive_a_leader_failure() {
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn the_go_recipes_survive_a_leader_failure() {
     run_all(go);
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn java_connects_after_a_leader_failure() {
     hello(&mut Recipes::new(java));
 }
 
 #[test]
-#[ignore = "integrations: CI runs the Python recipes"]
+#[ignore = "CI runs the Python recipes"]
 fn node_connects_after_a_leader_failure() {
     hello(&mut Recipes::new(node));
 }
 
 #[test]
-#[ignore = "integrations: compiles a client"]
+#[ignore = "needs a client that is slow to compile"]
 fn the_rust_registration_survives_a_leader_failure() {
     registration(&mut Recipes::new(rust));
 }

@@ -58,7 +58,7 @@ fn thirty_days_in_an_append_only_bucket_take_bounded_memory_and_requests() {
 }
 
 #[test]
-#[ignore = "backups: 260,000 writes"]
+#[ignore = "260,000 writes"]
 fn thirty_busy_days_in_an_append_only_bucket() {
     thirty_append_only_days(10_000);
 }

@@ -259,7 +259,7 @@ fn etcd_and_the_backups_of_its_trial_have_the_history_of_the_model() {
 }
 
 #[test]
-#[ignore = "etcd: CI reads the history of one release"]
+#[ignore = "CI reads the history of one release"]
 fn releases_without_reliable_progress_notifications_have_the_history_of_the_model() {
     for release in ["etcd-3.2", "etcd-3.3", "etcd-3.4", "etcd-3.5.1"] {
         let repo = Repository::folder();

@@ -44,7 +44,7 @@ fn random_operation(server: &Server, rng: &mut Rng, last_lease: &mut i64) {
 }
 
 #[test]
-#[ignore = "backups: restores a revision from each of 60 rounds"]
+#[ignore = "restores a revision from each of 60 rounds"]
 fn restores_equal_etcd_after_random_operations_compactions_and_kills() {
     let (seed, rounds) = (suite::seed(), suite::number("QUORATE_ROUNDS", 60));
     suite::note(&format!("trial: QUORATE_SEED={seed}"));
@@ -103,7 +103,7 @@ fn restores_equal_etcd_after_random_operations_compactions_and_kills() {
 }
 
 #[test]
-#[ignore = "backups: a million keys"]
+#[ignore = "a million keys"]
 fn a_killed_import_resumes_and_a_million_keys_are_deleted_atomically() {
     let repo = Repository::folder();
     let server = Launch::new(&release("etcd-late"))
@@ -149,7 +149,7 @@ fn a_killed_import_resumes_and_a_million_keys_are_deleted_atomically() {
 }
 
 #[test]
-#[ignore = "backups: a backlog of 150 MB"]
+#[ignore = "a backlog of 150 MB"]
 fn a_large_backlog_fits_into_the_memory_limit() {
     const LIMIT_KIB: u64 = 256 << 10;
     let (repo, server) = (Repository::folder(), etcd());

@@ -50,7 +50,7 @@ fn a_namespace_selects_its_objects_and_no_namesake() {
 }
 
 #[test]
-#[ignore = "integrations: starts a real kube-apiserver"]
+#[ignore = "starts a real kube-apiserver"]
 fn a_real_api_server_serves_a_restored_namespace() {
     let repo = Repository::folder();
     let server = repo.launch().start();
@@ -58,7 +58,7 @@ fn a_real_api_server_serves_a_restored_namespace() {
 }
 
 #[test]
-#[ignore = "integrations: starts a real kube-apiserver"]
+#[ignore = "starts a real kube-apiserver"]
 fn a_trial_restores_a_namespace_to_real_etcd() {
     let (repo, server) = (Repository::folder(), trial::etcd());
     let mut trial = trial::Trial::with_backups(&repo, &server);
