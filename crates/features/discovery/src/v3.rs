@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::watch::Watch;
+use client::cost::watch_after_read;
 use client::{Channel, Options};
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::methods::Method;
 use tokio::time::Instant;
 
 use crate::registry::{Error, Registered, Registry, RegistryError, Service};
@@ -116,13 +118,21 @@ impl Service for Token {
 
     async fn changed(&self, index: u64) {
         let (key, range_end) = self.members();
-        let request = pb::WatchCreateRequest {
-            key,
-            range_end,
-            start_revision: i64::try_from(index).unwrap_or(i64::MAX - 1) + 1,
-            ..Default::default()
+        let start_revision = i64::try_from(index).unwrap_or(i64::MAX - 1) + 1;
+        let create = watch_after_read(key, range_end, start_revision);
+        let request = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        // Whatever comes of it, the list is read again.
-        let _ = Watch::new(&self.channel, request).next().await;
+
+        // Whatever comes of it, the list is read again. A watch that resumed by itself could start
+        // hours in the past.
+        let Ok(mut stream) = self.channel.stream(Method::Watch, &request).await else {
+            return;
+        };
+        while let Ok(Some(response)) = stream.next::<pb::WatchResponse>().await
+            && response.created
+            && !response.canceled
+            && response.events.is_empty()
+        {}
     }
 }

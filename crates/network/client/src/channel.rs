@@ -14,10 +14,11 @@ use bytes::Bytes;
 use http::HeaderValue;
 use prost::Message;
 use proto::error::{self, Code};
-use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, WatchRequest};
 use proto::methods::Method;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use transport::BoxFuture;
 use transport::dial::DialError;
 use transport::grpc::frame;
@@ -25,9 +26,11 @@ use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
 
 use crate::connection::{Connected, HEAD_START, dial};
+use crate::cost::{Server, WatchPlan};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
 use crate::failover::Monitor;
+use crate::identify;
 use crate::link::{self, Cluster, Link};
 use crate::stream::Stream;
 
@@ -362,6 +365,46 @@ impl Channel {
             .map_err(|(why, _)| why)
     }
 
+    /// The program at the other end of the present connection.
+    pub fn server(&self) -> BoxFuture<'_, Server> {
+        Box::pin(async move {
+            match timeout(identify::TIMEOUT, self.try_connect()).await {
+                Ok(Ok((connected, link))) => self.identify(&connected, &link).await,
+                _ => Server::Etcd,
+            }
+        })
+    }
+
+    async fn identify(&self, connected: &Connected, link: &Link) -> Server {
+        if self.connections.local.is_some() {
+            return Server::Quorate;
+        }
+        identify::server(connected, link).await
+    }
+
+    /// Opens a watch in the form that suits the server, which it also returns. Both use the same
+    /// connection, so a failover cannot send Quorate's form to etcd.
+    ///
+    /// # Errors
+    /// As [`Channel::stream`], or [`Error::is_too_expensive`].
+    pub fn watch<'a>(
+        &'a self,
+        plan: &'a WatchPlan,
+    ) -> BoxFuture<'a, Result<(Stream, Server), Error>> {
+        Box::pin(async move {
+            let (connected, link) = self.connected(None).await;
+            let identified = pin!(async { Ok::<_, Error>(self.identify(&connected, &link).await) });
+            let server = link.call(true, identified).await?;
+
+            let create = plan.request(server).map_err(Status::from)?;
+            let first = frame::encode(&WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            });
+            let stream = self.open_at(&connected, &link, Method::Watch, first);
+            Ok((stream.await?, server))
+        })
+    }
+
     /// Like [`Channel::stream`], but leaves a member that does not open the stream.
     pub(crate) async fn stream_or_leave(
         &self,
@@ -381,22 +424,27 @@ impl Channel {
         first: Bytes,
     ) -> BoxFuture<'_, Result<Stream, (Error, Arc<Link>)>> {
         Box::pin(async move {
-            let info = method.info();
-            let may_move = link::may_move(method);
             let (connected, link) = self.connected(None).await;
-
-            let call = self.send(
-                &connected,
-                info.path,
-                first,
-                info.kind.client_streams(),
-                None,
-            );
-            let opened = link.call(may_move, call).await;
-            let mut stream = opened.map_err(|why| (why, link.clone()))?;
-            stream.link = may_move.then_some(link);
-            Ok(stream)
+            let opened = self.open_at(&connected, &link, method, first).await;
+            opened.map_err(|why| (why, link))
         })
+    }
+
+    async fn open_at(
+        &self,
+        connected: &Connected,
+        link: &Arc<Link>,
+        method: Method,
+        first: Bytes,
+    ) -> Result<Stream, Error> {
+        let info = method.info();
+        let may_move = link::may_move(method);
+        let stays_open = info.kind.client_streams();
+
+        let call = self.send(connected, info.path, first, stays_open, None);
+        let mut stream = link.call(may_move, call).await?;
+        stream.link = may_move.then(|| link.clone());
+        Ok(stream)
     }
 
     /// Gives up the present connection: the next call uses another endpoint.

@@ -30,6 +30,7 @@ use proto::mvccpb::event::EventType;
 use proto::v3electionpb::{LeaderKey, LeaderResponse};
 use transport::grpc::status::Status;
 
+use crate::cost::watch_after_read;
 use crate::watch::Watch;
 use crate::{Channel, Client, Error};
 
@@ -388,13 +389,16 @@ impl<C: WatchClient> Observer<C> {
             }
             let Some(watch) = &mut self.watch else {
                 let found = self.find().await?;
-                let kv = found.kv.as_ref();
+                let key = found
+                    .kv
+                    .as_ref()
+                    .map(|pair| pair.key.clone())
+                    .unwrap_or_default();
                 let from = found.header.as_ref().map_or(0, |header| header.revision) + 1;
-                self.watch = Some(self.cluster.watch(WatchCreateRequest {
-                    key: kv.map(|pair| pair.key.clone()).unwrap_or_default(),
-                    start_revision: from,
-                    ..Default::default()
-                }));
+                self.watch = Some(
+                    self.cluster
+                        .watch(watch_after_read(key, Bytes::new(), from)),
+                );
                 return Ok(found);
             };
             let answer = watch.next().await?;
@@ -430,12 +434,11 @@ impl<C: WatchClient> Observer<C> {
                     kv: Some(pair),
                 });
             }
-            let mut watch = self.cluster.watch(WatchCreateRequest {
-                key: prefix.clone().into(),
-                range_end: end_of_prefix(&prefix).into(),
-                start_revision: header.map_or(0, |header| header.revision),
-                ..Default::default()
-            });
+            let mut watch = self.cluster.watch(watch_after_read(
+                prefix.clone().into(),
+                end_of_prefix(&prefix).into(),
+                header.map_or(0, |header| header.revision),
+            ));
             loop {
                 let answer = watch.next().await?;
                 if answer.compact_revision != 0 {
@@ -462,11 +465,7 @@ impl<C: WatchClient> Observer<C> {
 
 /// Waits until a key, which existed at `revision`, is deleted.
 async fn until_deleted(cluster: &impl WatchClient, key: Bytes, revision: i64) -> Result<(), Error> {
-    let mut watch = cluster.watch(WatchCreateRequest {
-        key,
-        start_revision: revision,
-        ..Default::default()
-    });
+    let mut watch = cluster.watch(watch_after_read(key, Bytes::new(), revision));
     loop {
         let answer = watch.next().await?;
         let is_delete = |event: &proto::mvccpb::Event| event.r#type == EventType::Delete as i32;

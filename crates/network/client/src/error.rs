@@ -38,6 +38,11 @@ impl Error {
         matches!(self, Error::Status(status) if *status == crate::link::moved())
     }
 
+    /// Whether an old watch was not sent, because it would burden etcd.
+    pub fn is_too_expensive(&self) -> bool {
+        matches!(self, Error::Status(status) if *status == crate::cost::TooExpensive.into())
+    }
+
     /// A call that was not made, because the options can't be used.
     pub fn of_options(why: String) -> Error {
         Status::new(Code::InvalidArgument, why).into()

@@ -5,7 +5,7 @@
 //! member may still carry them out.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use proto::error::{self, Code};
 use proto::etcdserverpb::RangeRequest;
@@ -16,6 +16,7 @@ use transport::grpc::frame;
 use transport::grpc::status::Status;
 
 use crate::connection::{dial, lock};
+use crate::cost::Server;
 use crate::failover::{Members, Monitor, observe};
 use crate::{Connections, Endpoint, Options};
 
@@ -84,6 +85,8 @@ pub(crate) struct Link {
     endpoint: Endpoint,
     has_failed: AtomicBool,
     successor: SetOnce<Endpoint>,
+    /// See [`crate::identify`].
+    pub(crate) server: OnceLock<Server>,
 }
 
 impl Link {
@@ -93,6 +96,7 @@ impl Link {
             endpoint,
             has_failed: AtomicBool::new(false),
             successor: SetOnce::new(),
+            server: OnceLock::new(),
         })
     }
 

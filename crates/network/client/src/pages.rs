@@ -2,30 +2,11 @@
 
 use prost::Message;
 use proto::error::Code;
-use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest};
 
+pub use crate::cost::PageSize;
+use crate::cost::{self, ETCD_PAGE_KEYS_MIN, Server};
 use crate::{Client, Error};
-
-/// Limits on the size of a page.
-#[derive(Clone, Copy, Debug)]
-pub struct PageSize {
-    pub keys_first: i64,
-    pub keys_max: i64,
-    /// Maximum factor by which the number of keys grows from one page to the next.
-    pub growth: i64,
-    /// Target size. Large values lower the number of keys.
-    pub bytes: usize,
-}
-
-impl PageSize {
-    /// For copying or comparing many keys.
-    pub const BULK: PageSize = PageSize {
-        keys_first: 16,
-        keys_max: 2_000,
-        growth: 4,
-        bytes: 4 << 20,
-    };
-}
 
 /// A position in a range. At revision 0 each page shows the latest data; see [`Pages::pin`].
 #[derive(Debug)]
@@ -34,6 +15,12 @@ pub struct Pages {
     pub request: RangeRequest,
     pub has_more: bool,
     size: PageSize,
+    /// `None` before the first page.
+    remaining_keys: Option<i64>,
+    bytes_read: u64,
+    /// The status of etcd has been requested. A user may lack the permission for it.
+    has_asked_size: bool,
+    database_bytes: Option<u64>,
 }
 
 impl Pages {
@@ -43,14 +30,41 @@ impl Pages {
             request,
             has_more: true,
             size,
+            remaining_keys: None,
+            bytes_read: 0,
+            has_asked_size: false,
+            database_bytes: None,
         }
     }
 
     /// Reads the next page. Call it only while `has_more` is set.
     pub async fn next(&mut self, client: &impl Client) -> Result<RangeResponse, Error> {
+        self.fit(client).await;
         let page = read_page(client, &mut self.request).await?;
         self.advance(&page);
         Ok(page)
+    }
+
+    /// Lowers the limit of `request` to what the server can afford. [`Pages::next`] includes this.
+    pub async fn fit(&mut self, client: &impl Client) {
+        if self.request.limit <= ETCD_PAGE_KEYS_MIN || client.server().await == Server::Quorate {
+            return;
+        }
+        let Some(remaining_keys) = self.remaining_keys else {
+            self.request.limit = ETCD_PAGE_KEYS_MIN;
+            return;
+        };
+
+        if !self.has_asked_size {
+            self.has_asked_size = true;
+            let status = client.call(&StatusRequest {}).await.ok();
+            let bytes = status.as_ref().map(cost::bytes_in_use);
+            self.database_bytes = bytes.filter(|bytes| *bytes > 0);
+        }
+        // Pages beyond the database's size show that it has grown since.
+        let unread = |bytes: u64| bytes.checked_sub(self.bytes_read);
+        let keys_max = cost::etcd_page_keys(remaining_keys, self.database_bytes.and_then(unread));
+        self.request.limit = self.request.limit.min(keys_max);
     }
 
     /// Moves past `page`, the response to `request`.
@@ -58,6 +72,9 @@ impl Pages {
         self.has_more = page.more && !page.kvs.is_empty();
         let Some(last) = page.kvs.last() else { return };
         let bytes: usize = page.kvs.iter().map(Message::encoded_len).sum();
+        self.bytes_read += bytes as u64;
+        self.remaining_keys = Some(page.count - page.kvs.len() as i64);
+
         let fitting = page.kvs.len().saturating_mul(self.size.bytes) / bytes.max(1);
         let grown = self.request.limit * self.size.growth;
         self.request.limit = fitting.clamp(1, grown.min(self.size.keys_max) as usize) as i64;
@@ -130,6 +147,10 @@ mod tests {
             };
             Ok(Message::decode(&*page.encode_to_vec()).unwrap())
         }
+
+        async fn server(&self) -> Server {
+            Server::Quorate
+        }
     }
 
     async fn read_all(limit_max: i64, bytes: usize) -> Result<Vec<(i64, i64)>, Error> {
@@ -153,6 +174,58 @@ mod tests {
     async fn pages_grow_to_the_target_size_and_keep_the_first_revision() {
         let calls = read_all(i64::MAX, 10_000).await.unwrap();
         assert_eq!(calls, [(16, 0), (64, 1), (100, 1), (100, 1)]);
+    }
+
+    /// An etcd with 3,000 small keys, followed by 300 of 500 kB.
+    struct Etcd {
+        shows_status: bool,
+    }
+
+    impl Client for Etcd {
+        async fn call<Q: crate::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
+            if Q::METHOD == proto::methods::Method::Status {
+                let status = proto::etcdserverpb::StatusResponse {
+                    db_size_in_use: 151_000_000,
+                    ..Default::default()
+                };
+                return match self.shows_status {
+                    true => Ok(Message::decode(&*status.encode_to_vec()).unwrap()),
+                    false => Err(Status::from(&proto::error::PERMISSION_DENIED).into()),
+                };
+            }
+
+            let request = RangeRequest::decode(&*request.encode_to_vec()).unwrap();
+            let is_left = |number: &u16| number.to_be_bytes()[..] >= request.key[..];
+            let rest = Vec::from_iter((0..3_300).filter(is_left));
+            let pair = |number: &u16| KeyValue {
+                key: number.to_be_bytes().to_vec().into(),
+                value: vec![0; if *number < 3_000 { 10 } else { 500_000 }].into(),
+                ..Default::default()
+            };
+            let page = RangeResponse {
+                kvs: rest.iter().take(request.limit as usize).map(pair).collect(),
+                more: rest.len() > request.limit as usize,
+                count: rest.len() as i64,
+                header: None,
+            };
+            Ok(Message::decode(&*page.encode_to_vec()).unwrap())
+        }
+    }
+
+    #[tokio::test]
+    async fn large_values_after_small_ones_do_not_make_a_huge_page_of_etcd() {
+        for (shows_status, bytes_max) in [(true, 9_000_000), (false, 65_000_000)] {
+            for size in [PageSize::BULK, PageSize::SERVICES] {
+                let mut pages = Pages::new(RangeRequest::default(), size);
+                let mut count = 0;
+                while pages.has_more {
+                    let page = pages.next(&Etcd { shows_status }).await.unwrap();
+                    assert!(page.encoded_len() < bytes_max);
+                    count += page.kvs.len();
+                }
+                assert_eq!(count, 3_300);
+            }
+        }
     }
 
     #[tokio::test]

@@ -22,8 +22,10 @@ use transport::grpc::status::Status;
 
 use crate::channel::{Options, may_repeat};
 use crate::connection::{Connected, HEAD_START, dial, lock};
+use crate::cost::Server;
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::failover::{Members as _, Monitor};
+use crate::identify;
 use crate::link::{self, Cluster, Link};
 use crate::stream::{Sender, Stream};
 
@@ -206,6 +208,14 @@ impl Relay {
             .await?;
         call.stream.link = may_move.then(|| call.pool.link.clone());
         Ok(call)
+    }
+
+    /// The program at the current endpoint.
+    pub async fn server(&self) -> Server {
+        match self.pool().await {
+            Ok(pool) => identify::server(&pool.connected, &pool.link).await,
+            Err(_) => Server::Etcd,
+        }
     }
 
     /// Awaits a response that the current member owes on an open stream.

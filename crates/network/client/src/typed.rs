@@ -3,6 +3,7 @@
 use prost::Message;
 use proto::methods::Method;
 
+use crate::cost::Server;
 use crate::{Channel, Error};
 
 /// Makes unary calls to a cluster, with the permissions of one user.
@@ -10,6 +11,11 @@ use crate::{Channel, Error};
 pub trait Client {
     /// A range response with `more` may have fewer keys than the limit, but has at least one.
     async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, Error>;
+
+    /// The program that serves the next call.
+    async fn server(&self) -> Server {
+        Server::Etcd
+    }
 
     /// The user's name, if known.
     fn user(&self) -> Option<String> {
@@ -20,6 +26,10 @@ pub trait Client {
 impl Client for &Channel {
     async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, Error> {
         self.call_until(request, None).await
+    }
+
+    async fn server(&self) -> Server {
+        Channel::server(self).await
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use cli::{CommandError, Progress, say, show};
+use client::cost::Server;
 use client::{Channel, Client};
 use ctl::session::Session;
 use keys::diff::printable;
@@ -44,6 +45,10 @@ impl Client for Cluster {
         self.channel
             .call_until(request, self.session.deadline())
             .await
+    }
+
+    async fn server(&self) -> Server {
+        self.channel.server().await
     }
 }
 

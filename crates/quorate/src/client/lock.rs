@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use ::client::Channel;
+use ::client::cost::watch_after_read;
 use ::client::lease::KeepAlive;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -17,7 +18,6 @@ use crate::messages::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::messages::event::EventType;
 use crate::messages::{
     Compare, KeyValue, LeaseGrantRequest, LeaseRevokeRequest, LockRequest, RangeRequest,
-    WatchCreateRequest,
 };
 
 type CallResult<T> = Result<T, ::client::Error>;
@@ -162,11 +162,7 @@ async fn read(channel: &Channel, key: &Bytes) -> CallResult<Option<(KeyValue, i6
 
 /// Returns true if a compaction has ended the watch, so that a new read is needed.
 async fn wait_for_deletion(channel: &Channel, key: &Bytes, revision: i64) -> CallResult<bool> {
-    let request = WatchCreateRequest {
-        key: key.clone(),
-        start_revision: revision + 1,
-        ..Default::default()
-    };
+    let request = watch_after_read(key.clone(), Bytes::new(), revision + 1);
     let mut watch = ::client::watch::Watch::new(channel, request);
     loop {
         let response = watch.next().await?;

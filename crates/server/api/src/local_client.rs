@@ -112,6 +112,10 @@ impl Client for LocalClient {
         };
         Box::pin(calling).await.map_err(seen_by_client)
     }
+
+    async fn server(&self) -> client::cost::Server {
+        client::cost::Server::Quorate
+    }
 }
 
 impl WatchClient for LocalClient {

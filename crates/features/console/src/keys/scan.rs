@@ -16,12 +16,7 @@ use transport::grpc::status::Status;
 
 use super::{PAGE_BYTES, Query, base64};
 
-const PAGE: PageSize = PageSize {
-    keys_first: 8,
-    keys_max: 1_000,
-    growth: 1_000,
-    bytes: PAGE_BYTES,
-};
+const PAGE: PageSize = PageSize::interactive(PAGE_BYTES);
 /// A search ends with the page that brings it to so many hits.
 const HITS_MAX: usize = 1_000;
 /// Bytes of a value on each side of a hit.

@@ -32,6 +32,10 @@ impl Store {
 }
 
 impl Client for Store {
+    async fn server(&self) -> client::cost::Server {
+        client::cost::Server::Quorate
+    }
+
     async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
         let request = RangeRequest::decode(&*request.encode_to_vec()).unwrap();
         let is_in = |key: &[u8]| *request.range_end == [0] || *key < *request.range_end;

@@ -106,10 +106,7 @@ async fn read(proxy: &Proxy) -> Result<(), String> {
 }
 
 async fn watch(proxy: &Rc<Proxy>) -> Result<(), String> {
-    let create = pb::WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    };
+    let create = client::cost::watch_from_now("a".into(), Bytes::new());
     let request = pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };

@@ -10,14 +10,6 @@ use proto::mvccpb::KeyValue;
 use crate::directory::{Api, Directory, Lifetime};
 use crate::layout::Span;
 
-/// DNS queries wait while a page is added to the directory.
-const PAGE: PageSize = PageSize {
-    keys_first: 500,
-    keys_max: 500,
-    growth: 2,
-    bytes: usize::MAX,
-};
-
 /// The revision of the server that answers, if the user may read all of `span`.
 pub(super) async fn probe(client: &impl Client, span: &Span) -> Result<i64, Error> {
     let request = pb::RangeRequest {
@@ -84,7 +76,7 @@ pub(crate) async fn pages(
             serializable,
             ..pb::RangeRequest::default()
         };
-        let mut pages = Pages::new(request, PAGE);
+        let mut pages = Pages::new(request, PageSize::SERVICES);
         while pages.has_more {
             let start = pages.request.key.clone();
             let page = pages.next(client).await?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use client::cost::Server;
 use client::http1::Http;
 use client::{Channel, Client, Credentials, Endpoint, Error, Options};
 use http::{Request, header};
@@ -165,6 +166,10 @@ impl Client for Source {
         self.channel
             .call_until(request, Some(Instant::now() + CALL_MAX))
             .await
+    }
+
+    async fn server(&self) -> Server {
+        self.channel.server().await
     }
 
     fn user(&self) -> Option<String> {

@@ -8,11 +8,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use backoff::Backoff;
+use client::cost::WatchPlan;
 use client::{Client as _, Error, Stream};
 use proto::error::Code;
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
-use proto::methods::Method;
+use proto::etcdserverpb::{RangeRequest, WatchRequest, WatchResponse};
 use proto::mvccpb::event::EventType;
 use tokio::time::{sleep, timeout};
 use transport::grpc::status::Status;
@@ -263,19 +263,12 @@ async fn until_failover(source: &Source, span: &Span) {
 
 /// Opens a stream with a watcher for each span. Events that come meanwhile are older than the read
 /// that follows.
+///
+/// etcd sends no fragments. A response above the channel's limit fails the stream, and the next
+/// session reloads the keys.
 async fn watch(source: &Source, spans: &[Span]) -> Result<Stream, Error> {
-    let request = |span: &Span| WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: span.start.clone(),
-            range_end: span.end.clone(),
-            fragment: true,
-            ..WatchCreateRequest::default()
-        })),
-    };
-    let mut stream = source
-        .channel
-        .stream(Method::Watch, &request(&spans[0]))
-        .await?;
+    let plan = |span: &Span| WatchPlan::from_now(span.start.clone(), span.end.clone());
+    let (mut stream, server) = source.channel.watch(&plan(&spans[0])).await?;
     for index in 1..=spans.len() {
         loop {
             let answer = next(&mut stream).await?;
@@ -287,7 +280,9 @@ async fn watch(source: &Source, spans: &[Span]) -> Result<Stream, Error> {
             }
         }
         if let Some(span) = spans.get(index) {
-            stream.sender().send(&request(span)).await;
+            let create = plan(span).request(server).map_err(Status::from)?;
+            let request_union = Some(RequestUnion::CreateRequest(create));
+            stream.sender().send(&WatchRequest { request_union }).await;
         }
     }
     Ok(stream)

@@ -66,6 +66,9 @@ impl<'a> Pages<'a> {
 
     async fn peek(&mut self) -> Result<Option<Bytes>, CommandError> {
         if self.page.is_empty() && self.position.has_more {
+            if let KeySource::Live(cluster, _) = self.moment {
+                self.position.fit(cluster).await;
+            }
             let page = self.moment.range(self.position.request.clone()).await?;
             self.position.advance(&page);
             self.page = page.kvs.into();

@@ -326,6 +326,10 @@ impl Client for Visitor {
         answer.map_err(|why| grpc::status(why).into())
     }
 
+    async fn server(&self) -> client::cost::Server {
+        client::cost::Server::Quorate
+    }
+
     fn user(&self) -> Option<String> {
         let view = self.shard.member.view.load();
         let user = contain::core(|| self.begin(Method::Status).user(&view));

@@ -363,3 +363,42 @@ fn the_help_names_the_options() {
         "{help}"
     );
 }
+
+#[test]
+fn an_agent_reloads_after_a_revision_of_etcd_that_exceeds_its_limit_for_a_response() {
+    let quorate = need!("services", programs::quorate());
+    let client = need!("services", tool("dig"));
+    let server = Server::start(&need!("services", programs::etcd("etcd-late")));
+    let put = |key: &str, value: &str| {
+        conformance::cluster::admin::put(server.socket(), key, value.into()).expect("a put");
+    };
+    put("services/web/1", "10.0.0.1:80");
+
+    let folder = tempfile::tempdir().expect("a folder");
+    let [dns] = free_ports();
+    let line = format!(
+        "agent --endpoints {} --data-dir {} --listen-catalog= --listen-gateway= --listen-dns {}",
+        server.address(),
+        folder.path().display(),
+        local(dns)
+    );
+    let _agent = Process::start(&quorate, &line);
+    let found = || dig(&client, dns, "web.service.quorate");
+    until("the instance is served", || found() == "10.0.0.1");
+
+    // The deletion of these keys is one response of more than 32 MiB.
+    let padding = "x".repeat(1_000_000);
+    for number in 0..35 {
+        put(&format!("services/{number}{padding}"), "");
+    }
+    let request = proto::etcdserverpb::DeleteRangeRequest {
+        key: "services/".into(),
+        range_end: "services0".into(),
+        prev_kv: false,
+    };
+    let path = proto::methods::Method::DeleteRange.info().path;
+    conformance::cluster::admin::call::<_, ()>(server.socket(), path, &request)
+        .expect("a deletion");
+    put("services/web/2", "10.0.0.2:80");
+    until("only the new instance is served", || found() == "10.0.0.2");
+}
