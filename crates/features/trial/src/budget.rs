@@ -1,10 +1,7 @@
 //! Decides whether the source can afford a request. Pure: times and sizes are arguments.
 //!
-//! The trial has two expensive requests, and each needs a [`Permit`]:
-//!
-//! - An old watch, which starts at a past revision. etcd decodes the whole backlog under a lock that
-//!   writes need, sends 1,000 revisions, and starts over.
-//! - A snapshot. It blocks no write, but etcd cannot reuse freed pages until the download ends.
+//! The trial makes two of the expensive requests that [`client::cost`] describes: an old watch and a
+//! snapshot. Each needs a [`Permit`].
 //!
 //! The [`Budget`] is stored in the marker before each request, so a restart forgets nothing.
 
@@ -12,13 +9,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use backoff::Backoff;
+use client::cost::{Allowance, Backlog};
 use serde::{Deserialize, Serialize};
 
-/// The largest backlog that a watch may have.
-pub(crate) const BACKLOG_MAX: Backlog = Backlog {
-    revisions: 2_000,
-    bytes: 4 << 20,
-};
 /// etcd queues this many responses for a watcher before it has to read them from its database.
 const QUEUED_REVISIONS: i64 = 128;
 
@@ -35,19 +28,6 @@ const QUOTA_DEFAULT: u64 = 2 << 30;
 /// Enough for several WAL files of an etcd on the same file system.
 const DISK_RESERVE: u64 = 256 << 20;
 
-/// The changes that a watch has yet to deliver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Backlog {
-    pub(crate) revisions: i64,
-    pub(crate) bytes: u64,
-}
-
-impl Backlog {
-    fn is_small(self) -> bool {
-        self.revisions <= BACKLOG_MAX.revisions && self.bytes <= BACKLOG_MAX.bytes
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     OldWatch(Backlog),
@@ -59,7 +39,13 @@ pub(crate) enum Request {
 
 /// The permission for one request. Only [`Budget::ask`] creates one.
 #[derive(Debug)]
-pub(crate) struct Permit(());
+pub(crate) struct Permit(Backlog);
+
+impl Permit {
+    pub(crate) fn allowance(self) -> Allowance {
+        Allowance::Backlog(self.0)
+    }
+}
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -179,7 +165,7 @@ impl Budget {
         now_ms: u64,
     ) -> Result<Permit, Refusal> {
         let mut wait = match request {
-            Request::OldWatch(backlog) if backlog.revisions == 0 => return Ok(Permit(())),
+            Request::OldWatch(backlog) if backlog.revisions == 0 => return Ok(Permit(backlog)),
             Request::OldWatch(backlog) if !backlog.is_small() => return Err(Refusal::Backlog),
             Request::CatchUp => self.snapshots.wait(CATCH_UP_PAUSE_FIRST, now_ms),
             Request::OldWatch(_) | Request::Comparison => Duration::ZERO,
@@ -206,7 +192,10 @@ impl Budget {
             endpoint: endpoint.to_owned(),
             is_watch,
         });
-        Ok(Permit(()))
+        Ok(Permit(match request {
+            Request::OldWatch(backlog) => backlog,
+            Request::CatchUp | Request::Comparison => Backlog::NONE,
+        }))
     }
 
     /// Does nothing unless a request is pending.
@@ -270,8 +259,8 @@ impl Budget {
 /// Notices an open watch that falls behind, which costs etcd as much as an old watch.
 #[derive(Default)]
 pub(crate) struct WatchGuard {
-    /// Revision and bytes in use of each poll that the watch has not reached. [`BACKLOG_MAX`]
-    /// bounds their number.
+    /// Revision and bytes in use of each poll that the watch has not reached. The limit on a
+    /// backlog bounds their number.
     polls: VecDeque<(i64, u64)>,
 }
 
@@ -291,31 +280,66 @@ impl WatchGuard {
     }
 }
 
+/// A member's database file, and the part of it that is not free.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    pub(crate) file: u64,
+    pub(crate) in_use: u64,
+}
+
 /// Notices a download that drives the member's database towards its quota.
 pub(crate) struct QuotaGuard {
     ceiling: u64,
-    in_use: u64,
+    first: Sizes,
+    last: Sizes,
+    /// The time from the first poll to the last one.
+    elapsed: Duration,
+    poll_timeout: Duration,
 }
 
 impl QuotaGuard {
     /// Takes the member's sizes before the download.
-    pub(crate) fn new(file_bytes: u64, in_use: u64, quota: Option<u64>) -> QuotaGuard {
+    pub(crate) fn new(sizes: Sizes, quota: Option<u64>) -> QuotaGuard {
         // A database above the default has a larger quota.
-        let quota = quota.unwrap_or(file_bytes.max(1).next_multiple_of(QUOTA_DEFAULT));
+        let quota = quota.unwrap_or(sizes.file.max(1).next_multiple_of(QUOTA_DEFAULT));
 
         // The file never shrinks, so the second bound keeps repeated downloads from filling it.
-        let ceiling = file_bytes.midpoint(quota).min(quota / 10 * 9);
+        let ceiling = sizes.file.midpoint(quota).min(quota / 10 * 9);
         QuotaGuard {
-            ceiling: ceiling.max(file_bytes),
-            in_use,
+            ceiling: ceiling.max(sizes.file),
+            first: sizes,
+            last: sizes,
+            elapsed: Duration::ZERO,
+            poll_timeout: Duration::MAX,
         }
     }
 
-    /// Takes the next poll. Allows for the same growth in two more intervals.
-    pub(crate) fn allows(&mut self, in_use: u64) -> bool {
-        let growth = in_use.saturating_sub(self.in_use);
-        self.in_use = in_use;
-        in_use.saturating_add(growth.saturating_mul(2)) <= self.ceiling
+    /// Takes the next poll, and the time since the last. Allows for the same growth in two more
+    /// intervals.
+    pub(crate) fn allows(&mut self, sizes: Sizes, interval: Duration) -> bool {
+        let last = std::mem::replace(&mut self.last, sizes);
+        self.elapsed += interval;
+
+        let room = u128::from(self.ceiling.saturating_sub(sizes.in_use));
+        let time_to_fill = |before: Sizes, period: Duration| {
+            let growth = u128::from(sizes.in_use.saturating_sub(before.in_use));
+            let millis = (room * period.as_millis()).checked_div(growth);
+            let millis = millis.and_then(|millis| u64::try_from(millis).ok());
+            millis.map_or(Duration::MAX, Duration::from_millis)
+        };
+        self.poll_timeout =
+            time_to_fill(last, interval).min(time_to_fill(self.first, self.elapsed));
+
+        // The quota limits the file, which also grows if its free pages are too scattered to use.
+        let fits = |before: u64, now: u64| {
+            now.saturating_add(now.saturating_sub(before).saturating_mul(2)) <= self.ceiling
+        };
+        fits(last.in_use, sizes.in_use) && fits(last.file, sizes.file)
+    }
+
+    /// The time in which the growth so far would use up the room. A later poll comes too late.
+    pub(crate) fn poll_timeout(&self) -> Duration {
+        self.poll_timeout
     }
 }
 

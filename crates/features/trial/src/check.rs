@@ -50,7 +50,7 @@ impl Trial<'_> {
         }
 
         let download = self.prepare(source, Request::Comparison).await?;
-        let reader = Arc::new(self.download(source, download).await?);
+        let reader = Arc::new(self.download(download).await?);
         self.reach(self.observe(source).await?.header.revision)
             .await?;
 

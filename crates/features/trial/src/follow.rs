@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use backoff::Backoff;
+use client::cost::bytes_in_use;
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use tokio::time::{sleep, timeout};
@@ -19,7 +20,7 @@ use crate::decide::{self, Position, Seen, Serving, Step};
 use crate::directory::Directory;
 use crate::feed::Feed;
 use crate::metrics::Metrics;
-use crate::source::{Observation, Source, bytes_in_use};
+use crate::source::{Observation, Source};
 use crate::store::Store;
 use crate::{Error, Interruption, Outcome, Report, Settings, blocking, lock, report};
 
@@ -467,8 +468,7 @@ impl<'a> Trial<'a> {
         };
         let copy = async {
             if let Some(download) = download {
-                self.catch_up(self.download(source, download).await?)
-                    .await?;
+                self.catch_up(self.download(download).await?).await?;
                 self.need.set(Need::Nothing);
                 self.start_backups()?;
             }

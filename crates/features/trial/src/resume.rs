@@ -1,13 +1,14 @@
 //! Gathers the facts for the budget, and finds out whether a watch alone can continue the copy.
 
+use client::cost::{Backlog, bytes_in_use};
 use prost::Message as _;
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
 use state::{EventKind, ReadView};
 
-use crate::budget::{Backlog, Baseline, Budget, Ending, Permit, Request};
+use crate::budget::{Baseline, Budget, Ending, Permit, Request};
 use crate::follow::Trial;
-use crate::source::{Source, bytes_in_use};
+use crate::source::Source;
 use crate::{Error, Interruption, history, wall_ms};
 
 /// The search for the copy's last put ends after this many revisions.

@@ -7,8 +7,9 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use client::cost::bytes_in_use;
 use prost::Message as _;
-use proto::etcdserverpb::SnapshotResponse;
+use proto::etcdserverpb::{SnapshotResponse, StatusResponse};
 use sha2::{Digest as _, Sha256};
 use state::Importer;
 use storage::bolt::{Entry, Reader};
@@ -16,16 +17,18 @@ use storage::fault::Fault;
 use storage::human::size;
 use tokio::time::{sleep, timeout};
 
-use crate::budget::{HOLD_FIRST, Permit, QuotaGuard, Refusal, Request};
+use crate::budget::{HOLD_FIRST, Permit, QuotaGuard, Refusal, Request, Sizes};
 use crate::directory::write_failed;
 use crate::follow::{Need, PAUSE, Trial};
-use crate::source::{SNAPSHOT_TIMEOUT, Source, bytes_in_use};
+use crate::source::{SNAPSHOT_TIMEOUT, Source};
 use crate::store::Store;
 use crate::{Error, Interruption, Outcome, blocking, history, lock, users, wall_ms};
 
 const HASH_BYTES: usize = 32;
 /// An import checks the free space at this interval.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
+/// A poll of the member gets at least this long, however fast its database grows.
+const POLL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Logs the bytes done, at intervals.
@@ -39,10 +42,19 @@ fn progress(doing: &'static str) -> impl FnMut(u64) {
     }
 }
 
+fn sizes(status: &StatusResponse) -> Sizes {
+    Sizes {
+        file: status.db_size.unsigned_abs(),
+        in_use: bytes_in_use(status),
+    }
+}
+
 /// A permitted download that has not begun.
 pub(crate) struct Download {
     /// On a shared connection, the snapshot would delay the polls and the watch.
     connection: Source,
+    /// For the guard's polls. On a slow link, they would wait behind megabytes of the watch.
+    control: Source,
     permit: Permit,
     guard: QuotaGuard,
 }
@@ -63,17 +75,17 @@ impl Trial<'_> {
 
         loop {
             let connection = source.duplicate();
+            let control = source.duplicate();
+            let status = self.observe(&control).await?.status;
+            let Sizes { file, in_use } = sizes(&status);
+            let quota = source.quota(&status).await;
+
+            // The guard measures growth from this status on, so the slow requests precede it.
             let status = self.observe(&connection).await?.status;
-            let file_bytes = status.db_size.unsigned_abs();
-            let in_use = bytes_in_use(&status);
-            let guard = QuotaGuard::new(file_bytes, in_use, source.quota(&status).await);
+            let guard = QuotaGuard::new(sizes(&status), quota);
 
             let imported = if self.store.has_copy() { 0 } else { in_use };
-            match self
-                .store
-                .dir
-                .need_space(file_bytes.saturating_add(imported))
-            {
+            match self.store.dir.need_space(file.saturating_add(imported)) {
                 // The backups can continue without a comparison.
                 Err(why) if request == Request::Comparison => {
                     return Err(Interruption::Withheld(why.to_string()));
@@ -85,6 +97,7 @@ impl Trial<'_> {
                 Ok(permit) => {
                     return Ok(Download {
                         connection,
+                        control,
                         permit,
                         guard,
                     });
@@ -106,19 +119,16 @@ impl Trial<'_> {
     }
 
     /// Returns the verified, unlinked file.
-    pub(crate) async fn download(
-        &self,
-        source: &Source,
-        download: Download,
-    ) -> Result<Reader, Interruption> {
+    pub(crate) async fn download(&self, download: Download) -> Result<Reader, Interruption> {
         let Download {
             connection,
+            control,
             permit,
             guard,
         } = download;
         let result = tokio::select! {
             result = self.receive(&connection, permit) => result,
-            Err(why) = self.guard_download(source, guard) => Err(why),
+            Err(why) = self.guard_download(&control, guard) => Err(why),
         };
         self.settle(result.as_ref().err())?;
         result
@@ -130,17 +140,28 @@ impl Trial<'_> {
         source: &Source,
         mut guard: QuotaGuard,
     ) -> Result<Infallible, Interruption> {
+        let mut polled = Instant::now();
+        let mut shown = String::new();
         loop {
-            sleep(PAUSE).await;
-            let in_use = bytes_in_use(&self.observe(source).await?.status);
-            if !guard.allows(in_use) {
-                return Err(Interruption::Withheld(format!(
-                    "the snapshot was canceled, because the database has grown to {} and could reach \
-                     its quota. Use a faster link, or raise etcd's --quota-backend-bytes",
-                    size(in_use)
-                )));
+            let poll = async {
+                sleep(PAUSE).await;
+                self.observe(source).await
+            };
+            let Ok(seen) = timeout(guard.poll_timeout().max(POLL_TIMEOUT_MIN), poll).await else {
+                break;
+            };
+
+            let sizes = sizes(&seen?.status);
+            let interval = std::mem::replace(&mut polled, Instant::now()).elapsed();
+            shown = size(sizes.in_use);
+            if !guard.allows(sizes, interval) {
+                break;
             }
         }
+        Err(Interruption::Withheld(format!(
+            "the snapshot was canceled, because the database has grown to {shown} and could reach \
+             its quota. Use a faster link, or raise etcd's --quota-backend-bytes"
+        )))
     }
 
     async fn receive(&self, source: &Source, permit: Permit) -> Result<Reader, Interruption> {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::cost::{self, Server, WatchPlan};
 use client::http1::Http;
 use client::{Channel, Credentials, Endpoint, Options};
 use proto::error::{self, Code};
@@ -64,13 +65,6 @@ pub(crate) struct Observation {
 impl Observation {
     pub(crate) fn is_leader(&self) -> bool {
         self.status.leader == self.header.member_id
-    }
-}
-
-pub(crate) fn bytes_in_use(status: &pb::StatusResponse) -> u64 {
-    match status.db_size_in_use {
-        0 => status.db_size.unsigned_abs(),
-        bytes => bytes.unsigned_abs(),
     }
 }
 
@@ -184,14 +178,18 @@ impl Source {
     pub(crate) async fn watch_after(
         &self,
         revision: i64,
-        _: Permit,
+        permit: Permit,
     ) -> Result<Responses, Interruption> {
-        self.watch(all_keys(revision + 1)).await
+        // The copy applies whole revisions, so it needs etcd's form of the watch from any server.
+        let plan = WatchPlan::since(revision + 1, ZERO, ZERO, permit.allowance());
+        let request = plan.request(Server::Etcd);
+        self.watch(request.map_err(|why| Interruption::Withheld(why.to_string()))?)
+            .await
     }
 
     /// Watches the changes after this call, which has no backlog.
     pub(crate) async fn watch_from_now(&self) -> Result<Responses, Interruption> {
-        let Responses(mut stream) = self.watch(all_keys(0)).await?;
+        let Responses(mut stream) = self.watch(cost::watch_from_now(ZERO, ZERO)).await?;
         let first = timeout(self.timeout, stream.next::<pb::WatchResponse>()).await??;
         let first = first.unwrap_or_default();
         if first.created && !first.canceled {
@@ -230,12 +228,7 @@ impl Source {
             return Ok(None);
         }
 
-        // etcd cancels a watch of a compacted revision without reading any history.
-        let request = pb::WatchCreateRequest {
-            key: ZERO,
-            start_revision: 1,
-            ..Default::default()
-        };
+        let request = cost::watch_of_compacted(ZERO, 1);
         let Responses(mut stream) = self.watch(request).await?;
         while let Some(response) =
             timeout(self.timeout, stream.next::<pb::WatchResponse>()).await??
@@ -272,15 +265,6 @@ impl Source {
         let mut lines = str::from_utf8(page.body()).ok()?.lines();
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
         Some(value.parse::<f64>().ok()? as i64)
-    }
-}
-
-fn all_keys(start_revision: i64) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest {
-        key: ZERO,
-        range_end: ZERO,
-        start_revision,
-        ..Default::default()
     }
 }
 

@@ -5,6 +5,11 @@ use crate::tests::dice;
 
 const DAY_MS: u64 = 86_400_000;
 const ENDPOINTS: [&str; 3] = ["a", "b", "c"];
+const POLL: Duration = Duration::from_millis(100);
+
+fn sizes(file: u64, in_use: u64) -> Sizes {
+    Sizes { file, in_use }
+}
 
 fn restarted(budget: &Budget) -> Budget {
     serde_json::from_value(serde_json::to_value(budget).expect("JSON")).expect("a budget")
@@ -133,10 +138,13 @@ fn repeated_downloads_never_reach_the_quota() {
         let growth = 10_000 + below(QUOTA / 20);
         let mut file_bytes = live;
         for _ in 0..20 {
-            let mut guard = QuotaGuard::new(file_bytes, live, Some(QUOTA));
-            assert!(guard.allows(live), "an idle member");
+            let mut guard = QuotaGuard::new(sizes(file_bytes, live), Some(QUOTA));
+            assert!(
+                guard.allows(sizes(file_bytes, live), POLL),
+                "an idle member"
+            );
             let mut in_use = live + growth;
-            while guard.allows(in_use) {
+            while guard.allows(sizes(file_bytes.max(in_use), in_use), POLL) {
                 in_use += growth;
             }
             // The cancellation takes another interval.
@@ -144,4 +152,22 @@ fn repeated_downloads_never_reach_the_quota() {
             assert!(file_bytes < QUOTA / 20 * 19, "{live} {growth}");
         }
     }
+}
+
+#[test]
+fn a_file_that_grows_beside_free_pages_ends_the_download() {
+    let mut guard = QuotaGuard::new(sizes(600, 100), Some(1_000));
+    assert!(guard.allows(sizes(650, 110), POLL));
+    assert!(!guard.allows(sizes(720, 120), POLL));
+}
+
+#[test]
+fn a_poll_is_due_before_the_growth_so_far_can_reach_the_ceiling() {
+    let mut guard = QuotaGuard::new(sizes(600, 100), Some(1_000));
+    assert!(guard.allows(sizes(600, 100), POLL));
+    assert_eq!(guard.poll_timeout(), Duration::MAX);
+    assert!(guard.allows(sizes(600, 200), POLL));
+    assert_eq!(guard.poll_timeout(), 6 * POLL);
+    assert!(guard.allows(sizes(600, 200), POLL));
+    assert_eq!(guard.poll_timeout(), 18 * POLL);
 }

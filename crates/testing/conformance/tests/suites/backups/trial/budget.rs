@@ -1,6 +1,6 @@
 //! The trial's load on its source.
 
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
 use super::*;
@@ -139,6 +139,76 @@ fn a_slow_download_is_canceled_before_the_quota() {
             .errors
             .is_empty()
     );
+}
+
+/// Relays the responses of each connection at 500 kB/s at most.
+fn slow_link(upstream: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("a port");
+    std::thread::spawn(move || -> io::Result<()> {
+        loop {
+            let mut client = listener.accept()?.0;
+            let mut member = TcpStream::connect(upstream)?;
+            let (mut from, mut to) = (client.try_clone()?, member.try_clone()?);
+            std::thread::spawn(move || {
+                let _ = io::copy(&mut from, &mut to);
+                to.shutdown(Shutdown::Both)
+            });
+            std::thread::spawn(move || {
+                let mut buffer = [0; 10_000];
+                while let Ok(length @ 1..) = member.read(&mut buffer) {
+                    client.write_all(&buffer[..length])?;
+                    std::thread::sleep(Duration::from_micros(2 * length as u64));
+                }
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_download_is_canceled_in_time_while_the_watch_fills_the_link() {
+    let repo = Repository::folder();
+    let server = launch(&release("etcd-late"))
+        .flags(["--quota-backend-bytes=33554432"])
+        .start();
+    let status = || admin::status(server.socket()).expect("a status");
+    let mut count = 0;
+    let mut write_and_compact = || {
+        txn(&server, [put_op("a".to_owned(), vec![7; 200_000], 0)]).expect("a put");
+        count += 1;
+        if count % 45 == 0 {
+            let compaction = pb::CompactionRequest {
+                revision: (revision(&server) - 45).max(1),
+                physical: true,
+            };
+            admin::call::<_, ()>(server.socket(), grpc::COMPACT, &compaction)
+                .expect("a compaction");
+        }
+    };
+    (0..90).for_each(|_| write_and_compact());
+
+    // A poll that waits for a minute does not end the download by its timeout.
+    let link = slow_link(server.socket()).to_string();
+    let mut trial = Trial::start(&repo, &link, "--command-timeout=60s");
+    trial.until("taking a snapshot");
+
+    // The writes are four times as fast as the link.
+    wait::until(LIMIT, "the cancellation", || {
+        write_and_compact();
+        std::thread::sleep(Duration::from_millis(100));
+        trial.process.log().contains("could reach its quota")
+    });
+    // The cancellation reaches etcd, and ends its read transaction.
+    wait::until(LIMIT, "the end of the snapshot", || {
+        metric_as::<i64>(
+            server.socket(),
+            "etcd_disk_backend_snapshot_duration_seconds_count",
+        ) > 0
+    });
+    write_and_compact();
+    assert_eq!(status().errors, [""; 0]);
 }
 
 #[test]
