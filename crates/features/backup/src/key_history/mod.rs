@@ -2,7 +2,7 @@
 //!
 //! A [`Search`] keeps the newest changes that it is given, and knows which revisions no source has
 //! covered yet. Read the backups first, because only their log has times and users. The cluster's
-//! history then fills in, and the revisions that remain are reported as gaps.
+//! history then fills in, and the revisions that remain are reported as gaps, or as not searched.
 
 mod report;
 mod sources;
@@ -78,6 +78,8 @@ pub struct Search {
     too_old: i64,
     /// Revisions up to this one no longer fit into the result.
     cut_off: i64,
+    /// See [`Search::skip_after`].
+    skipped_after: i64,
     /// See [`Search::set_current`].
     current: Option<KeyValue>,
     /// The timeline that was read, and whether the repository has others.
@@ -97,6 +99,7 @@ impl Search {
             unknown: vec![all],
             too_old: 1,
             cut_off: 1,
+            skipped_after: i64::MAX,
             current: None,
             timeline: None,
             warnings: Vec::new(),
@@ -140,6 +143,34 @@ impl Search {
         };
         self.unknown = self.unknown.iter().flat_map(remainders).collect();
         self.unknown.retain(|run| !run.is_empty());
+    }
+
+    /// Declares that the cluster has all revisions after this one, so those that remain unknown are
+    /// no gaps: they were not searched.
+    pub fn skip_after(&mut self, compacted: i64) {
+        self.skipped_after = compacted;
+    }
+
+    /// Whether another change in `revision` would be kept, rather than counted or ignored.
+    #[must_use]
+    pub fn has_room(&self, revision: i64) -> bool {
+        // A complete source replaces what has survived a compaction.
+        let entry = self.entries.get(&revision);
+        let is_full = |entry: &Entry| entry.compacted == 0 && entry.is_full(self.query.bytes_max);
+        self.wants(revision) && !entry.is_some_and(is_full)
+    }
+
+    /// Counts further events of `revision` that were not read. Returns false if it has none yet.
+    pub fn omit(&mut self, revision: i64, count: u64) -> bool {
+        let entry = self.entries.get_mut(&revision);
+        let Some(entry) = entry.filter(|entry| entry.compacted == 0) else {
+            return false;
+        };
+        if count > 0 {
+            entry.omitted += count;
+            entry.common_prefix.truncate(self.query.key.len());
+        }
+        true
     }
 
     /// Takes any selected key as the running cluster has it at `revision`. It serves as a check
@@ -201,7 +232,7 @@ impl Search {
         let shared = entry.common_prefix.iter().zip(&pair.key);
         let shared = shared.take_while(|(one, other)| one == other).count();
         entry.common_prefix.truncate(shared);
-        if entry.changes.len() >= CHANGES_MAX || entry.bytes >= self.query.bytes_max {
+        if entry.is_full(self.query.bytes_max) {
             entry.omitted += 1;
             return;
         }
@@ -239,14 +270,20 @@ impl Search {
                 self.cover(revision..=revision);
             }
         }
-        let gaps = self.unknown.iter().cloned();
-        let gaps = gaps.filter_map(|run| self.missing(run)).collect();
+        let missing_in = |first: i64, last: i64| {
+            let part = |run: &Revisions| first.max(*run.start())..=last.min(*run.end());
+            let parts = self.unknown.iter().map(part);
+            parts.filter_map(|run| self.missing(run)).collect()
+        };
+        let gaps = missing_in(0, self.skipped_after);
+        let not_searched = missing_in(self.skipped_after.saturating_add(1), i64::MAX);
 
         let recent = self.entries.split_off(&(self.too_old + 1));
         KeyHistory {
             revision: self.query.revision,
             entries: recent.into_values().rev().collect(),
             gaps,
+            not_searched,
             next_revision: (self.cut_off > self.too_old).then_some(self.cut_off),
             warnings: self.warnings,
             compacted,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
-use super::Revisions;
+use super::{CHANGES_MAX, Revisions};
 
 /// An undo command selects more keys than this by their common prefix.
 const EXACT_KEYS_MAX: usize = 16;
@@ -18,8 +18,10 @@ pub struct KeyHistory {
     pub revision: i64,
     /// Newest first.
     pub entries: Vec<Entry>,
-    /// The revisions whose changes may be missing, newest first.
+    /// The revisions that no source has completely, newest first.
     pub gaps: Vec<Revisions>,
+    /// The revisions that only an expensive watch of etcd could show, newest first.
+    pub not_searched: Vec<Revisions>,
     /// The revision at which to continue, if a limit has ended the search.
     pub next_revision: Option<i64>,
     pub warnings: Vec<String>,
@@ -151,6 +153,10 @@ impl Entry {
         }
     }
 
+    pub(super) fn is_full(&self, bytes_max: usize) -> bool {
+        self.changes.len() >= CHANGES_MAX || self.bytes >= bytes_max
+    }
+
     /// See [`Attribution::ended_lease`].
     #[must_use]
     pub fn ended_lease(&self) -> Option<i64> {
@@ -231,6 +237,7 @@ impl KeyHistory {
         let mut object = json!({
             "revision": self.revision,
             "gaps": self.gaps.iter().map(gap).collect::<Value>(),
+            "notSearched": self.not_searched.iter().map(gap).collect::<Value>(),
             "nextRevision": self.next_revision,
             "warnings": self.warnings,
         });

@@ -69,3 +69,14 @@ fn an_undo_command_also_selects_the_omitted_keys() {
         "quorate backup undo --prefix a/b/ --revision 4"
     );
 }
+
+#[test]
+fn revisions_that_the_cluster_still_has_are_not_gaps() {
+    let mut search = search("a", 10, usize::MAX);
+    search.cover(60..=70);
+    search.skip_after(40);
+
+    let history = search.finish(Some(40));
+    assert_eq!(history.not_searched, [71..=100, 41..=59]);
+    assert_eq!(history.gaps, [2..=40]);
+}

@@ -24,6 +24,9 @@ use crate::table::{Action, Connection, Invocation, Row};
 const RESULT_BYTES: usize = 32 << 20;
 /// The wait for the upload of the newest changes, which have no time or user until then.
 const UPLOAD_MAX: Duration = Duration::from_secs(3);
+const NOT_SEARCHED: &str = "\
+Some revisions were not searched, because etcd would have to read the history of all keys. Search \
+backups with --from, or add --scan, which can block etcd's writes and exhaust a member's memory.";
 
 pub(super) const ROW: Row = Row {
     name: "history",
@@ -34,7 +37,10 @@ Lists the changes of a v3 key or prefix, newest first, each with its revision, t
 It ends with the command that reverts the newest of them.
 
 Times, users and compacted revisions come from the backups. Without backups, it shows the revisions
-that the cluster still has. With `--timeline`, it reads only the backups.",
+that the cluster still has. With `--timeline`, it reads only the backups.
+
+Against etcd, it avoids reads that can block writes or exhaust a member's memory, and names the
+revisions that it has not searched.",
     flags,
     connection: Connection::Used(&["write-out", "command-timeout"]),
     examples: &[
@@ -69,6 +75,10 @@ fn flags() -> Vec<Arg> {
         unsigned("limit", "number of revisions to show; 0 for all")
             .short('n')
             .default_value("20"),
+        switch(
+            "scan",
+            "search all of etcd's history; this can block its writes and exhaust a member's memory",
+        ),
         crate::admin::dir_flag(),
     ];
     flags.extend(crate::backup::source_flags());
@@ -133,6 +143,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let mut sources = runtime.block_on(Sources::open(given, session, &query))?;
     let mut history = runtime.block_on(sources.search(query.clone()))?;
     history.warnings.append(&mut sources.warnings);
+    // A script may check only for gaps.
+    if is_json && !history.not_searched.is_empty() {
+        history.warnings.push(NOT_SEARCHED.to_owned());
+    }
 
     for warning in &history.warnings {
         eprintln!("warning: {}", cli::harmless(warning));
@@ -238,7 +252,7 @@ impl Sources {
         };
 
         if !is_given(given, "timeline") {
-            match Live::connect(session, query).await {
+            match Live::connect(session, query, given.is_on("scan")).await {
                 Ok(live) => sources.live = Some(live),
                 Err(why) if has_backups => sources.skip_cluster(&why.reason.unwrap_or(why.text)),
                 Err(why) => return Err(why),
@@ -336,6 +350,9 @@ impl Sources {
 
     /// Names a source that may have more.
     fn hint(&self, history: &KeyHistory) -> Option<String> {
+        if !history.not_searched.is_empty() {
+            return Some(NOT_SEARCHED.to_owned());
+        }
         let Some(Backups { source, timeline }) = &self.backups else {
             let hint = "Times, users and compacted revisions need backups; see --from.";
             return Some(hint.to_owned());

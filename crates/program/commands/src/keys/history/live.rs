@@ -1,21 +1,26 @@
 //! Reads the history that a running cluster still has, with ranges and watches.
+//!
+//! A watch finds every change. Where [`client::cost`] withholds it from etcd, `ranges` takes over.
+
+mod ranges;
 
 use std::time::Duration;
 
 use backup::key_history::{Query, Revisions, Search};
 use cli::{CommandError, Progress};
+use client::cost::{self, Allowance, BACKLOG_MAX, Backlog, Server, WatchPlan};
 use client::pages::{PageSize, Pages};
-use client::{Channel, Stream};
+use client::{Channel, Client, Stream};
 use ctl::session::Session;
 use proto::error;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
+    RangeRequest, StatusRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use proto::methods::Method;
 use proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout};
+
+use self::ranges::Walk;
 
 /// Watches go back in growing steps, because the newest revisions often suffice.
 const FIRST_STEP: i64 = 4_096;
@@ -29,17 +34,35 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 pub(super) struct Live {
     session: Session,
     channel: Channel,
+    /// The user accepts the cost of any watch.
+    insists: bool,
     pub(super) cluster_id: u64,
     pub(super) revision: i64,
     /// The first selected key at `revision`.
     pub(super) first_pair: Option<KeyValue>,
 }
 
+impl Client for Live {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
+        let deadline = self.session.deadline();
+        self.channel.call_until(request, deadline).await
+    }
+
+    async fn server(&self) -> Server {
+        self.channel.server().await
+    }
+}
+
 impl Live {
-    pub(super) async fn connect(session: Session, query: &Query) -> Result<Live, CommandError> {
+    pub(super) async fn connect(
+        session: Session,
+        query: &Query,
+        insists: bool,
+    ) -> Result<Live, CommandError> {
         let mut live = Live {
             channel: session.channel().await?,
             session,
+            insists,
             cluster_id: 0,
             revision: 0,
             first_pair: None,
@@ -52,7 +75,7 @@ impl Live {
         let mut request = query.range(0);
         request.limit = 1;
         let response = self
-            .range(&request)
+            .call(&request)
             .await
             .map_err(::keys::error::Error::Cluster);
         let mut response = response.map_err(crate::changes::failure)?;
@@ -64,11 +87,6 @@ impl Live {
         Ok(())
     }
 
-    async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, client::Error> {
-        let deadline = self.session.deadline();
-        self.channel.call_until(request, deadline).await
-    }
-
     /// Adds the revisions that the search lacks. Returns the compacted revision.
     pub(super) async fn read(&self, search: &mut Search) -> Result<i64, CommandError> {
         let mut compacted = self.compacted(search.query()).await?;
@@ -76,19 +94,37 @@ impl Live {
         let mut step = FIRST_STEP;
         while let Some(run) = search.missing(compacted + 1..=self.revision) {
             let run = (run.end() - step).max(*run.start())..=*run.end();
-            compacted = compacted.max(self.watch(search, run, &mut progress).await?);
+            let Some(revision) = self.watch(search, run, &mut progress).await? else {
+                break;
+            };
+            compacted = compacted.max(revision);
             step = step.saturating_mul(STEP_GROWTH);
+        }
+
+        loop {
+            let revisions = compacted + 1..=self.revision;
+            match Walk::new(self, search).run(revisions, &mut progress).await {
+                Err(why) if why.is(&error::COMPACTED) => {
+                    compacted = self.compacted(search.query()).await?.max(compacted + 1);
+                }
+                result => break result?,
+            }
+        }
+        search.skip_after(compacted);
+
+        // The oldest keys of a prefix are not worth reading if its newer changes are unknown.
+        if search.query().is_prefix && search.missing(compacted + 1..=self.revision).is_some() {
+            return Ok(compacted);
         }
 
         let mut pages = Pages::new(search.query().range(compacted), PageSize::BULK);
         let mut count = 0;
         while pages.has_more && search.missing(0..=compacted).is_some() {
-            let page = match self.range(&pages.request).await {
+            let page = match pages.next(self).await {
                 // These revisions are reported as a gap in any case.
                 Err(why) if why.is(&error::COMPACTED) => break,
                 page => page?,
             };
-            pages.advance(&page);
             for pair in &page.kvs {
                 search.add_survivor(pair, compacted);
             }
@@ -108,7 +144,7 @@ impl Live {
                 count_only: true,
                 ..query.range(revision)
             };
-            match self.range(&request).await {
+            match self.call(&request).await {
                 Ok(_) => candidates.end = revision,
                 Err(why) if why.is(&error::COMPACTED) => candidates.start = revision + 1,
                 Err(why) => return Err(why),
@@ -117,25 +153,47 @@ impl Live {
         Ok(candidates.start)
     }
 
-    /// Covers `run` and returns 0, or returns the revision of a compaction that interrupts it.
+    /// The start of a watch that reaches back towards `first` as far as the server can afford.
+    async fn affordable(&self, first: i64) -> (i64, Allowance) {
+        if self.insists {
+            return (first, Allowance::RequestedByUser);
+        }
+        if self.server().await == Server::Etcd
+            && let Ok(status) = self.call(&StatusRequest {}).await
+        {
+            let revision = status.header.map_or(0, |header| header.revision);
+            let first = first.max(revision - BACKLOG_MAX.revisions + 1);
+            // A member that lags would report too small a backlog.
+            if revision >= self.revision {
+                return (first, Allowance::Backlog(Backlog::at_most(first, &status)));
+            }
+        }
+        (first, Allowance::Backlog(Backlog::UNKNOWN))
+    }
+
+    /// Covers the end of `run` and returns 0, or returns the revision of a compaction that
+    /// interrupts it. `None`: the watch would burden etcd.
     async fn watch(
         &self,
         search: &mut Search,
         run: Revisions,
         progress: &mut Progress,
-    ) -> Result<i64, CommandError> {
-        let (first, last) = run.into_inner();
+    ) -> Result<Option<i64>, CommandError> {
+        let (first, allowance) = self.affordable(*run.start()).await;
+        let last = *run.end();
+        if first > last {
+            return Ok(None);
+        }
+
         let range = search.query().range(0);
-        let request = request(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: range.key.clone(),
-            range_end: range.range_end,
-            start_revision: first,
-            prev_kv: true,
-            fragment: true,
-            ..WatchCreateRequest::default()
-        }));
-        let opened = timeout(SILENCE_MAX, self.channel.stream(Method::Watch, &request)).await;
-        let mut stream = opened.map_err(|_| silent())??;
+        let plan = WatchPlan::since(first, range.key.clone(), range.range_end, allowance);
+        let plan = plan.with_previous_values();
+        let opened = timeout(SILENCE_MAX, self.channel.watch(&plan)).await;
+        let mut stream = match opened.map_err(|_| silent())? {
+            Err(why) if why.is_too_expensive() => return Ok(None),
+            opened => opened?.0,
+        };
+
         let mut end = EndDetector::new(range.key, last);
         let mut own_id = None;
         let mut seen = first - 1;
@@ -147,7 +205,7 @@ impl Live {
             let is_own = response.watch_id == *own_id.get_or_insert(response.watch_id);
             if is_own && response.compact_revision >= first {
                 search.cover(first..=seen);
-                return Ok(response.compact_revision);
+                return Ok(Some(response.compact_revision));
             }
             if is_own && response.canceled {
                 let why = cli::harmless(&response.cancel_reason);
@@ -165,7 +223,7 @@ impl Live {
             let is_past = seen > last || seen == last && is_own && !response.fragment;
             if is_past || end.is_reached(&stream, &response, is_own).await {
                 search.cover(first..=last);
-                return Ok(0);
+                return Ok(Some(0));
             }
         }
     }
@@ -237,11 +295,10 @@ impl EndDetector {
 
     fn new(key: bytes::Bytes, revision: i64) -> EndDetector {
         EndDetector {
-            marker: request(RequestUnion::CreateRequest(WatchCreateRequest {
+            marker: request(RequestUnion::CreateRequest(cost::watch_of_compacted(
                 key,
-                start_revision: Self::ALWAYS_COMPACTED,
-                ..WatchCreateRequest::default()
-            })),
+                Self::ALWAYS_COMPACTED,
+            ))),
             revision,
             trusts_progress: false,
             pending: None,

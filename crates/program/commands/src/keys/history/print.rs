@@ -49,9 +49,16 @@ pub(super) fn history(
     hint: Option<String>,
     command: &dyn Fn(&[String]) -> String,
 ) {
-    let mut gaps = history.gaps.iter().peekable();
+    // All gaps precede the compaction, and all revisions that were not searched follow it.
+    let skipped = history
+        .not_searched
+        .iter()
+        .map(|run| (run, "not searched:"));
+    let gaps = history.gaps.iter();
+    let gaps = gaps.map(|run| (run, "gap: there is no complete record of"));
+    let mut gaps = skipped.chain(gaps).peekable();
     for entry in &history.entries {
-        while let Some(next) = gaps.next_if(|gap| *gap.end() >= entry.revision) {
+        while let Some(next) = gaps.next_if(|(run, _)| *run.end() >= entry.revision) {
             gap(next);
         }
         revision(entry);
@@ -60,7 +67,9 @@ pub(super) fn history(
 
     if history.entries.is_empty() {
         let key = go::quote(&query.key);
-        if query.is_prefix {
+        if !history.not_searched.is_empty() {
+            say!("The search for {key} is incomplete, and has found nothing so far.");
+        } else if query.is_prefix {
             say!("No changes were found for the prefix {key}.");
         } else {
             say!("No changes were found for the key {key}; --prefix includes the keys below it.");
@@ -86,12 +95,12 @@ pub(super) fn history(
     }
 }
 
-fn gap(gap: &Revisions) {
-    let revisions = match (gap.start(), gap.end()) {
+fn gap((run, label): (&Revisions, &str)) {
+    let revisions = match (run.start(), run.end()) {
         (first, last) if first == last => format!("revision {first}"),
         (first, last) => format!("revisions {first} to {last}"),
     };
-    say!("gap: there is no complete record of {revisions}\n");
+    say!("{label} {revisions}\n");
 }
 
 fn revision(entry: &Entry) {

@@ -1,6 +1,7 @@
 //! `keys history`, from the backups and from the cluster.
 
 mod console;
+mod etcd_costs;
 mod model;
 
 use base64::Engine as _;

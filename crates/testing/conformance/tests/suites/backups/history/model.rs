@@ -186,6 +186,7 @@ impl Model {
             let mut found = Vec::new();
             for page in &pages {
                 assert_eq!(page["gaps"], json!([]), "{args}");
+                assert_eq!(page["notSearched"], json!([]), "{args}");
                 for entry in page["entries"].as_array().expect("entries") {
                     found.push(json!([
                         entry["revision"],
@@ -256,6 +257,58 @@ fn etcd_and_the_backups_of_its_trial_have_the_history_of_the_model() {
         "",
     );
     assert_eq!(keys(&repo.ctl(&server)), before);
+}
+
+#[test]
+fn ranges_find_the_history_of_the_model_wherever_they_claim_to_have_searched() {
+    let repo = Repository::folder();
+    let server = trial::etcd();
+    let mut model = Model::default();
+    for round in 0..5 {
+        model.write(&server, round);
+        // Other keys fill the database, and put distance between the rounds.
+        for _ in 0..40 {
+            let value = "v".repeat(25_000);
+            call(&server, grpc::PUT, &grpc::put_request("c", value.clone()));
+            model.set("c", Some((value, 0)));
+            model.revisions.push(std::mem::take(&mut model.pending));
+        }
+    }
+    etcd_costs::until_large(&server);
+
+    let keys = KEYS.map(|key| (key, false));
+    let mut kinds = std::collections::BTreeSet::new();
+    let mut skipped_runs = 0;
+    for (key, is_prefix) in keys.into_iter().chain([("a/2", true), ("b", true)]) {
+        let selects = |other: &str| other == key || is_prefix && other.starts_with(key);
+        for newest in [model.revisions.len() as i64 + 1, 120, 30] {
+            let args = format!("{key} --prefix={is_prefix} -n 0 --revision {newest}");
+            let page = as_json(&repo, &server, &args);
+            assert_eq!(page["gaps"], json!([]), "{args}");
+
+            let skipped = page["notSearched"].as_array().expect("runs");
+            let mut expected = model.expected(selects, false);
+            expected.retain(|entry| {
+                let revision = entry[0].as_i64();
+                let has = |run: &Value| {
+                    (run["first"].as_i64()..=run["last"].as_i64()).contains(&revision)
+                };
+                revision <= Some(newest) && !skipped.iter().any(has)
+            });
+            let entries = page["entries"].as_array().expect("entries");
+            let row = |entry: &Value| json!([entry["revision"], entry["changes"], null]);
+            assert_eq!(Vec::from_iter(entries.iter().map(row)), expected, "{args}");
+
+            kinds.extend(
+                entries
+                    .iter()
+                    .map(|entry| entry["changes"][0]["kind"].to_string()),
+            );
+            skipped_runs += skipped.len();
+        }
+    }
+    assert!(kinds.len() == 3 && skipped_runs > 0, "{kinds:?}");
+    model.check(&repo, &server, "--scan", false);
 }
 
 #[test]
