@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { dirname } from 'node:path';
 import { createInterface } from 'node:readline';
 import { test } from 'node:test';
-import { Member, open, run, shell, until } from './harness.js';
+import { Member, base64, open, run, shell, until } from './harness.js';
 
 const file = (name) => `${dirname(process.env.AUTHORITY)}/${name}.pem`;
 
@@ -68,3 +68,36 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'Graphs requir
     await sees('Why is this denied?');
   });
 }
+
+test('quorate console sends etcd an old watch only after a warning', async (t) => {
+  const member = new Member('large');
+  member.start([`--initial-cluster=large=${member.peer}`], process.env.ETCD);
+  await member.ready();
+  await member.put('/gone', 'last words');
+  await member.call('kv/deleterange', { key: base64('/gone') });
+  await member.put('/live/a', 'up');
+  for (let count = 0; count < 6; count++) await member.put('/large', 'v'.repeat(1e6));
+  await until('the database is large', async () => (await member.call('maintenance/status')).dbSize > 5e6);
+  const events = async () => Number(/^etcd_debugging_mvcc_events_total (\S+)/m.exec(await (await fetch(`${member.url}/metrics`)).text())[1]);
+
+  const lines = createInterface(run(['console', `--endpoints=${member.url}`], undefined, 'pipe').stdout)[Symbol.asyncIterator]();
+  const { page, sees, press, go } = await open(t, /http\S+/.exec((await lines.next()).value)[0]);
+  await sees('1 of 1 members reachable');
+  await go('keys?key=/gone&tab=history');
+  await sees('That can block writes for seconds');
+  assert.equal(await events(), 0);
+  await press('Search anyway');
+  await sees('+ last words');
+
+  await go('live?prefix=/live/');
+  await sees('watching');
+  await member.put('/live/a', 'down');
+  await page.locator('.events summary').first().click();
+  await sees('- up');
+  await press('Pause');
+  await member.put('/live/missed', 'up');
+  await press('Resume');
+  await sees('catching up would put too much load on etcd');
+  await until('the watch continues', async () => (await member.put('/live/b', 'up')) && page.getByText('/live/b').count());
+  assert.equal(await page.getByText('/live/missed').count(), 0);
+});

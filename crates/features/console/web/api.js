@@ -83,13 +83,19 @@ export function keysOf(key, isPrefix = false) {
   return isPrefix ? { key: btoa(range.key), range_end: btoa(range.end) } : { key: btoa(key) };
 }
 
-/** The answers of a watch, up to the one that says that its revision is compacted. @param {object} request @param {AbortSignal} signal @returns {AsyncGenerator<any>} */
-export async function* watch(request, signal) {
+/** Whether `quorate console` has withheld a watch, because its start revision would burden etcd. @param {unknown} error */
+export const isTooExpensive = (error) => error instanceof Error && error.message.includes('the backlog is too large for a watch of etcd');
+
+/**
+ * The answers of a watch, up to the one that says that its revision is compacted. etcd sends no fragments, and no previous values for a prefix.
+ * @param {object} request @param {AbortSignal} signal @param {boolean} insists the user has accepted the cost for etcd @returns {AsyncGenerator<any>}
+ */
+export async function* watch(request, signal, insists = false) {
   const { token } = credentials;
-  for await (const answer of stream('v3/watch', { create_request: { ...request, fragment: true } }, signal)) {
+  for await (const answer of stream(insists ? 'v3/watch?scan=true' : 'v3/watch', { create_request: { ...request, fragment: true } }, signal)) {
     if (answer.canceled && !answer.compact_revision) {
       await renewOrThrow(answer.cancel_reason, token);
-      return yield* watch(request, signal);
+      return yield* watch(request, signal, insists);
     }
     yield answer;
     if (answer.canceled) return;

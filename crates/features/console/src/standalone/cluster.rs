@@ -7,12 +7,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::cost::{Allowance, Backlog, Server, WatchPlan};
 use client::http1::Http;
 use client::{Client, Credentials, Options, Relay, Relayed};
 use http::{HeaderValue, Request, Response, header};
 use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::methods::Method;
 use proto::routes::Route;
 use serde_json::{Value, json};
@@ -125,6 +127,37 @@ impl Visitor {
             .await
     }
 
+    /// Opens a watch of the page, in the form that the server can afford. With `insists`, the user
+    /// has accepted the cost of an old watch.
+    pub(super) async fn watch(&self, request: &[u8], insists: bool) -> Result<Relayed, Status> {
+        let request: pb::WatchRequest = frame::decode(Bytes::copy_from_slice(request))?;
+        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+            return Err(Status::new(
+                Code::InvalidArgument,
+                "expected create_request",
+            ));
+        };
+
+        // This call also renews the token, and leaves a member that has failed.
+        let status = match self.call(&pb::StatusRequest {}).await {
+            Err(why) if why.to_string().ends_with("permission denied") => Default::default(),
+            status => status?,
+        };
+        let allowance = match create.start_revision {
+            _ if insists => Allowance::RequestedByUser,
+            0 => Allowance::Backlog(Backlog::NONE),
+            revision => Allowance::Backlog(Backlog::at_most(revision, &status)),
+        };
+
+        let create = WatchPlan::of_console(create, allowance).request(self.server().await)?;
+        let request_union = Some(RequestUnion::CreateRequest(create));
+        let request = pb::WatchRequest { request_union }.encode_to_vec();
+        let relay = &self.cluster.relay;
+        relay
+            .stream(Method::Watch, &self.metadata(), &request)
+            .await
+    }
+
     /// Builds a request with the token, if its route takes one.
     pub(super) fn http_request(
         &self,
@@ -232,6 +265,10 @@ impl Client for Visitor {
         Ok(frame::decode(
             self.unary(relay, Q::METHOD, &request).await?,
         )?)
+    }
+
+    async fn server(&self) -> Server {
+        self.cluster.relay.server().await
     }
 
     fn user(&self) -> Option<String> {

@@ -160,7 +160,8 @@ impl Server {
         };
         if let Some(method) = name.strip_prefix("v3/").and_then(json::method_at) {
             let request = protojson::read::message(body.trim_ascii(), schema::of(method).0);
-            return gateway(&visitor, method, &request.map_err(invalid)?).await;
+            let insists = head.uri.query() == Some("scan=true");
+            return gateway(&visitor, method, &request.map_err(invalid)?, insists).await;
         }
         if name == "usage"
             && let Some(response) = top::usage(&visitor, head.uri.query()).await
@@ -185,11 +186,12 @@ impl Server {
     }
 }
 
-/// A call of the JSON gateway. A stream has one request.
+/// A call of the JSON gateway. A stream has one request. For `insists`, see [`Visitor::watch`].
 async fn gateway(
     visitor: &Visitor,
     method: Method,
     request: &[u8],
+    insists: bool,
 ) -> Result<Response<Body>, Status> {
     let schema = schema::of(method).1;
     if method.info().kind == Kind::Unary {
@@ -205,7 +207,12 @@ async fn gateway(
         json::convert(&mut text, &answer, schema)?;
         return Ok(crate::answer(StatusCode::OK, "application/json", text));
     }
-    let answers = stream::try_unfold(visitor.stream(method, request).await?, async |mut call| {
+
+    let call = match method {
+        Method::Watch => visitor.watch(request, insists).await?,
+        _ => visitor.stream(method, request).await?,
+    };
+    let answers = stream::try_unfold(call, async |mut call| {
         Ok(call.next().await?.map(|message| (message, call)))
     });
     let mut response = crate::answer(StatusCode::OK, "application/json", "");

@@ -1,6 +1,6 @@
 // The versions of a key, newest first, back to the last compaction.
 
-import { keysOf, watch } from '../api.js';
+import { isTooExpensive, keysOf, watch } from '../api.js';
 import { connectionNote, copyable, quorate } from '../commands.js';
 import { diff } from '../diff.js';
 import { badge, button, fill, h, isAbort, note } from '../dom.js';
@@ -17,14 +17,14 @@ const QUIET_MS = 2500;
 
 /**
  * The last deletion of a key that does not exist at `until`, or nothing. Only a watch shows deletions.
- * @param {string} key @param {number} until 0 for now @param {AbortSignal} signal
+ * @param {string} key @param {number} until 0 for now @param {AbortSignal} signal @param {boolean} insists
  */
-async function lastDeletion(key, until, signal) {
+async function lastDeletion(key, until, signal, insists) {
   const quiet = new AbortController();
   let [found, timer] = [0, 0];
   try {
     for (let from = 1; from;) {
-      const answers = watch({ ...keysOf(key), start_revision: from, filters: ['NOPUT'] }, AbortSignal.any([signal, quiet.signal]));
+      const answers = watch({ ...keysOf(key), start_revision: from, filters: ['NOPUT'] }, AbortSignal.any([signal, quiet.signal]), insists);
       from = 0;
       for await (const { events = [], compact_revision: compacted = 0 } of answers) {
         from = Number(compacted);
@@ -67,10 +67,14 @@ export async function history(place, key, newest, restore) {
     compacted();
   };
 
-  /** @param {number} until */
-  const earlier = async (until) => {
+  /** @param {number} until @returns {Promise<void>} */
+  const earlier = async (until, insists = false) => {
     fill(end, note(t('Searching…')));
-    const deleted = await lastDeletion(key, until, signal);
+    const deleted = await lastDeletion(key, until, signal, insists).catch((error) => (isTooExpensive(error) ? null : Promise.reject(error)));
+    if (deleted === null) {
+      const cost = t('To find a deletion, etcd must read the history of all keys. That can block writes for seconds, and exhaust the memory of a member.');
+      return fill(end, h('p', { class: 'problem warn' }, cost), button(t('Search anyway'), () => earlier(until, true)));
+    }
     if (!deleted) return fill(end, note(t('No earlier versions since the last compaction.')));
     entry(deleted, badge(t('deleted'), 'bad'));
     await walk(await at(deleted - 1));

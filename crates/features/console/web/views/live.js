@@ -1,35 +1,38 @@
 // Changes as they happen. After a pause or a lost connection it goes on with the next one.
 
-import { keysOf, watch } from '../api.js';
+import { isTooExpensive, keysOf, watch } from '../api.js';
 import { show as shown, typed } from '../bytes.js';
 import { commands, curl, curlV2, etcdctl } from '../commands.js';
 import { diff } from '../diff.js';
-import { badge, button, card, empty, explain, field, fill, h, inline, input, name, select, sleep } from '../dom.js';
+import { badge, button, card, empty, explain, field, fill, h, inline, input, name, note, select, sleep } from '../dom.js';
 import { clock, t } from '../i18n.js';
 import { link } from '../route.js';
 import { may, session } from '../session.js';
 import { V3, pairOf, pairOfV2, v2 } from '../stores.js';
 
-/** @typedef {{ revision: number, key: string, before: string | null, after: string | null, isNew: boolean }} Event */
+/** `before` is undefined if the server has not sent it. @typedef {{ revision: number, key: string, before: string | null | undefined, after: string | null, isNew: boolean }} Event */
 /**
- * Yields no event when it is connected, and `null` where changes are lost. It keeps its place between calls.
- * @typedef {(signal: AbortSignal) => AsyncGenerator<Event[] | null>} Feed
+ * Yields no event when it is connected, and the reason where changes are lost. It keeps its place between calls.
+ * @typedef {(signal: AbortSignal) => AsyncGenerator<Event[] | string>} Feed
  */
 
 const SHOWN = 300;
 /** Bytes of a value that are kept for its difference. */
 const KEPT_BYTES = 50_000;
 
+const expired = () => t('Changes are missing here: they are no longer in the history.');
+
 /** @param {string} key @param {boolean} isPrefix @returns {Feed} */
 function feedV3(key, isPrefix) {
   // The next revision, and how many of its events were seen: a large one comes in fragments.
   let [revision, seen] = [0, 0];
-  return async function* feed(signal) {
+  /** @type {Feed} */
+  const resume = async function* resume(signal) {
     let skipped = seen;
     for await (const answer of watch({ ...keysOf(key, isPrefix), start_revision: revision, prev_kv: true, progress_notify: true }, signal)) {
       if (answer.compact_revision) {
         [revision, seen] = [Number(answer.compact_revision), 0];
-        return yield null;
+        return yield expired();
       }
       /** @type {Event[]} */
       const events = [];
@@ -37,11 +40,20 @@ function feedV3(key, isPrefix) {
         const pair = pairOf(kv);
         if (skipped-- > 0) continue;
         [revision, seen] = [pair.modified, pair.modified === revision ? seen + 1 : 1];
-        events.push({ revision, key: pair.key, before: previous ? pairOf(previous).value : null, after: type === 'DELETE' ? null : pair.value, isNew: pair.version === 1 });
+        events.push({ revision, key: pair.key, before: previous ? pairOf(previous).value : pair.version === 1 ? null : undefined, after: type === 'DELETE' ? null : pair.value, isNew: pair.version === 1 });
       }
       if (answer.events && !answer.fragment) [revision, seen] = [revision + 1, 0];
       else if (!answer.events && !(answer.created && revision)) revision = Number(answer.header.revision) + 1;
       yield events;
+    }
+  };
+  return async function* feed(signal) {
+    try {
+      yield* resume(signal);
+    } catch (error) {
+      if (!isTooExpensive(error)) throw error;
+      [revision, seen] = [0, 0];
+      yield t('Changes may be missing here: catching up would put too much load on etcd.');
     }
   };
 }
@@ -55,7 +67,7 @@ function feedV2(key, isPrefix) {
       const answer = await v2('GET', key, `wait=true&recursive=${isPrefix}&waitIndex=${index}`, { signal }).catch((error) => (error.cause?.errorCode === 401 ? null : Promise.reject(error)));
       if (!answer) {
         index = 0;
-        return yield null;
+        return yield expired();
       }
       if (!answer.node) continue;
       const pair = pairOfV2(answer.node);
@@ -66,13 +78,17 @@ function feedV2(key, isPrefix) {
   };
 }
 
+/** @param {string} value */
+const shortened = (value) => (value.length > KEPT_BYTES ? `${value.slice(0, KEPT_BYTES)}... (${value.length} B)` : value);
+
 /** @param {Event} event @param {string | undefined} api */
 function item({ revision, key, before, after, isNew }, api) {
   const kind = after === null ? badge(t('deleted'), 'bad') : isNew ? badge(t('created'), 'good') : badge(t('changed'), 'warn');
-  const values = [before, after].map((value) => value && (value.length > KEPT_BYTES ? `${value.slice(0, KEPT_BYTES)}... (${value.length} B)` : value));
+  const [old, now] = [before && shortened(before), after && shortened(after)];
+  const difference = async () => diff(old === undefined ? shortened((await new V3('/', revision - 1).get(key))?.value ?? '') : old, now);
   const details = h('details', {}, h('summary', {}, h('time', {}, clock(Date.now() / 1000)), h('small', {}, String(revision)), kind, name(key), after && h('small', { class: 'excerpt' }, shown(after.slice(0, 80)))));
   const open = h('a', { href: link('keys', { api, key, tab: api ? undefined : 'history' }) }, t('Open this key'));
-  details.addEventListener('toggle', () => details.append(diff(values[0], values[1]), open), { once: true });
+  details.addEventListener('toggle', async () => details.append(await difference().catch((error) => note(explain(error))), open), { once: true });
   return h('li', {}, details);
 }
 
@@ -88,8 +104,8 @@ function follow(feed, api, command, signal) {
       try {
         for await (const events of feed(ended)) {
           if (!ended.aborted) fill(state, badge(t('watching'), 'good'));
-          const lost = h('li', { class: 'problem warn' }, t('Changes are missing here: they are no longer in the history.'));
-          list.prepend(...(events?.slice(-SHOWN).map((event) => item(event, api)).reverse() ?? [lost]));
+          if (typeof events === 'string') list.prepend(h('li', { class: 'problem warn' }, events));
+          else list.prepend(...events.slice(-SHOWN).map((event) => item(event, api)).reverse());
           while (list.children.length > SHOWN) list.lastElementChild?.remove();
           waiting.hidden = list.children.length > 0;
           if (ended.aborted) return;
