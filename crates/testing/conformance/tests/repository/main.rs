@@ -6,6 +6,7 @@
 //! compiler.
 
 mod advice;
+mod costs;
 mod documents;
 mod sources;
 
