@@ -79,6 +79,32 @@ fn a_lease_that_another_member_knows_as_revoked_is_not_renewed() {
     ));
 }
 
+/// A follower counts no time for leases, so it would report that the lease does not exist.
+#[test]
+fn a_leader_that_is_deposed_while_lease_calls_wait_does_not_deny_the_lease() {
+    let (mut cluster, leader) = led(3);
+    let next = leader % 3 + 1;
+    cluster.halted = vec![(leader, Worker::Apply)];
+    cluster.propose(next, grant(7, 60));
+    let calls = [
+        Request::LeaseRenew { id: 7 },
+        Request::LeaseTimeToLive { id: 7 },
+    ];
+    let tickets = calls.map(|call| cluster.hand_in(leader, call));
+    cluster.settle();
+
+    let target = MemberId(next);
+    cluster.hand_in(leader, Request::MoveLeader { target });
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(next));
+
+    cluster.wake();
+    for ticket in tickets {
+        let answer = cluster.answer(leader, ticket).expect("an answer");
+        assert_eq!(answer.err(), Some(&error::NOT_PRIMARY));
+    }
+}
+
 #[test]
 fn a_renewal_reports_an_expiry_only_after_the_revocation_is_applied() {
     let (mut cluster, leader) = led(3);

@@ -1,8 +1,10 @@
 //! Tests in which one member knows, has written or has applied less than another.
 
 use proto::etcdserverpb as pb;
+use proto::raftpb;
 use proto::raftpb::ConfChangeType::ConfChangeRemoveNode as Remove;
-use replica::{Effect, Reply, Request};
+use replica::{Effect, Input, Reply, Request};
+use storage::fault::Diagnosis;
 
 use crate::harness::*;
 
@@ -40,6 +42,26 @@ fn a_removed_leader_stays_until_somebody_knows_that_it_was() {
     cluster.nodes.remove(&leader);
     assert_eq!(cluster.elect(), other);
     cluster.put(other, "a", "alone", 0);
+}
+
+/// raft-rs panics if a leader that is no longer a member learns that its entry is durable.
+#[test]
+fn a_leader_steps_down_when_it_applies_its_own_removal_during_a_write() {
+    let (mut cluster, leader) = led(3);
+    cluster.halted = vec![(leader, Worker::Apply)];
+    let removal = cluster.change_request(leader, Remove, leader, false);
+    cluster.hand_in(leader, removal);
+    cluster.settle();
+
+    cluster.halted.push((leader, Worker::Log));
+    cluster.begin_put(leader, "a", "1");
+    cluster.settle();
+    cluster.wake();
+    assert_eq!(cluster.leader(), None);
+
+    let next = cluster.elect();
+    assert_ne!(next, leader);
+    cluster.put(next, "b", "2", 0);
 }
 
 /// A put follows the removal of the member that received it. That member may answer its client
@@ -275,4 +297,39 @@ fn a_lease_that_is_kept_alive_while_it_is_granted_is_granted_once_and_whole() {
     assert!(cluster.get(leader, "a").is_some());
     cluster.tick(5);
     assert!(cluster.get(leader, "a").is_none());
+}
+
+/// A full backlog drops appends, and it stays full for as long as a checkpoint is stuck.
+#[test]
+fn a_follower_with_a_full_backlog_stops_if_its_leader_lacks_a_committed_entry() {
+    let (mut cluster, leader) = three_with_a_write();
+    cluster.tick(1);
+    let follower = leader % 3 + 1;
+    let node = cluster.nodes.get_mut(&follower).expect("a member");
+    node.replica.limit_backlog(0);
+
+    // The leader's disk was rolled back, and it has used the last index again in a new term.
+    let (index, term) = node.view.applied();
+    let append = raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgApp as i32),
+        from: Some(leader),
+        to: Some(follower),
+        term: Some(term + 1),
+        index: Some(index - 1),
+        log_term: Some(term),
+        entries: vec![raftpb::Entry {
+            index: Some(index),
+            term: Some(term + 1),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let mut effects = Vec::new();
+    let input = Input::Peer(Box::new(append));
+    node.replica.step(cluster.now, [input], &mut effects);
+
+    let Some(Effect::Stop(fault)) = effects.last() else {
+        panic!("the follower keeps running: {effects:?}");
+    };
+    assert_eq!(fault.diagnosis(), Some(Diagnosis::Diverged));
 }

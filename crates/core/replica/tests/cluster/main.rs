@@ -4,8 +4,10 @@
 mod costs;
 mod duties;
 mod failover;
+mod founding;
 mod harness;
 mod lagging;
+mod restarts;
 mod stalls;
 mod wal_upkeep;
 mod watch_history;

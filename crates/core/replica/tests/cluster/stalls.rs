@@ -33,6 +33,34 @@ fn a_member_withdraws_after_five_seconds_and_returns_once_it_has_caught_up() {
     assert_eq!(health(&cluster, follower), Healthy);
 }
 
+/// Raft gets no ticks during an installation. The member's last entry has also been uncommitted for
+/// as long as the member was cut off, which must not make the other disks seem slow.
+#[test]
+fn a_member_withdraws_if_its_disk_stalls_during_the_installation_of_a_snapshot() {
+    let (mut cluster, leader, follower) = with_a_follower();
+    cluster.begin_put(leader, "a", "2");
+    cluster.step(leader);
+    cluster.deaf = Some(follower);
+    for _ in 0..100 {
+        cluster.put(leader, "a", &"v".repeat(300), 0);
+        cluster.tick(1);
+    }
+
+    cluster.held = Some(Vec::new());
+    cluster.deaf = None;
+    cluster.tick(5);
+    let (_, mut snapshot) = cluster.held.take().expect("held").remove(0);
+    cluster.hang(&[follower]);
+    cluster.deliver_snapshot(leader, follower, &mut snapshot);
+    cluster.settle();
+    cluster.tick(50);
+    assert_eq!(health(&cluster, follower), Stalled);
+
+    cluster.wake();
+    cluster.tick(ELECTION_TICKS);
+    assert_eq!(health(&cluster, follower), Healthy);
+}
+
 #[test]
 fn syncs_of_three_seconds_fail_no_write_even_after_a_stall() {
     let (mut cluster, leader, follower) = with_a_follower();
