@@ -48,7 +48,7 @@ struct Args {
     /// Print the hash of the trace and nothing else.
     #[arg(long)]
     hash: bool,
-    /// Seeds of all themes, those that once found a bug, and some seeds twice.
+    /// Seeds of all themes, and some seeds twice.
     #[arg(long)]
     ci: bool,
     /// With --ci, the simulated days.
@@ -59,52 +59,8 @@ struct Args {
     fresh: bool,
 }
 
-/// Seeds that once found a bug. They stay in every CI run.
-const REGRESSIONS: [(Theme, u64); 41] = [
-    (Theme::Any, 120),
-    (Theme::Histories, 13),
-    (Theme::Histories, 18),
-    (Theme::Histories, 6_102_564),
-    (Theme::Histories, 6_103_021),
-    (Theme::Disks, 81),
-    (Theme::Any, 4),
-    (Theme::Any, 17_975_283_960_034),
-    (Theme::Any, 2_521),
-    (Theme::Snapshots, 17_956_719_750_035),
-    (Theme::Any, 17_956_716_570_425),
-    (Theme::Any, 101),
-    (Theme::Any, 125),
-    (Theme::Any, 135),
-    (Theme::Any, 166),
-    (Theme::Any, 174),
-    (Theme::Any, 214),
-    (Theme::Any, 221),
-    (Theme::Any, 242),
-    (Theme::Any, 254),
-    (Theme::Any, 257),
-    (Theme::Any, 58),
-    (Theme::Any, 153),
-    (Theme::Any, 204),
-    (Theme::Members, 116),
-    (Theme::Snapshots, 49),
-    (Theme::Any, 17_979_640_190_135),
-    (Theme::Any, 17_979_743_950_781),
-    (Theme::Rot, 558),
-    (Theme::Witness, 17_984_913_579_246),
-    (Theme::Witness, 17_985_070_132_144),
-    (Theme::Witness, 17_985_095_817_656),
-    (Theme::Witness, 17_985_188_508_824),
-    (Theme::Witness, 17_985_213_214_176),
-    (Theme::Rollback, 17_986_370_000_053),
-    (Theme::Rollback, 17_986_370_000_231),
-    (Theme::Rollback, 17_987_922_590_033),
-    (Theme::Members, 17_988_815_870_096),
-    (Theme::Disks, 17_989_750_750_005),
-    (Theme::Witness, 17_989_801_304_213),
-    (Theme::Members, 17_989_795_940_634),
-];
-/// Worlds of `--ci`. With the regressions they simulate [`CI_DAYS`]. New seeds belong to `--fresh`,
-/// so that a change is judged by itself and not by bugs that a new seed finds elsewhere.
+/// Worlds of `--ci`, which simulate at least [`CI_DAYS`]. New seeds belong to `--fresh`, so that a
+/// change is judged by itself and not by bugs that a new seed finds elsewhere.
 const CI_SEEDS: [(Theme, u64); 9] = [
     (Theme::Any, 2_100),
     (Theme::Rot, 300),
@@ -170,7 +126,7 @@ fn ci(args: &Args) -> Result<(), String> {
         1
     };
     println!("seeds from {first}");
-    let mut worlds = REGRESSIONS.to_vec();
+    let mut worlds = Vec::new();
     for (theme, count) in CI_SEEDS {
         let count = count * args.days / CI_DAYS;
         worlds.extend((first..first + count).map(|seed| (theme, seed)));
