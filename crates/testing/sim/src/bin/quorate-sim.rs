@@ -54,7 +54,8 @@ struct Args {
     /// With --ci, the simulated days.
     #[arg(long, default_value_t = CI_DAYS)]
     days: u64,
-    /// With --ci, use new seeds instead of the fixed ones.
+    /// With --ci, use new seeds instead of the fixed ones. The search continues after a liveness
+    /// failure, and exits with 3 if it finds no other.
     #[arg(long)]
     fresh: bool,
 }
@@ -83,13 +84,10 @@ fn main() -> ExitCode {
         args.theme = Theme::Witness;
     }
     let result = if args.ci { ci(&args) } else { some(&args) };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("{why}");
-            ExitCode::FAILURE
-        }
-    }
+    result.unwrap_or_else(|why| {
+        eprintln!("{why}");
+        ExitCode::FAILURE
+    })
 }
 
 /// Simulated time, speed and faults of all runs.
@@ -102,12 +100,14 @@ struct Totals {
     faults: BTreeMap<&'static str, u64>,
     /// Snapshots installed by members.
     installed: u64,
+    liveness_failures: usize,
 }
 
 impl Totals {
     fn add(&mut self, run: &Run, took: Duration) {
         self.simulated_us += run.simulated_us;
         self.installed += run.snapshots.1;
+        self.liveness_failures += usize::from(run.is_liveness_failure);
         for (kind, count) in &run.faults {
             *self.faults.entry(kind).or_default() += count;
         }
@@ -117,7 +117,7 @@ impl Totals {
     }
 }
 
-fn ci(args: &Args) -> Result<(), String> {
+fn ci(args: &Args) -> Result<ExitCode, String> {
     let first = if args.fresh {
         SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -184,8 +184,10 @@ fn ci(args: &Args) -> Result<(), String> {
         totals.installed,
         faults.join(", ")
     );
-    println!("{} passed, 0 failed", worlds.len());
-    Ok(())
+
+    let failed = totals.liveness_failures;
+    println!("{} passed, {failed} failed", worlds.len() - failed);
+    Ok(ExitCode::from(if failed == 0 { 0 } else { 3 }))
 }
 
 /// Runs all worlds, on one thread per core, until one fails.
@@ -232,7 +234,7 @@ fn elsewhere(args: &Args, seed: u64) -> Result<String, String> {
 }
 
 /// Runs seeds one after the other until one fails.
-fn some(args: &Args) -> Result<(), String> {
+fn some(args: &Args) -> Result<ExitCode, String> {
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
         let began = Instant::now();
         let run = one(args, args.theme, seed)?;
@@ -242,7 +244,7 @@ fn some(args: &Args) -> Result<(), String> {
             tell(seed, &run, began);
         }
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs one seed and checks its history.
@@ -272,6 +274,12 @@ fn one(args: &Args, theme: Theme, seed: u64) -> Result<Run, String> {
     }
     if let Some(failure) = &run.failure {
         told += &format!("{}\nfailure: {failure}\n", run.tail);
+    }
+
+    // Stopping here would hide the safety failures of the remaining seeds.
+    if args.ci && args.fresh && run.is_liveness_failure && violations.is_empty() {
+        println!("LIVENESS {told}");
+        return Ok(run);
     }
     Err(told)
 }

@@ -110,6 +110,7 @@ pub(crate) fn run(options: &Options) -> Run {
         history: Default::default(),
         faults: site.counts.into_iter().collect(),
         snapshots: (0, 0),
+        is_liveness_failure: false,
         failure: outcome
             .err()
             .map(|why| format!("after {} ms: {why}", site.now_ms)),

@@ -47,7 +47,7 @@ impl World {
             return;
         }
         if self.failure.is_none() && !recovered {
-            return self.fail(format!("no recovery: {}", self.standings()));
+            return self.fail_liveness(format!("no recovery: {}", self.standings()));
         }
         self.run_while(RECOVER_US, World::is_v2_unsettled);
         let ended = self.run_while(DEFRAGMENT_US, |world| world.defragmenting().is_some());
@@ -55,7 +55,8 @@ impl World {
             && !ended
             && let Some(member) = self.defragmenting()
         {
-            return self.fail(format!("a defragmentation of member {member} does not end"));
+            return self
+                .fail_liveness(format!("a defragmentation of member {member} does not end"));
         }
         if self.plan.leader_stays_full {
             let member = self.choose_member();
@@ -71,7 +72,7 @@ impl World {
             return;
         }
         if self.failure.is_none() && !settled {
-            return self.fail(format!(
+            return self.fail_liveness(format!(
                 "the cluster does not come to rest: {}",
                 self.standings()
             ));
@@ -80,7 +81,7 @@ impl World {
             world.corruption().is_some() || !world.is_settled()
         });
         if let Some(corruption) = self.corruption().filter(|_| !self.is_over) {
-            return self.fail(format!("damage is not repaired: {corruption}"));
+            return self.fail_liveness(format!("damage is not repaired: {corruption}"));
         }
         if self.failure.is_none()
             && !self.is_over
@@ -142,7 +143,7 @@ impl World {
                 self.workload.writes - writes,
                 self.workload.renewals - renewals,
             );
-            return self.fail(format!(
+            return self.fail_liveness(format!(
                 "only {writes} writes and {renewals} renewals of leases while member {}, the leader, had no room: {}",
                 leader + 1,
                 self.standings()

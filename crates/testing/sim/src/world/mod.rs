@@ -230,6 +230,7 @@ pub struct World {
     /// Set when no current copy of the data is left. The run then ends early.
     is_over: bool,
     failure: Option<String>,
+    is_liveness_failure: bool,
 }
 
 /// Result of a run.
@@ -250,6 +251,8 @@ pub struct Run {
     pub snapshots: (u64, u64),
     /// The first failure, if any.
     pub failure: Option<String>,
+    /// The failure is only a lack of progress.
+    pub is_liveness_failure: bool,
     /// The last steps, as text.
     pub tail: String,
 }
@@ -288,6 +291,7 @@ pub fn run(options: &Options) -> Run {
         faults: world.links.counts(),
         snapshots: (world.snapshots.sent, world.snapshots.installed),
         failure: world.failure,
+        is_liveness_failure: world.is_liveness_failure,
         tail: world.trace.to_string(),
     }
 }
@@ -349,6 +353,7 @@ impl World {
             is_safety_phase: true,
             is_over: false,
             failure: None,
+            is_liveness_failure: false,
             plan,
         }
     }
@@ -439,6 +444,12 @@ impl World {
             let seconds = self.now_us as f64 / 1e6;
             self.failure = Some(format!("after {seconds:.6} s: {}", why.into()));
         }
+    }
+
+    /// Like [`World::fail`], for something that has not happened in time.
+    fn fail_liveness(&mut self, why: impl Into<String>) {
+        self.is_liveness_failure |= self.failure.is_none();
+        self.fail(why);
     }
 
     /// Sends a message to another member, unless the network loses it.

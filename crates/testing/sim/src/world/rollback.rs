@@ -88,7 +88,7 @@ impl World {
     fn commit(&mut self, entries: u64) {
         let wanted = self.ledger.index_last() + entries;
         if !self.run_while(PHASE_US, |world| world.ledger.index_last() < wanted) {
-            self.fail(format!("no progress: {}", self.standings()));
+            self.fail_liveness(format!("no progress: {}", self.standings()));
         }
     }
 

@@ -54,7 +54,7 @@ impl World {
         let commits = self.run_while(RETURN_US, |world| world.ledger.index_last() == index);
         let leads = self.machines[member].leads();
         if self.failure.is_none() && !self.is_over && (leads || !commits) {
-            self.fail(format!(
+            self.fail_liveness(format!(
                 "the data disk of machine {member} holds up the cluster: {}",
                 self.standings()
             ));

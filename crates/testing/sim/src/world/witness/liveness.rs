@@ -122,7 +122,7 @@ impl World {
             let known = self.newest_members().unwrap_or_default();
             let records = &self.witnesses.store.records;
             let record = known.witness().map(|witness| &records[&witness.id]);
-            self.fail(format!("{why}: {record:?}, {}", self.standings()));
+            self.fail_liveness(format!("{why}: {record:?}, {}", self.standings()));
         }
         (self.failure.is_none() && !self.is_over).then_some(())
     }
