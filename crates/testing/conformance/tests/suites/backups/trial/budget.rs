@@ -194,7 +194,7 @@ fn a_download_is_canceled_in_time_while_the_watch_fills_the_link() {
     let mut trial = Trial::start(&repo, &link, "--command-timeout=60s");
     trial.until("taking a snapshot");
 
-    // The writes are four times as fast as the link.
+    // The writes outpace the link, so the watch falls behind.
     wait::until(LIMIT, "the cancellation", || {
         write_and_compact();
         std::thread::sleep(Duration::from_millis(100));
