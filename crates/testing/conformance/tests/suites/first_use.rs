@@ -193,6 +193,8 @@ fn backup_commands_default_to_the_installed_members_repository() {
     machine.write("/etc/etcd/etcd.conf", b"ETCD_BACKUP_URL=file:///backup\n");
     machine.insist("env $(cat /etc/etcd/etcd.conf) quorate >/log 2>&1 &");
     machine.wait_for("quorate backup list");
+    // The undo needs a full backup from before the writes.
+    machine.wait_for("quorate backup restore --revision 1 --snapshot /empty.db");
     machine.insist("for line in 'put a b' 'del a' 'compaction 3'; do quorate etcdctl $line; done");
     machine.wait_for("quorate backup restore --revision 3 --snapshot /restored.db");
     machine.insist("ETCD_NAME=unrelated quorate backup verify");
