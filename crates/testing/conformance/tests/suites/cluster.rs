@@ -458,7 +458,12 @@ fn a_member_that_has_lost_the_others_says_so_in_etcds_words() {
         need!(SUITE, programs::etcd_reference()),
     );
     let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
-    assert_eq!(alone(&etcd, &ctl), alone(&ours, &ctl));
+    // Both mostly wait for timeouts.
+    std::thread::scope(|scope| {
+        let expected = scope.spawn(|| alone(&etcd, &ctl));
+        let found = alone(&ours, &ctl);
+        assert_eq!(expected.join().expect("etcd's responses"), found);
+    });
 }
 
 /// The paths of the peer port, except those of raft: status, important headers, body.

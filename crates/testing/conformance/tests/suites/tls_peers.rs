@@ -4,7 +4,7 @@
 use conformance::certs::CertSpec;
 use conformance::cluster::{Cluster, Plan, TIMEOUT};
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, free_ports};
+use conformance::server::{Launch, free_ports};
 use conformance::tls::{Client, World};
 use conformance::{need, wait};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -155,30 +155,41 @@ fn the_same_members_come_in_as_with_etcd() {
             false,
         ),
     ];
-    let mut wrong = Vec::new();
-    for program in &all {
-        let mut running: Option<(Vec<&str>, SocketAddr, Server)> = None;
-        for (what, more, client, expected) in &cases {
-            if running.as_ref().is_none_or(|(flags, ..)| flags != more) {
-                let [port] = free_ports();
-                let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-                let server = Launch::new(program)
-                    .flags(peer_flags(&world, program, more))
-                    .flags([
-                        format!("--listen-peer-urls=https://{at}"),
-                        format!("--initial-advertise-peer-urls=https://{at}"),
-                        format!("--initial-cluster=default=https://{at}"),
-                    ])
-                    .start();
-                running = Some((more.clone(), at, server));
-            }
-            let at = running.as_ref().expect("just made").1;
+
+    // The cases of a group have the same flags.
+    let check = |program: &Program, group: &[(&str, Vec<&str>, Client, bool)]| {
+        let [port] = free_ports();
+        let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let _server = Launch::new(program)
+            .flags(peer_flags(&world, program, &group[0].1))
+            .flags([
+                format!("--listen-peer-urls=https://{at}"),
+                format!("--initial-advertise-peer-urls=https://{at}"),
+                format!("--initial-cluster=default=https://{at}"),
+            ])
+            .start();
+
+        let mut wrong = Vec::new();
+        for (what, _, client, expected) in group {
             let got = is_heard(client, at);
             if got.is_ok() != *expected {
                 wrong.push(format!("{}: {what}: {got:?}", program.name));
             }
         }
-    }
+        wrong
+    };
+
+    // Each start of etcd waits for seconds, so the groups run at once.
+    let wrong: Vec<String> = std::thread::scope(|scope| {
+        let groups = cases.chunk_by(|one, next| one.1 == next.1);
+        let running: Vec<_> = groups
+            .map(|group| scope.spawn(|| all.each_ref().map(|program| check(program, group))))
+            .collect();
+        let results = running.into_iter().map(|group| group.join());
+        results
+            .flat_map(|result| result.expect("no panic").concat())
+            .collect()
+    });
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

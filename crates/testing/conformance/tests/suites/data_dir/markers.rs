@@ -4,7 +4,7 @@
 //! with valid data has the key `k` with the value `v`.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -23,14 +23,9 @@ const WITH_HISTORY: &str = "3514d9d9";
 const ORIGIN: &str = "/srv/fixture";
 /// The witness's store, as recorded in the membership.
 const STORE: &str = "127.76.64.1:12379";
-/// A test binds this address while it uses [`STORE`], so that concurrent runs take turns.
-const STORE_LOCK: &str = "127.76.64.1:12378";
 
 #[test]
 fn a_witness_record_lets_its_holder_serve_alone_unless_the_holder_released_it() {
-    let _lock = wait::for_answer(TIMEOUT, "the store's address", || {
-        TcpListener::bind(STORE_LOCK).ok()
-    });
     for scenario in Scenario::of_each_release("witness") {
         let urls =
             ["listen", "advertise"].map(|kind| format!("--{kind}-client-urls=http://{STORE}"));
