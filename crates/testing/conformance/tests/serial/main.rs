@@ -1,5 +1,5 @@
 //! The suites that need the machine for themselves: they assert short time limits, count slow
-//! events, measure memory, or change limits of the process.
+//! events, or exhaust a memory limit.
 #![cfg(target_os = "linux")]
 
 mod accounting;
@@ -9,15 +9,12 @@ mod diagnostics;
 mod disk_full;
 mod guest;
 mod hostile;
-mod large_events;
-mod large_responses;
 mod large_store;
 mod memory;
 mod metrics;
 mod operator;
 mod overload;
 mod packet_faults;
-mod resolver;
 mod shutdown;
 mod soak;
 mod stalled_disk;

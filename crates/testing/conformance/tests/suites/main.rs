@@ -50,6 +50,7 @@ mod reference;
 mod rejoin;
 mod removal;
 mod repair;
+mod resolver;
 mod rollback;
 mod root_password;
 mod secure;

@@ -10,6 +10,8 @@ mod difftest;
 mod edge;
 mod examples;
 mod kill;
+mod large_events;
+mod large_responses;
 mod mixed;
 mod operator;
 mod site;
