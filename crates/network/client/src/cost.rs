@@ -230,7 +230,7 @@ impl PageSize {
         keys_first: 500,
         keys_max: 500,
         growth: 32,
-        bytes: usize::MAX,
+        ..PageSize::BULK
     };
 
     /// For a scan that reports its progress, in pages of about `bytes`.

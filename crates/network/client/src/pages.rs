@@ -176,9 +176,10 @@ mod tests {
         assert_eq!(calls, [(16, 0), (64, 1), (100, 1), (100, 1)]);
     }
 
-    /// An etcd with 3,000 small keys, followed by 300 of 500 kB.
+    /// An etcd with 3,300 keys, of which 300 have 500 kB.
     struct Etcd {
         shows_status: bool,
+        large: std::ops::Range<u16>,
     }
 
     impl Client for Etcd {
@@ -199,7 +200,15 @@ mod tests {
             let rest = Vec::from_iter((0..3_300).filter(is_left));
             let pair = |number: &u16| KeyValue {
                 key: number.to_be_bytes().to_vec().into(),
-                value: vec![0; if *number < 3_000 { 10 } else { 500_000 }].into(),
+                value: vec![
+                    0;
+                    if self.large.contains(number) {
+                        500_000
+                    } else {
+                        10
+                    }
+                ]
+                .into(),
                 ..Default::default()
             };
             let page = RangeResponse {
@@ -213,13 +222,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_values_after_small_ones_do_not_make_a_huge_page_of_etcd() {
-        for (shows_status, bytes_max) in [(true, 9_000_000), (false, 65_000_000)] {
+    async fn large_values_before_or_after_small_ones_do_not_make_a_huge_page_of_etcd() {
+        for (shows_status, large, bytes_max) in [
+            (true, 0..300, 9_000_000),
+            (false, 0..300, 9_000_000),
+            (true, 3_000..3_300, 9_000_000),
+            (false, 3_000..3_300, 65_000_000),
+        ] {
+            let etcd = Etcd {
+                shows_status,
+                large,
+            };
             for size in [PageSize::BULK, PageSize::SERVICES] {
                 let mut pages = Pages::new(RangeRequest::default(), size);
                 let mut count = 0;
                 while pages.has_more {
-                    let page = pages.next(&Etcd { shows_status }).await.unwrap();
+                    let page = pages.next(&etcd).await.unwrap();
                     assert!(page.encoded_len() < bytes_max);
                     count += page.kvs.len();
                 }
