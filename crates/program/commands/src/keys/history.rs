@@ -26,7 +26,8 @@ const RESULT_BYTES: usize = 32 << 20;
 const UPLOAD_MAX: Duration = Duration::from_secs(3);
 const NOT_SEARCHED: &str = "\
 Some revisions were not searched, because etcd would have to read the history of all keys. Search \
-backups with --from, or add --scan, which can block etcd's writes and exhaust a member's memory.";
+backups with --from, or add --scan, which can block etcd's writes and exhaust a member's memory. If \
+the endpoint is a gRPC proxy for Quorate, connect to a member instead.";
 
 pub(super) const ROW: Row = Row {
     name: "history",

@@ -67,8 +67,17 @@ pub(super) fn history(
 
     if history.entries.is_empty() {
         let key = go::quote(&query.key);
-        if !history.not_searched.is_empty() {
+        let is_skipped = !history.not_searched.is_empty();
+        let starts_in_gap = history.gaps.iter().any(|gap| gap.contains(&query.revision));
+        if is_skipped && query.is_prefix {
+            say!("The search for {key} is incomplete. Without --prefix, it can follow one key.");
+        } else if is_skipped {
             say!("The search for {key} is incomplete, and has found nothing so far.");
+        } else if starts_in_gap {
+            say!(
+                "The changes of {key} up to revision {} are unknown.",
+                query.revision
+            );
         } else if query.is_prefix {
             say!("No changes were found for the prefix {key}.");
         } else {

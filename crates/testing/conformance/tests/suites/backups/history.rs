@@ -155,6 +155,8 @@ fn lost_revisions_are_named_and_never_attributed() {
     assert_eq!(column(&own, "time"), json!([null, null]));
     assert_eq!(own["gaps"], json!([{ "first": 2, "last": 5 }]));
     assert!(own["entries"][1]["undo"].is_null());
+    let compacted = ok(history(&repo, &server, "other --revision 3"));
+    assert!(compacted.contains("revision 3 are unknown"), "{compacted}");
 
     let all = find("--from $URL");
     let since = find(&format!(
