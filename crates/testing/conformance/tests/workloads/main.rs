@@ -1,5 +1,5 @@
 //! The suites that keep a core busy and have no short time limit: random operations, clusters under
-//! load, and clients that are slow to build or start.
+//! load, and clients that are slow to start.
 #![cfg(target_os = "linux")]
 
 mod arm64;
