@@ -71,9 +71,12 @@ ignored() { tests --run-ignored only -E "$@"; }
 install_peers() { for part in "$@"; do scripts/install-peers.sh "$QUORATE_PEERS" "$part"; done; }
 
 others() {
+    local failed=0 claimed="$availability_tests | $operator_tests | $etcd_tests | $chart_tests | $upgrade_tests
+        | $program_tests | $release_tests"
     install_peers guest
-    ignored "not ($availability_tests | $operator_tests | $etcd_tests | $chart_tests | $upgrade_tests
-        | $program_tests | $release_tests)" --tests
+    ignored "not ($claimed)" || failed=1
+    # With --tests, Cargo builds the unit tests instead of the black-box suites.
+    ignored "not ($claimed)" --tests && return "$failed"
 }
 
 # Compares with the newest etcd that is installed.
