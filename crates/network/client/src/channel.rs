@@ -3,10 +3,14 @@
 //! As in etcd's client: a call waits until an endpoint is connected, for as long as its time limit
 //! allows. A call that only reads is repeated at another endpoint when the connection breaks; a
 //! call that writes is not, because the server may have carried it out. A member that stays
-//! connected without serving is left as [`crate::failover`] describes.
+//! connected without serving is left as [`crate::failover`] describes, and a stalled connection as
+//! `spare` does.
+
+mod spare;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use backoff::Backoff;
@@ -25,7 +29,7 @@ use transport::grpc::frame;
 use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
 
-use crate::connection::{Connected, HEAD_START, dial};
+use crate::connection::{Connected, HEAD_START, dial, lock};
 use crate::cost::{Server, WatchPlan};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
 use crate::error::Error;
@@ -33,6 +37,7 @@ use crate::failover::Monitor;
 use crate::identify;
 use crate::link::{self, Cluster, Link};
 use crate::stream::Stream;
+pub(crate) use spare::Hedged;
 
 /// Pauses while no endpoint accepts a connection.
 const RECONNECT: Backoff =
@@ -46,6 +51,8 @@ const HEAD_START_SPREADING: Duration = Duration::from_millis(3);
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How often a call is repeated. Source: as above.
 const REPEATS_MAX: u32 = 100;
+/// Time limit for a login of a [lasting](Channel::lasting) channel. A retry would cost another hash.
+const LASTING_LOGIN_MAX: Duration = Duration::from_secs(30);
 
 /// How to reach the servers.
 #[derive(Clone, Debug)]
@@ -121,6 +128,14 @@ pub struct Channel {
     monitor: Arc<Monitor<Cluster>>,
     state: Mutex<State>,
     on_unreachable: Option<fn(&str)>,
+    is_lasting: bool,
+    connection_count: AtomicU64,
+    /// Held during a login, so that concurrent calls share it.
+    login: Mutex<()>,
+    /// Held while a spare connection is tried.
+    spare: Mutex<()>,
+    /// The time that the last hedged request took on the usual connection.
+    latency_ms: AtomicU64,
 }
 
 /// A call's wait for a connection. It is reported on drop, so whichever timeout ends the call.
@@ -151,7 +166,6 @@ struct State {
     has_left: bool,
     /// The endpoint to begin with, counted up after each connection that broke.
     next: usize,
-    token: Option<HeaderValue>,
     unreachable: Option<String>,
 }
 
@@ -184,16 +198,40 @@ impl Channel {
             }
             _ => None,
         };
-        Ok(Channel {
+        let channel = Channel {
             monitor: Cluster::monitor(&connections, &options),
             options,
             connections,
             on_unreachable: None,
-            state: Mutex::new(State {
-                token,
-                ..State::default()
-            }),
-        })
+            state: Mutex::default(),
+            is_lasting: false,
+            connection_count: AtomicU64::new(0),
+            login: Mutex::new(()),
+            spare: Mutex::new(()),
+            latency_ms: AtomicU64::new(0),
+        };
+        channel.set_token(token);
+        Ok(channel)
+    }
+
+    /// A channel for a process that runs on thousands of hosts, and must not flood a slow cluster with
+    /// connections. Late calls start no checks of the members. Instead the owner regularly uses
+    /// [`Channel::call_hedged`], whose failover ends all calls in progress with an error.
+    ///
+    /// # Errors
+    /// As [`Channel::new`].
+    pub fn lasting(options: Options) -> Result<Self, String> {
+        let mut channel = Channel::new(options)?;
+        channel.is_lasting = true;
+        lock(&channel.monitor.members.endpoints).clear();
+
+        // A new attempt finds a restored network sooner than the kernel's retransmissions do.
+        let limit = channel.options.dial_timeout;
+        if !limit.is_zero() {
+            channel.connections = channel.connections.with_connect_timeout(limit);
+            channel.options.dial_timeout = limit.max(LASTING_LOGIN_MAX);
+        }
+        Ok(channel)
     }
 
     /// A channel to a server in this process, without limits of its own. The server gets one end of a
@@ -237,6 +275,24 @@ impl Channel {
         endpoints[state.next % endpoints.len()].clone()
     }
 
+    /// The number of connections that it has used so far.
+    pub fn connection_count(&self) -> u64 {
+        self.connection_count.load(Ordering::Relaxed)
+    }
+
+    /// Whether calls carry a token.
+    pub fn has_token(&self) -> bool {
+        self.token().is_some()
+    }
+
+    fn token(&self) -> Option<HeaderValue> {
+        lock(&self.monitor.members.token).clone()
+    }
+
+    fn set_token(&self, token: Option<HeaderValue>) {
+        *lock(&self.monitor.members.token) = token;
+    }
+
     /// Gets a token for the user, if one is given. Later calls use it, and renew it when it has
     /// expired.
     ///
@@ -253,23 +309,34 @@ impl Channel {
             };
             let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
             let until = limit.map(|limit| Instant::now() + limit);
-            let answer = self.repeated(Method::Authenticate, frame::encode(&request), until);
-            let answer = self.limited(until, answer).await;
-            match answer {
-                Ok(answer) => {
-                    let answer: AuthenticateResponse = frame::decode(answer)?;
-                    let token = HeaderValue::try_from(answer.token)
-                        .map_err(|_| Status::internal("the server sent an invalid token"))?;
-                    self.state.lock().await.token = Some(token);
-                    Ok(())
-                }
-                Err(why) if why.is(&error::AUTH_NOT_ENABLED) => {
-                    self.state.lock().await.token = None;
-                    Ok(())
-                }
-                Err(why) => Err(why),
-            }
+            self.limited(until, self.authenticate(&request, until))
+                .await
         })
+    }
+
+    async fn authenticate(
+        &self,
+        request: &AuthenticateRequest,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let old_token = self.token();
+        let _turn = self.login.lock().await;
+        if self.token() != old_token {
+            return Ok(());
+        }
+
+        let answer = self.repeated(Method::Authenticate, frame::encode(request), deadline);
+        match answer.await {
+            Ok(answer) => {
+                let answer: AuthenticateResponse = frame::decode(answer)?;
+                let token = HeaderValue::try_from(answer.token)
+                    .map_err(|_| Status::internal("the server sent an invalid token"))?;
+                self.set_token(Some(token));
+            }
+            Err(why) if why.is(&error::AUTH_NOT_ENABLED) => self.set_token(None),
+            Err(why) => return Err(why),
+        }
+        Ok(())
     }
 
     /// A channel to other servers of the cluster, with the present token of this one. For learners,
@@ -278,12 +345,12 @@ impl Channel {
     /// # Errors
     /// As [`Channel::new`].
     pub async fn with_token_to(&self, endpoints: Vec<Endpoint>) -> Result<Self, String> {
-        let mut channel = Channel::new(Options {
+        let channel = Channel::new(Options {
             endpoints,
             credentials: Credentials::None,
             ..self.options.clone()
         })?;
-        channel.state.get_mut().token = self.state.lock().await.token.clone();
+        channel.set_token(self.token());
         Ok(channel)
     }
 
@@ -517,7 +584,12 @@ impl Channel {
         deadline: Option<Instant>,
     ) -> Result<Bytes, Error> {
         let mut repeats = 0;
-        let mut may_move = link::may_move(method);
+        let mut may_move = link::may_move(method) || self.is_lasting;
+        let repeats_max = if self.is_lasting {
+            self.options.endpoints.len() as u32
+        } else {
+            REPEATS_MAX
+        };
         loop {
             let (connected, link) = self.connected(deadline).await;
             let call = pin!(async {
@@ -537,7 +609,7 @@ impl Channel {
                     // The call itself may be what overloads a member, so it moves only once.
                     may_move &= !why.has_moved();
                     let was_refused = needs_voter || why.is(&error::OUT_OF_SERVICE);
-                    if !(may_repeat(method) || was_refused) || repeats == REPEATS_MAX {
+                    if !(may_repeat(method) || was_refused) || repeats == repeats_max {
                         return Err(why);
                     }
                     repeats += 1;
@@ -572,9 +644,9 @@ impl Channel {
                 request = request.header("grpc-timeout", timeout_of(left));
             }
             if path != Method::Authenticate.info().path
-                && let Some(token) = &self.state.lock().await.token
+                && let Some(token) = self.token()
             {
-                request = request.header("token", token.clone());
+                request = request.header("token", token);
             }
             let call = connected.send(request, first, stays_open).await;
             Ok(call.map_err(|why| why.status)?)
@@ -618,7 +690,8 @@ impl Channel {
                 return Ok((connected.clone(), link.clone()));
             }
             // After a failure the next endpoint gets its time: the one that failed may be faster.
-            let head_start = if self.options.spreads && state.next == 0 && !state.has_left {
+            let is_first = state.next == 0 && !state.has_left;
+            let head_start = if self.options.spreads && is_first && !self.is_lasting {
                 HEAD_START_SPREADING
             } else {
                 HEAD_START
@@ -628,6 +701,7 @@ impl Channel {
                 Ok((index, connected)) => {
                     state.next = index;
                     state.unreachable = None;
+                    self.connection_count.fetch_add(1, Ordering::Relaxed);
                     let link = Link::new(&self.monitor, self.options.endpoints[index].clone());
                     Ok(state.connected.insert((connected, link)).clone())
                 }
@@ -641,11 +715,11 @@ impl Channel {
         })
     }
 
-    async fn limited(
+    async fn limited<T>(
         &self,
         deadline: Option<Instant>,
-        answer: impl Future<Output = Result<Bytes, Error>>,
-    ) -> Result<Bytes, Error> {
+        answer: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let Some(until) = deadline else {
             return answer.await;
         };

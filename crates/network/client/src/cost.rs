@@ -29,7 +29,7 @@
 
 use bytes::Bytes;
 use proto::error::Code;
-use proto::etcdserverpb::{StatusResponse, WatchCreateRequest};
+use proto::etcdserverpb::{RangeRequest, StatusResponse, WatchCreateRequest};
 use transport::grpc::status::Status;
 
 /// The program that serves a connection.
@@ -133,6 +133,15 @@ pub fn watch_of_compacted(key: Bytes, start_revision: i64) -> WatchCreateRequest
         start_revision,
         ..watch_from_now(key, Bytes::new())
     }
+}
+
+/// Narrows `range` to the keys that were written at or after `revision`. Quorate finds them in its
+/// index; etcd would load the whole range, so it gets no request.
+pub fn written_since(server: Server, revision: i64, range: RangeRequest) -> Option<RangeRequest> {
+    (server == Server::Quorate).then_some(RangeRequest {
+        min_mod_revision: revision,
+        ..range
+    })
 }
 
 /// A watch whose request depends on the server. [`crate::Channel::watch`] opens it.

@@ -207,6 +207,14 @@ impl Connections {
         })
     }
 
+    /// The same with another time limit for the name lookup and the TCP handshake.
+    pub(crate) fn with_connect_timeout(&self, timeout: Duration) -> Self {
+        Connections {
+            dialer: Dialer::new(timeout, None, self.connector.clone()),
+            ..self.clone()
+        }
+    }
+
     /// Connects to one endpoint.
     ///
     /// # Errors

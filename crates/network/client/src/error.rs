@@ -54,7 +54,7 @@ impl Error {
     }
 
     /// Whether another server, or the same one later, may answer.
-    pub(crate) fn is_unavailable(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self, Error::Status(status) if status.code == Code::Unavailable)
     }
 }

@@ -2,23 +2,32 @@
 
 use std::time::Duration;
 
+use backoff::Backoff;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use proto::methods::Method;
 use tokio::time::Instant;
+use transport::grpc::frame;
 
-use crate::channel::Channel;
+use crate::channel::{Channel, Hedged};
 use crate::error::Error;
 use crate::stream::Stream;
 
-/// Pause before a broken stream is opened again.
+/// First pause before a broken stream is opened again. It grows to a sixth of the TTL.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time for the first renewal, before the time to live is known. As long as etcd's client waits.
 const FIRST: Duration = Duration::from_secs(5);
+/// Limits of the time after which a renewal is late, which is a tenth of the TTL.
+const PATIENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
 /// Renews a lease three times during its time to live.
+///
+/// A late renewal is repeated on a spare connection, so the lease outlasts a network outage of half
+/// its TTL: that ends a sixth of the TTL before the lease does, at the latest.
 pub struct KeepAlive<'a> {
     channel: &'a Channel,
     id: i64,
+    /// Assumed until the first renewal.
+    ttl: Duration,
     stream: Option<Stream>,
     /// Time of the next renewal.
     next: Instant,
@@ -34,6 +43,7 @@ impl<'a> KeepAlive<'a> {
         KeepAlive {
             channel,
             id,
+            ttl: FIRST,
             stream: None,
             next: Instant::now(),
             expires: None,
@@ -63,28 +73,66 @@ impl<'a> KeepAlive<'a> {
         Ok(None)
     }
 
+    /// Like [`KeepAlive::next`], but waits for a server however long that takes, because a lease
+    /// outlasts an outage of the cluster. `None`: a server has reported the end of the lease.
+    ///
+    /// # Errors
+    /// The server refuses to renew the lease.
+    pub async fn next_without_deadline(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Error> {
+        tokio::time::sleep_until(self.next).await;
+        self.renewed().await
+    }
+
     async fn renewed(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Error> {
+        let channel = self.channel;
+        let request = frame::encode(&LeaseKeepAliveRequest { id: self.id });
+        let patience = (self.ttl / 10).clamp(PATIENCE.0, PATIENCE.1);
+        let answer: LeaseKeepAliveResponse = loop {
+            let first = self.renew_with_retries();
+            match (channel.hedged(Method::LeaseKeepAlive, request.clone(), patience, first)).await {
+                Hedged::First(answer) => break answer?,
+                Hedged::Spare(Ok((stream, answer))) => {
+                    self.stream = Some(stream);
+                    break frame::decode(answer)?;
+                }
+                // The next attempt handles the denial, on the new connection.
+                Hedged::Spare(Err(_)) => self.stream = None,
+            }
+        };
+
+        self.failed = None;
+        if answer.ttl <= 0 {
+            return Ok(None);
+        }
+        self.ttl = Duration::from_secs(answer.ttl.unsigned_abs());
+        let now = Instant::now();
+        self.next = now + self.ttl / 3;
+        self.expires = Some(now + self.ttl);
+        Ok(Some(answer))
+    }
+
+    async fn renew_with_retries(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
+        let mut pauses = Backoff::new(PAUSE, (self.ttl / 6).clamp(PAUSE, PATIENCE.1));
         loop {
-            let renewed = self.renew().await;
-            self.failed = renewed.as_ref().err().cloned();
-            match renewed {
-                Ok(answer) if answer.ttl <= 0 => return Ok(None),
-                Ok(answer) => {
-                    let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
-                    let now = Instant::now();
-                    (self.next, self.expires) = (now + ttl / 3, Some(now + ttl));
-                    return Ok(Some(answer));
-                }
-                Err(why) if why.is_unavailable() || self.channel.can_renew(&why) => {
-                    if let Some(stream) = self.stream.take() {
-                        stream.leave();
-                    }
-                    if !why.has_moved() {
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                    self.channel.renew_token().await;
-                }
-                Err(why) => return Err(why),
+            let why = match self.renew().await {
+                Ok(answer) => return Ok(answer),
+                Err(why) => self.failed.insert(why).clone(),
+            };
+            let stream = self.stream.take();
+            let has_old_token = self.channel.can_renew(&why);
+            if !why.is_unavailable() && !has_old_token {
+                return Err(why);
+            }
+
+            if let Some(stream) = stream.filter(|_| !has_old_token) {
+                stream.leave();
+            }
+            if !why.has_moved() {
+                tokio::time::sleep(pauses.pause()).await;
+            }
+            // A login is expensive, so a token is kept until a server rejects it.
+            if has_old_token || !self.channel.has_token() {
+                self.channel.renew_token().await;
             }
         }
     }

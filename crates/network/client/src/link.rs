@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use http::HeaderValue;
 use proto::error::{self, Code};
 use proto::etcdserverpb::RangeRequest;
 use proto::methods::Method;
@@ -25,7 +26,10 @@ use crate::{Connections, Endpoint, Options};
 pub(crate) struct Cluster {
     connections: Connections,
     options: Options,
+    /// The members that a check may move to.
     pub(crate) endpoints: Mutex<Vec<Endpoint>>,
+    /// The channel's token. A proxy has none.
+    pub(crate) token: Mutex<Option<HeaderValue>>,
 }
 
 impl Cluster {
@@ -34,6 +38,7 @@ impl Cluster {
             connections: connections.clone(),
             options: options.clone(),
             endpoints: Mutex::new(options.endpoints.clone()),
+            token: Mutex::default(),
         })
     }
 }
@@ -54,9 +59,13 @@ impl Members for Cluster {
                 return false;
             };
 
-            let head = connected
+            let mut head = connected
                 .request(Method::Range.info().path)
                 .header("hasleader", "true");
+            // Without a token, a member with a hung disk would deny the read instead of delaying it.
+            if let Some(token) = lock(&self.token).clone() {
+                head = head.header("token", token);
+            }
             let range = RangeRequest {
                 key: "health".into(),
                 count_only: true,
@@ -67,9 +76,14 @@ impl Members for Cluster {
                 Err(why) => Err(why.status.into()),
             };
 
-            // A proxy has no credentials. A member checks them only if it is in service and has a
-            // leader, so a denial passes.
-            let denials = [error::USER_EMPTY, error::PERMISSION_DENIED];
+            // A member checks credentials only if it is in service and has a leader, so a denial
+            // passes.
+            let denials = [
+                error::USER_EMPTY,
+                error::PERMISSION_DENIED,
+                error::INVALID_AUTH_TOKEN,
+                error::AUTH_OLD_REVISION,
+            ];
             response
                 .err()
                 .is_none_or(|why| denials.iter().any(|denial| why.is(denial)))
@@ -103,6 +117,11 @@ impl Link {
     /// Directs new calls to another member. Calls in progress continue.
     pub(crate) fn leave(&self) {
         self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the calls that may move with [`moved`].
+    pub(crate) fn replace_with(&self, successor: Endpoint) {
+        let _ = self.successor.set(successor);
     }
 
     pub(crate) fn is_left(&self) -> bool {
@@ -150,7 +169,7 @@ impl Link {
         let link = self.clone();
         self.monitor.suspect(&self.endpoint, |better| async move {
             tracing::warn!(from = %link.endpoint, to = %better, "the member does not serve requests; moving to another one");
-            let _ = link.successor.set(better);
+            link.replace_with(better);
         });
     }
 }

@@ -48,8 +48,9 @@ const EXPENSIVE: [(&str, &[&str]); 11] = [
     ("min_create_revision", SORTS),
     ("max_create_revision", SORTS),
 ];
-/// `etcdctl get`, and the queue of a lock.
+/// The requests that only Quorate gets, `etcdctl get`, and the queue of a lock.
 const SORTS: &[&str] = &[
+    HOME,
     "program/ctl/src/online/get.rs",
     "network/client/src/concurrency.rs",
 ];
