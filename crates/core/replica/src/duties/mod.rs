@@ -93,7 +93,10 @@ pub struct Proposal {
 pub struct Duties {
     config: Config,
     is_leader: bool,
+    /// Runs on [`Duties::lease_clock`].
     leases: Leases,
+    /// Total time for which this process was paused.
+    paused_us: u64,
     compactor: Compactor,
     v2_clock: V2Clock,
     cluster_version_known: bool,
@@ -116,6 +119,7 @@ impl Duties {
         Duties {
             is_leader: false,
             leases: Leases::new(config.election_us, config.lease_checkpoint_us),
+            paused_us: 0,
             compactor: Compactor::new(config.auto_compaction),
             v2_clock: V2Clock::default(),
             cluster_version_known: false,
@@ -186,8 +190,22 @@ impl Duties {
         self.is_quarantined
     }
 
+    /// Notes that the process has not run for this time, which then does not count for leases.
+    pub fn paused(&mut self, pause_us: u64) {
+        self.paused_us += pause_us;
+    }
+
+    /// A clock that stands still during pauses.
+    fn lease_clock(&self, now: Now) -> Now {
+        Now {
+            monotonic_us: now.monotonic_us.saturating_sub(self.paused_us),
+            ..now
+        }
+    }
+
     /// Notes an applied change.
     pub fn observe(&mut self, now: Now, fact: &Fact) {
+        let now = self.lease_clock(now);
         self.quota_alarm.observe(fact);
         match fact {
             Fact::LeaseGranted { id, ttl_s } => self.leases.granted(now, *id, *ttl_s),
@@ -217,7 +235,7 @@ impl Duties {
         );
         self.is_leader = is_leader;
         if is_leader {
-            self.leases.promote(now);
+            self.leases.promote(self.lease_clock(now));
         } else {
             self.leases.demote();
         }
@@ -272,12 +290,12 @@ impl Duties {
 
     /// Time at which [`Duties::revokes`] has something to do.
     pub fn next_expiry_us(&self) -> Option<u64> {
-        self.leases.next_us()
+        Some(self.leases.next_us()?.saturating_add(self.paused_us))
     }
 
     /// Proposals to revoke the leases whose time is up.
     pub fn revokes(&mut self, now: Now) -> Vec<Proposal> {
-        let expired = self.leases.expired(now).into_iter();
+        let expired = self.leases.expired(self.lease_clock(now)).into_iter();
         let revoke = |id| Proposal {
             request: InternalRaftRequest {
                 header: Some(self.header()),
@@ -291,7 +309,7 @@ impl Duties {
 
     fn lease_checkpoint(&mut self, now: Now) -> Option<Proposal> {
         let due = match self.lease_checkpoints {
-            LeaseCheckpoints::Write => self.leases.checkpoints(now),
+            LeaseCheckpoints::Write => self.leases.checkpoints(self.lease_clock(now)),
             LeaseCheckpoints::Keep => return None,
             LeaseCheckpoints::Remove => self.leases.shortened(),
         };
@@ -310,7 +328,7 @@ impl Duties {
 
     /// Renews the lease.
     pub fn lease_renew(&mut self, now: Now, id: i64) -> Renewal {
-        self.leases.renew(now, id)
+        self.leases.renew(self.lease_clock(now), id)
     }
 
     /// Granted TTL in seconds, unless the lease is being revoked.
@@ -335,7 +353,7 @@ impl Duties {
 
     /// Granted and remaining seconds.
     pub fn lease_time(&self, now: Now, id: i64) -> Option<(i64, i64)> {
-        self.leases.time(now, id)
+        self.leases.time(self.lease_clock(now), id)
     }
 
     /// Publishes this member, and settles the auth revision. As leader also sets the version of a
@@ -433,6 +451,25 @@ mod tests {
             }
         }
         assert_eq!(compacted, [(80, 18), (160, 96)]);
+    }
+
+    #[test]
+    fn a_pause_of_the_leader_postpones_an_expiry_by_its_length() {
+        let mut duties = duties(AutoCompaction::Off);
+        duties.leadership(at(0), true);
+        for id in [5, 6] {
+            duties.observe(at(0), &Fact::LeaseGranted { id, ttl_s: 10 });
+        }
+
+        duties.paused(15_000_000);
+        assert!(duties.revokes(at(18_000_000)).is_empty());
+        assert_eq!(duties.lease_time(at(18_000_000), 5), Some((10, 7)));
+        assert_eq!(duties.lease_renew(at(18_000_000), 6), Renewal::Done(10));
+        for due_us in [25_000_000, 28_000_000] {
+            assert_eq!(duties.next_expiry_us(), Some(due_us));
+            assert_eq!(duties.revokes(at(due_us)).len(), 1);
+            duties.observe(at(due_us), &Fact::LeaseRevoked { id: 5 });
+        }
     }
 
     #[test]

@@ -102,11 +102,18 @@ impl Replica {
     /// Raft counts ticks, so it does not notice that another leader may have been elected, or that
     /// the peers have closed their connections. Either would lose the writes that arrived during
     /// the pause, and a lost proposal cannot be sent again safely.
+    ///
+    /// No renewal could arrive during the pause, so it does not count for leases either.
     pub(super) fn detect_pause(&mut self, now: Now) {
         let election_us = self.config.election_ticks * self.config.tick_us;
         let previous_us = self.stepped_us.replace(now.monotonic_us);
-        let was_paused = previous_us.is_some_and(|us| now.monotonic_us > us + election_us);
-        if was_paused && !self.raft_state.is_own_quorum {
+        let pause_us = previous_us.map_or(0, |us| now.monotonic_us.saturating_sub(us));
+        if pause_us <= election_us {
+            return;
+        }
+
+        self.duties.paused(pause_us);
+        if !self.raft_state.is_own_quorum {
             self.reads
                 .check_leader(now.monotonic_us + LEADER_CHECK_TIMEOUTS * election_us);
         }
