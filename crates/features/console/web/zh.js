@@ -461,6 +461,8 @@ export default {
   '{0} drained': '{0} 个已摘流',
   'Weight': '权重',
   'Tags and metadata': '标签和元数据',
+  'This list is stale, and may include dead instances: no member with a quorum has confirmed it.': '此列表已过时，可能包含已失效的实例：没有具备法定人数的成员确认过它。',
+  'This list is stale, and may include dead instances: no member with a quorum has confirmed it for {0}.': '此列表已过时，可能包含已失效的实例：已有 {0} 没有具备法定人数的成员确认它。',
   'Drained, but not registered': '已摘流但未注册',
   'Show all {0}': '显示全部 {0} 项',
   'Name, address or tag': '名称、地址或标签',

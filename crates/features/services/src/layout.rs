@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::concurrency::end_of_prefix;
 
+use crate::drain::marker;
 use crate::names;
 
 /// The prefix if no option names one.
@@ -70,7 +71,8 @@ impl Prefixes {
         Prefixes::parse(&given.join(","))
     }
 
-    pub(crate) fn key(&self, service: &str, id: &str) -> String {
+    /// The preferred key of a new registration.
+    pub fn key(&self, service: &str, id: &str) -> String {
         format!("{}{service}/{id}", self.first)
     }
 
@@ -99,7 +101,8 @@ impl Prefixes {
         self.v2_directories().map(|(_, target)| target).collect()
     }
 
-    pub(crate) fn spans(&self) -> Vec<Span> {
+    /// The ranges of the v3 keys.
+    pub fn spans(&self) -> Vec<Span> {
         let starts = self
             .outermost()
             .flat_map(|path| [format!("/{path}"), path.clone()]);
@@ -118,7 +121,7 @@ impl Prefixes {
         Some(match rest.iter().position(is_slash) {
             Some(at) => (&rest[..at], &rest[at + 1..]),
             // go-zero writes `NAME/NUMBER` without a prefix, so its name is given as one.
-            None if directory != PREFIX.as_bytes() && rest.iter().all(u8::is_ascii_digit) => {
+            None if directory != PREFIX.as_bytes() && is_number_or_its_marker(rest) => {
                 (directory.rsplit(is_slash).next()?, rest)
             }
             None => (rest, &[][..]),
@@ -136,6 +139,14 @@ impl Prefixes {
     }
 }
 
+fn is_number_or_its_marker(id: &[u8]) -> bool {
+    let digits = id.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let rest = &id[digits..];
+    let is_marker =
+        digits > 0 && rest.starts_with(b"@") && rest.ends_with(marker::SUFFIX.as_bytes());
+    rest.is_empty() || is_marker
+}
+
 impl Default for Prefixes {
     fn default() -> Self {
         Prefixes::parse(PREFIX).expect("it is not empty")
@@ -144,7 +155,7 @@ impl Default for Prefixes {
 
 /// The keys from `start` to before `end`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span {
+pub struct Span {
     pub start: Bytes,
     pub end: Bytes,
 }
@@ -154,6 +165,13 @@ impl Span {
         Span {
             start: Bytes::copy_from_slice(prefix),
             end: end_of_prefix(prefix).into(),
+        }
+    }
+
+    pub(crate) fn of_key(key: &[u8]) -> Span {
+        Span {
+            start: Bytes::copy_from_slice(key),
+            end: [key, &[0]].concat().into(),
         }
     }
 
@@ -224,6 +242,7 @@ mod tests {
             ("services/a:b/1", Some(("a:b", "1"))),
             ("user.rpc/7587", Some(("user.rpc", "7587"))),
             ("dev/pay.rpc/7587", Some(("pay.rpc", "7587"))),
+            ("user.rpc/7@drained", Some(("user.rpc", "7@drained"))),
             ("user.rpc/config", None),
             ("user.rpc/", None),
             ("services/7587", None),

@@ -7,19 +7,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Error};
+use http::HeaderMap;
 use proto::error::Code;
+use proto::etcdserverpb::RangeRequest;
 use serde::Serialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use transport::grpc::status::Status;
 
 use crate::directory::{Api, Directory, Entry};
 use crate::follow::{read, v2};
-use crate::layout::Prefixes;
+use crate::layout::{Prefixes, Span};
 use crate::limits::Limits;
 
 /// One for the process, as the memory limit is.
 static TURN: Semaphore = Semaphore::const_new(1);
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A member that needs longer for a linearizable read may lack a quorum.
+const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// The services, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -28,6 +32,16 @@ pub struct Listing {
     pub left_out: Vec<IgnoredKey>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentInstance>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale: Option<Staleness>,
+}
+
+/// Marks instances that no member with a quorum has confirmed recently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Staleness {
+    /// The time since the last confirmation. etcd does not reveal it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
 }
 
 /// A drained instance that is not registered now.
@@ -66,6 +80,9 @@ pub struct ListedInstance {
     api: Api,
     /// Whether it has a lease or a TTL.
     pub expires: bool,
+    /// Whether its key has vanished during a fault, and it is served for a grace period.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
 }
 
 /// A key under the services prefix that is not a valid instance.
@@ -77,6 +94,9 @@ pub struct IgnoredKey {
 }
 
 impl Listing {
+    /// The header of `/version` in which a member reports for how long it has had no leader.
+    pub const LEADERLESS_HEADER: &str = "x-quorate-leaderless-ms";
+
     /// A server holds this while it makes a listing, so that concurrent requests share one [`Limits`].
     ///
     /// # Errors
@@ -90,7 +110,7 @@ impl Listing {
     }
 
     /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
-    /// them. `v2_bodies` are the responses to [`Prefixes::v2_targets`]; a refusal or an empty
+    /// them, but is stale without one. `v2_bodies` are the responses to [`Prefixes::v2_targets`]; a refusal or an empty
     /// one means that there are none. Keys beyond `limits` are counted in the first row of `left_out`.
     ///
     /// # Errors
@@ -103,6 +123,7 @@ impl Listing {
     ) -> Result<Listing, Error> {
         let mut directory = Directory::new(prefixes.clone(), 0, limits.directory_bytes);
         let spans = read::readable(calls, &prefixes.spans()).await?;
+        let stale = staleness(calls, &spans[0]).await;
         read::pages(calls, &spans, true, |_, page| {
             for kv in page {
                 read::put(&mut directory, kv);
@@ -116,13 +137,24 @@ impl Listing {
         {
             directory.put(Api::V2, key.as_bytes(), value.as_bytes(), lifetime);
         }
-        Ok(Listing::of(&directory))
+        Ok(Listing::of(&directory, stale))
     }
 
-    pub(crate) fn of(directory: &Directory) -> Listing {
+    /// Dates a stale listing by the headers of its member's `/version`.
+    pub fn set_age(&mut self, headers: &HeaderMap) {
+        if let Some(stale) = &mut self.stale {
+            let header = headers.get(Listing::LEADERLESS_HEADER);
+            stale.age_ms = header.and_then(|value| value.to_str().ok()?.parse().ok());
+        }
+    }
+
+    pub(crate) fn of(directory: &Directory, stale: Option<Staleness>) -> Listing {
         let services = directory.services().map(|(name, service)| ListedService {
             name: name.to_owned(),
-            instances: service.entries().map(listed).collect(),
+            instances: service
+                .entries()
+                .map(|entry| listed(directory, entry))
+                .collect(),
         });
         let left_out = directory.left_out().map(|(key, why)| IgnoredKey {
             key: String::from_utf8_lossy(&key.bytes).into_owned(),
@@ -142,6 +174,7 @@ impl Listing {
             services: services.collect(),
             left_out: overflow.into_iter().chain(left_out).collect(),
             absent: directory.absent(),
+            stale,
         }
     }
 
@@ -164,7 +197,20 @@ impl Listing {
     }
 }
 
-fn listed(entry: &Entry) -> ListedInstance {
+async fn staleness(calls: &impl Client, readable: &Span) -> Option<Staleness> {
+    let request = RangeRequest {
+        key: readable.start.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let is_stale = match tokio::time::timeout(CONFIRM_MAX, calls.call(&request)).await {
+        Ok(outcome) => outcome.is_err_and(|why| why.is_unavailable()),
+        Err(_) => true,
+    };
+    is_stale.then_some(Staleness { age_ms: None })
+}
+
+pub(crate) fn listed(directory: &Directory, entry: &Entry) -> ListedInstance {
     let instance = &entry.instance;
     ListedInstance {
         id: entry.id.to_string(),
@@ -177,6 +223,7 @@ fn listed(entry: &Entry) -> ListedInstance {
         metadata: instance.metadata.iter().cloned().collect(),
         key: String::from_utf8_lossy(&entry.key.bytes).into_owned(),
         api: entry.key.api,
-        expires: entry.expiry.is_some(),
+        expires: entry.lease != 0 || entry.expiry.is_some(),
+        unconfirmed: directory.is_unconfirmed(&entry.key),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use contain::Boundary;
+use tokio::sync::watch;
 use transport::listen::{BindError, Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
@@ -13,8 +14,11 @@ use crate::agent::cache_file::CacheFile;
 use crate::catalog::Catalog;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
-use crate::follow::{Mirror, Source};
+use crate::follow::Source;
 use crate::limits::Limits;
+use crate::metrics::Counters;
+use crate::mirror::Mirror;
+use crate::register::{Instances, Publisher};
 use crate::settings::Settings;
 
 /// Prometheus has a connection for each service. More wait in the kernel's queue.
@@ -81,6 +85,13 @@ impl Ports {
     }
 }
 
+/// The additions of an agent to its server.
+pub(crate) struct AgentParts {
+    pub cache: CacheFile,
+    pub instances: watch::Receiver<Instances>,
+    pub counters: Arc<Counters>,
+}
+
 /// DNS and the catalog. Dropping it ends their thread.
 pub struct Server {
     /// `None` only during the drop.
@@ -99,15 +110,15 @@ impl Server {
         source: Source,
         host: Host,
     ) -> Result<Server, String> {
-        Server::with_copy(settings, ports, source, host, None)
+        Server::with(settings, ports, source, host, None)
     }
 
-    pub(crate) fn with_copy(
+    pub(crate) fn with(
         settings: Settings,
         Ports { dns, catalog }: Ports,
         source: Source,
         host: Host,
-        copy: Option<CacheFile>,
+        agent: Option<AgentParts>,
     ) -> Result<Server, String> {
         for port in &dns {
             tracing::info!(
@@ -129,10 +140,10 @@ impl Server {
             ping_gap_min: Duration::from_secs(5),
             header_timeout: Duration::from_secs(120),
         };
-        let parts = Arc::new(Mutex::new(Some((settings, dns, source, host, copy))));
+        let parts = Arc::new(Mutex::new(Some((settings, dns, source, host, agent))));
         let transport = Transport::start(&limits, move |_| {
             let parts = parts.lock().unwrap_or_else(PoisonError::into_inner).take();
-            let (settings, dns, source, host, copy) = parts.expect("there is one thread");
+            let (settings, dns, source, host, agent) = parts.expect("there is one thread");
             // For the tasks of connections.
             host.boundary.adopt_thread();
             let source = source.within(host.limits);
@@ -142,34 +153,19 @@ impl Server {
                 !zones.skydns.is_empty(),
                 host,
             ));
-            copy.iter().for_each(|copy| copy.restore(&mirror));
+            agent.iter().for_each(|agent| agent.cache.restore(&mirror));
+            let counters = agent.as_ref().map(|agent| agent.counters.clone());
+            let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
-            let catalog = Rc::new(Catalog::new(mirror.clone(), datacenter));
+            let catalog = Rc::new(Catalog::new(mirror.clone(), counters.clone(), datacenter));
             (catalog, async move {
-                let has_dns = !dns.is_empty();
                 let server = Dns::new(
                     mirror.clone(),
+                    counters,
                     Responder::new(zones, mirror.host.limits.memo_bytes),
                 );
                 dns.into_iter().for_each(|port| server.serve(port));
-                let host = &mirror.host;
-                let follow = async {
-                    loop {
-                        // It ends only with a panic, which may have left the directory half changed.
-                        let _ = host.boundary.run_async(mirror.follow(&source)).await;
-                        mirror.forget();
-                        tokio::time::sleep(host.boundary.backoff()).await;
-                    }
-                };
-                let keep = async {
-                    let copy = copy.as_ref()?;
-                    Some(host.restarting(|| copy.keep(&mirror)).await)
-                };
-                tokio::select! {
-                    () = follow => {}
-                    never = host.restarting(|| mirror.learn_expiries(&source)), if has_dns => match never {},
-                    Some(never) = keep => match never {},
-                }
+                run(&mirror, &source, agent.as_ref()).await;
             })
         });
         let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
@@ -188,6 +184,38 @@ impl Server {
             (Some(transport), Some(listener)) => transport.serve(listener, Protocols::Http).await,
             _ => std::future::pending().await,
         }
+    }
+}
+
+/// Keeps the mirror current, and for an agent also its cache and its registrations. Never returns.
+async fn run(mirror: &Mirror, source: &Source, agent: Option<&AgentParts>) {
+    let host = &mirror.host;
+    let sessions = async {
+        loop {
+            let publisher =
+                agent.map(|agent| Publisher::new(source, &agent.counters, agent.instances.clone()));
+            let publisher = publisher.as_ref();
+            let publish = async { Some(publisher?.run_beside(Some(mirror)).await) };
+            let both = async {
+                tokio::select! {
+                    never = mirror.follow(source, publisher.map(Publisher::subscriber)) => never,
+                    Some(never) = publish => never,
+                }
+            };
+
+            // It ends only with a panic, which may have left the directory half changed.
+            let _ = host.boundary.run_async(both).await;
+            mirror.forget();
+            tokio::time::sleep(host.boundary.backoff()).await;
+        }
+    };
+    let keep = async {
+        let cache = &agent?.cache;
+        Some(host.restarting(|| cache.keep(mirror)).await)
+    };
+    tokio::select! {
+        () = sessions => {}
+        Some(never) = keep => match never {},
     }
 }
 

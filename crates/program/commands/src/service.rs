@@ -4,12 +4,14 @@ mod child;
 mod drain;
 mod register;
 
+use std::time::Duration;
+
 use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use ctl::Format;
 use ctl::session::Session;
-use services::{Listing, Prefixes, Source};
+use services::{Listing, Prefixes, Source, Staleness};
 
 use crate::runtime::with_log;
 use crate::table::{Action, Connection, Row};
@@ -100,12 +102,14 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
             table(&listing)
         }
     };
-    let source = Source::new(session.options)?;
+    let source = Source::new(session.options.clone())?;
     let mut shown = text_of(source.list(&prefixes).await?);
     say!("{shown}");
     if !given.is_on("watch") {
         return Ok(());
     }
+    drop(source);
+    let source = Source::lasting(session.options)?;
     let show = |listing| {
         let text = text_of(listing);
         if text != shown {
@@ -121,7 +125,10 @@ fn table(listing: &Listing) -> String {
         vec![["SERVICE", "ID", "ADDRESS", "WEIGHT", "TAGS", "HEALTH"].map(str::to_owned)];
     for service in &listing.services {
         rows.extend(service.instances.iter().map(|instance| {
-            let health = with_reason(instance.health, &instance.reason);
+            let mut health = with_reason(instance.health, &instance.reason);
+            if instance.unconfirmed {
+                health += " (unconfirmed)";
+            }
             let tags = if instance.tags.is_empty() {
                 "-".to_owned()
             } else {
@@ -160,7 +167,18 @@ fn table(listing: &Listing) -> String {
             harmless(&left_out.reason)
         )
     });
-    lines.chain(left_out).collect::<Vec<_>>().join("\n")
+    let lines = lines.chain(left_out).chain(listing.stale.map(stale_line));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn stale_line(Staleness { age_ms }: Staleness) -> String {
+    let age = age_ms.map_or("an unknown time".to_owned(), |ms| {
+        go::show_elapsed(Duration::from_secs(ms / 1_000))
+    });
+    format!(
+        "stale: no member with a quorum has confirmed this list for {age}, so it may include dead \
+         instances; see `quorate status`"
+    )
 }
 
 fn with_reason(health: &str, reason: &str) -> String {

@@ -25,7 +25,12 @@ pub(super) async fn list(visitor: &Visitor, query: Option<&str>) -> Result<Respo
             .ok_or_else(|| Status::new(Code::ResourceExhausted, "too many v2 keys to list"))?;
         bodies.push(body);
     }
-    let listing = Listing::read(visitor, &prefixes, &bodies, limits).await?;
+    let mut listing = Listing::read(visitor, &prefixes, &bodies, limits).await?;
+    if listing.stale.is_some()
+        && let Ok(version) = (visitor.http(&http::Method::GET, "/version", Bytes::new())).await
+    {
+        listing.set_age(version.headers());
+    }
     Ok(crate::json_text(listing.to_json()))
 }
 

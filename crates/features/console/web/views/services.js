@@ -4,7 +4,7 @@ import { get, post } from '../api.js';
 import { fromText } from '../bytes.js';
 import { commands, quorate, quote } from '../commands.js';
 import { ask, badge, button, card, empty, failure, field, fill, h, inline, input, isAbort, note, row, sleep, table, update } from '../dom.js';
-import { number, t } from '../i18n.js';
+import { duration, number, t } from '../i18n.js';
 import { may } from '../session.js';
 
 /**
@@ -13,7 +13,8 @@ import { may } from '../session.js';
  */
 /** @typedef {{ name: string, instances: Instance[] }} Service */
 /** @typedef {{ service: string, id: string, key: string }} Target */
-/** @typedef {{ services: Service[], left_out: { key: string, reason: string }[], absent?: (Target & { reason: string })[] }} Listing */
+/** @typedef {{ services: Service[], left_out: { key: string, reason: string }[], absent?: (Target & { reason: string })[],
+ *   stale?: { age_ms?: number } }} Listing */
 /** @typedef {{ refresh: () => unknown, limit: <Item>(id: string, items: Item[]) => [Item[], import('../dom.js').Child] }} Page */
 
 const EVERY_MS = 3000;
@@ -91,8 +92,16 @@ function serviceCard(page, { name, instances }, matching) {
   return card(name, summary, table(name, [t('Address'), t('Health'), t('Weight'), t('Tags and metadata'), t('Key'), ''], rows), more);
 }
 
+/** @param {number | undefined} ageMs */
+function staleWarning(ageMs) {
+  const text = ageMs === undefined
+    ? t('This list is stale, and may include dead instances: no member with a quorum has confirmed it.')
+    : t('This list is stale, and may include dead instances: no member with a quorum has confirmed it for {0}.', duration(ageMs / 1000));
+  return h('p', { class: 'problem warn' }, text);
+}
+
 /** @param {Page} page @param {Listing} listing @param {string} filter in lower case */
-function cards(page, { services, left_out: leftOut, absent = [] }, filter) {
+function cards(page, { services, left_out: leftOut, absent = [], stale }, filter) {
   const matching = (/** @type {Service} */ { name, instances }) =>
     instances.filter(({ id, address, tags }) => [name, id, address, ...tags].some((text) => text.toLowerCase().includes(filter)));
   const isTroubled = (/** @type {Service} */ { instances }) => Number(instances.some(isFailing));
@@ -104,6 +113,7 @@ function cards(page, { services, left_out: leftOut, absent = [] }, filter) {
     return items.length > 0 && card(title, [], table(title, heads, shown.map(rowOf)), rest);
   };
   return [
+    stale && staleWarning(stale.age_ms),
     !wanted.length && empty(t('No matching services.'), h('code', {}, 'quorate service register web 127.0.0.1:8080')),
     ...wanted.map((service) => serviceCard(page, service, matching(service))),
     more,

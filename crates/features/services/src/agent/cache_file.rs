@@ -1,27 +1,37 @@
-//! The agent's on-disk cache of service keys. `docs/formats/agent.md` describes the format.
+//! The agent's on-disk cache of service keys: a file with all of them, and a journal of later changes.
+//! `docs/formats/agent.md` describes the formats.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use go::{quote, unquote};
 use machine::atomic_file;
 
+use super::journal::{self, Batch};
 use crate::directory::{Api, Directory, Key, Lifetime};
-use crate::follow::Mirror;
+use crate::follow::Subscriber as _;
+use crate::mirror::Mirror;
 
 const NAME: &str = "services.copy";
+const JOURNAL: &str = "services.journal";
 const MAGIC: &str = "quorate-services";
 const VERSION: &str = "1";
 /// No directory makes a larger file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Least pause between two writes. A large copy pauses twenty times as long as it takes to write.
+/// Least pause between two writes. While changes are too many for the journal, the pause is twenty times
+/// as long as a write.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Without changes, the age is recorded this often.
+const AGE_EVERY: Duration = Duration::from_secs(60);
+/// The file is rewritten when the journal exceeds both its size and this.
+const JOURNAL_BYTES_MIN: usize = 256 << 10;
 
 /// The content of the file.
 #[derive(Debug, PartialEq)]
@@ -58,17 +68,16 @@ impl CacheFile {
 
     /// Fills the directory from the file. One that can't be used is replaced later.
     pub(crate) fn restore(&self, mirror: &Mirror) {
-        let (path, mut bytes) = (self.folder.join(NAME), Vec::new());
-        let copy = match File::open(&path)
-            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-        {
+        let path = self.folder.join(NAME);
+        let copy = match read(&path) {
             Err(why) if why.kind() == io::ErrorKind::NotFound => return,
             Err(why) => Err(why.to_string()),
-            Ok(_) => decode(&bytes),
+            Ok(bytes) => decode(&bytes).map(|copy| (copy, sum_of(&bytes))),
         };
+        let modified = fs::metadata(&path).and_then(|file| file.modified());
         let path = path.display().to_string();
-        let copy = match copy {
-            Ok(copy) if copy.user == self.user => copy,
+        let (copy, sum) = match copy {
+            Ok((copy, sum)) if copy.user == self.user => (copy, sum),
             unused => {
                 let reason = unused
                     .err()
@@ -80,41 +89,68 @@ impl CacheFile {
                 );
             }
         };
-        tracing::info!(path, keys = copy.keys.len(), "serving from the disk cache");
-        mirror.change(|directory| {
-            for (key, value, lifetime) in copy.keys {
-                directory.put(key.api, &key.bytes, &value, lifetime);
-            }
+
+        // Earlier releases write no journal.
+        let later = read(&self.folder.join(JOURNAL)).unwrap_or_default();
+        let later = journal::decode(&later, sum).unwrap_or_else(|| Batch {
+            revision: copy.revision,
+            confirmed_unix_ms: modified.map_or(0, unix_ms),
+            ..Batch::default()
         });
-        mirror.revision.set(copy.revision);
-        mirror.set_known(Api::V3);
-        mirror.set_known(Api::V2);
+        let keys = mirror.change(|directory| {
+            for (key, value, lifetime) in copy.keys {
+                if !later.changes.contains_key(&key) {
+                    directory.put(key.api, &key.bytes, &value, lifetime);
+                }
+            }
+            for (key, change) in &later.changes {
+                if let Some((value, lifetime)) = change {
+                    directory.put(key.api, &key.bytes, value, *lifetime);
+                }
+            }
+            directory.stored().count()
+        });
+
+        let age_ms = unix_ms(SystemTime::now()).saturating_sub(later.confirmed_unix_ms);
+        let age = go::show_elapsed(Duration::from_secs(age_ms / 1_000));
+        tracing::info!(path, keys, age, "serving from the disk cache");
+        mirror.set_restored(later.revision, age_ms);
     }
 
-    /// Writes the file after changes, and once more when it is dropped.
+    /// Records changes, and writes the whole file once more when it is dropped, for earlier releases.
     pub(crate) async fn keep(&self, mirror: &Mirror) -> Infallible {
-        let written = mirror.known().map_or(0, |directory| directory.index());
         let mut keeper = Keeper {
             file: self,
             mirror,
-            written,
+            written: mirror.known().map_or(0, |directory| directory.index()),
+            journal_room: None,
             has_failed: false,
+            writes: 0,
+            rewrites: 0,
             newest: Arc::default(),
         };
         loop {
-            let index = tokio::select! {
+            tokio::select! {
                 biased;
                 // Otherwise a restart would serve the keys again.
                 () = mirror.forgotten.notified() => {
-                    let _ = fs::remove_file(self.folder.join(NAME));
+                    for name in [NAME, JOURNAL] {
+                        let _ = fs::remove_file(self.folder.join(name));
+                    }
                     continue;
                 }
-                index = mirror.other_index(keeper.written, Directory::index) => index,
-            };
-            let (began, write) = (Instant::now(), keeper.writer());
-            let outcome = tokio::task::spawn_blocking(write).await;
-            keeper.note(index, outcome.unwrap_or_else(|why| Err(why.into())));
-            tokio::time::sleep(PAUSE.max(20 * began.elapsed())).await;
+                _ = mirror.other_index(keeper.written, Directory::index) => {}
+                () = tokio::time::sleep(AGE_EVERY) => if mirror.staleness().is_some() {
+                    continue;
+                }
+            }
+            let began = Instant::now();
+            if let Some((index, write)) = keeper.prepare() {
+                let outcome = tokio::task::spawn_blocking(write).await;
+                keeper.note(index, outcome.unwrap_or_else(|why| Err(why.into())));
+            }
+            let factor = if keeper.rewrites > 1 { 20 } else { 0 };
+            tokio::time::sleep(PAUSE.max(factor * began.elapsed())).await;
         }
     }
 }
@@ -122,44 +158,79 @@ impl CacheFile {
 struct Keeper<'a> {
     file: &'a CacheFile,
     mirror: &'a Mirror,
-    /// The index of the directory that the file has.
+    /// The index of the directory that the files have.
     written: u64,
+    /// Bytes that may still be appended. `None`: the next write replaces both files.
+    journal_room: Option<usize>,
     has_failed: bool,
-    /// The index of the newest write that has begun. Locked during a write, because the last one may
+    writes: u64,
+    /// Consecutive writes of the whole file.
+    rewrites: u64,
+    /// The number of the newest write that has begun. Locked during a write, because the last one may
     /// meet the one before.
     newest: Arc<Mutex<u64>>,
 }
 
 impl Keeper<'_> {
-    /// Takes the keys as they are now, and returns what writes them.
-    fn writer(&self) -> impl FnOnce() -> io::Result<()> + use<> {
-        let directory = self
-            .mirror
-            .known()
-            .expect("only a known directory is written");
-        let copy = Copy {
-            user: self.file.user.clone(),
-            revision: self.mirror.revision.get(),
-            keys: directory.stored().collect(),
+    /// Takes the keys as they are now. Returns their index, and a function that writes them and
+    /// returns the room in the journal. `None`: they are not known.
+    fn prepare(&mut self) -> Option<(u64, impl FnOnce() -> io::Result<usize> + use<>)> {
+        drop(self.mirror.known()?);
+        let changed = self.mirror.change(Directory::take_changes);
+        let directory = self.mirror.known()?;
+        let batch_of = |keys: BTreeSet<Key>| {
+            let change_of = |key| {
+                let stored = directory.get(&key);
+                (
+                    key,
+                    stored.map(|(value, lifetime)| (value.clone(), lifetime)),
+                )
+            };
+            journal::encode(&Batch {
+                changes: keys.into_iter().map(change_of).collect(),
+                revision: self.mirror.revision(),
+                confirmed_unix_ms: unix_ms(SystemTime::now()).saturating_sub(self.mirror.age_ms()),
+            })
         };
-        let (folder, index, newest) = (
-            self.file.folder.clone(),
-            directory.index(),
-            self.newest.clone(),
-        );
-        move || {
+
+        let appended = self
+            .journal_room
+            .take()
+            .zip(changed)
+            .and_then(|(room, keys)| {
+                let batch = batch_of(keys);
+                Some((room.checked_sub(batch.len())?, batch))
+            });
+        self.rewrites = appended.as_ref().map_or(self.rewrites + 1, |_| 0);
+        let job = match appended {
+            Some((room, batch)) => Job::Append { batch, room },
+            None => Job::Replace {
+                copy: Copy {
+                    user: self.file.user.clone(),
+                    revision: self.mirror.revision(),
+                    keys: directory.stored().collect(),
+                },
+                batch: batch_of(BTreeSet::new()),
+            },
+        };
+
+        self.writes += 1;
+        let (number, newest) = (self.writes, self.newest.clone());
+        let folder = self.file.folder.clone();
+        let write = move || {
             let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
-            if *newest > index {
-                return Ok(());
+            if *newest > number {
+                return Ok(0);
             }
-            *newest = index;
-            replace(&folder, encode(&copy).as_bytes())
-        }
+            *newest = number;
+            job.run(&folder)
+        };
+        Some((directory.index(), write))
     }
 
-    fn note(&mut self, index: u64, outcome: io::Result<()>) {
+    fn note(&mut self, index: u64, outcome: io::Result<usize>) {
         match &outcome {
-            Ok(()) => self.written = index,
+            Ok(_) => self.written = index,
             Err(_) if self.has_failed => {}
             Err(why) => {
                 let path = self.file.folder.join(NAME).display().to_string();
@@ -167,17 +238,70 @@ impl Keeper<'_> {
             }
         }
         self.has_failed = outcome.is_err();
+        self.journal_room = outcome.ok();
     }
 }
 
 impl Drop for Keeper<'_> {
     fn drop(&mut self) {
-        let index = self.mirror.known().map(|directory| directory.index());
-        if let Some(index) = index.filter(|index| *index != self.written) {
-            let outcome = self.writer()();
-            self.note(index, outcome);
+        self.journal_room = None;
+        if let Some((index, write)) = self.prepare() {
+            self.note(index, write());
         }
     }
+}
+
+enum Job {
+    /// Without a sync, because a lost batch only makes the cache older.
+    Append {
+        batch: String,
+        room: usize,
+    },
+    Replace {
+        copy: Copy,
+        batch: String,
+    },
+}
+
+impl Job {
+    /// Returns the room that is left in the journal.
+    fn run(self, folder: &Path) -> io::Result<usize> {
+        match self {
+            Job::Append { batch, room } => {
+                let mut file = File::options().append(true).open(folder.join(JOURNAL))?;
+                file.write_all(batch.as_bytes())?;
+                Ok(room)
+            }
+            Job::Replace { copy, batch } => {
+                let text = encode(&copy);
+                replace(folder, NAME, &text)?;
+                replace(
+                    folder,
+                    JOURNAL,
+                    &(journal::header(sum_of(text.as_bytes())) + &batch),
+                )?;
+                Ok(text.len().max(JOURNAL_BYTES_MIN))
+            }
+        }
+    }
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default().as_millis() as u64
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(FILE_BYTES_MAX)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The checksum in the last line of a valid file.
+fn sum_of(file: &[u8]) -> u32 {
+    crc32c::crc32c(&file[..file.len() - 9])
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -190,9 +314,9 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 /// After a crash the file is the old one or the new one.
-fn replace(folder: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = folder.join(format!("{NAME}.new"));
-    atomic_file::write(&folder.join(NAME), &new, bytes, 0o600)
+fn replace(folder: &Path, name: &str, text: &str) -> io::Result<()> {
+    let new = folder.join(format!("{name}.new"));
+    atomic_file::write(&folder.join(name), &new, text.as_bytes(), 0o600)
 }
 
 fn encode(copy: &Copy) -> String {
@@ -202,15 +326,42 @@ fn encode(copy: &Copy) -> String {
         quote(&copy.user)
     );
     for (key, value, lifetime) in &copy.keys {
-        let (api, lease) = match (key.api, *lifetime) {
-            (Api::V3, Lifetime::Lease(id)) => ("v3", id),
-            (Api::V3, _) => ("v3", 0),
-            (Api::V2, lifetime) => ("v2", i64::from(lifetime != Lifetime::Lasting)),
-        };
-        text += &format!("{api} {lease} {} {}\n", quote(&key.bytes), quote(value));
+        text += &encode_key(key, value, *lifetime);
     }
     let sum = crc32c::crc32c(text.as_bytes());
     text + &format!("{sum:08x}\n")
+}
+
+pub(super) fn api_name(api: Api) -> &'static str {
+    match api {
+        Api::V3 => "v3",
+        Api::V2 => "v2",
+    }
+}
+
+pub(super) fn encode_key(key: &Key, value: &[u8], lifetime: Lifetime) -> String {
+    let lease = match (key.api, lifetime) {
+        (Api::V3, Lifetime::Lease(id)) => id,
+        (Api::V3, _) => 0,
+        (Api::V2, lifetime) => i64::from(lifetime != Lifetime::Lasting),
+    };
+    let api = api_name(key.api);
+    format!("{api} {lease} {} {}\n", quote(&key.bytes), quote(value))
+}
+
+pub(super) fn decode_key(line: &str) -> Option<(Key, Bytes, Lifetime)> {
+    let (api, rest) = line.split_once(' ')?;
+    let (lease, rest) = rest.split_once(' ')?;
+    let (key, rest) = unquote(rest)?;
+    let (value, _) = unquote(rest.strip_prefix(' ')?)?;
+    let (api, lifetime) = match (api, lease.parse().ok()?) {
+        ("v3", id) => (Api::V3, Lifetime::of_lease(id)),
+        ("v2", 0) => (Api::V2, Lifetime::Lasting),
+        ("v2", _) => (Api::V2, Lifetime::Until { ms: 0 }),
+        _ => return None,
+    };
+    let bytes = key.into();
+    Some((Key { api, bytes }, value.into(), lifetime))
 }
 
 fn decode(bytes: &[u8]) -> Result<Copy, String> {
@@ -236,28 +387,8 @@ fn decode_lines(bytes: &[u8]) -> Option<Copy> {
     }
     let mut lines = text.lines().skip(1);
     let (revision, user) = lines.next()?.split_once(' ')?;
-    let keys = lines.map(|line| {
-        let (api, rest) = line.split_once(' ')?;
-        let (lease, rest) = rest.split_once(' ')?;
-        let (key, rest) = unquote(rest)?;
-        let (value, _) = unquote(rest.strip_prefix(' ')?)?;
-        let (api, lifetime) = match (api, lease.parse().ok()?) {
-            ("v3", id) => (Api::V3, Lifetime::of_lease(id)),
-            ("v2", 0) => (Api::V2, Lifetime::Lasting),
-            ("v2", _) => (Api::V2, Lifetime::Until { ms: 0 }),
-            _ => return None,
-        };
-        Some((
-            Key {
-                api,
-                bytes: key.into(),
-            },
-            value.into(),
-            lifetime,
-        ))
-    });
     Some(Copy {
-        keys: keys.collect::<Option<_>>()?,
+        keys: lines.map(decode_key).collect::<Option<_>>()?,
         user: String::from_utf8(unquote(user)?.0).ok()?,
         revision: revision.parse().ok()?,
     })
@@ -331,6 +462,89 @@ mod tests {
                 decode(&changed).is_err() && decode(&FIXTURE[..at]).is_err(),
                 "byte {at}"
             );
+        }
+    }
+
+    fn mirror_of(file: &CacheFile) -> Mirror {
+        let mirror = Mirror::new(Prefixes::default(), true, crate::Host::standalone());
+        file.restore(&mirror);
+        mirror
+    }
+
+    fn keys_of(mirror: &Mirror) -> Vec<(Key, Bytes, Lifetime)> {
+        mirror.known().expect("keys").stored().collect()
+    }
+
+    #[test]
+    fn the_journal_applies_to_its_own_file_and_dates_it() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = CacheFile::open(folder.path(), "dns".to_owned()).expect("opened");
+        fs::write(folder.path().join(NAME), FIXTURE).expect("written");
+        assert!(mirror_of(&file).age_ms() < 3_600_000);
+
+        fs::write(folder.path().join(JOURNAL), journal::tests::FIXTURE).expect("written");
+        let mirror = mirror_of(&file);
+        let keys: Vec<_> = keys_of(&mirror)
+            .into_iter()
+            .map(|(key, ..)| key.bytes)
+            .collect();
+        assert_eq!(
+            keys,
+            ["/skydns/org/example/a", "services/web/3", "services/web/é"]
+        );
+        assert_eq!(mirror.revision(), 43);
+        assert!(mirror.staleness().is_some());
+    }
+
+    #[test]
+    fn changes_cost_about_their_own_size_and_every_restart_finds_them() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = CacheFile::open(folder.path(), String::new()).expect("opened");
+        let mirror = mirror_of(&file);
+        mirror.set_restored(1, 0);
+        let mut keeper = Keeper {
+            file: &file,
+            mirror: &mirror,
+            written: 0,
+            journal_room: None,
+            has_failed: false,
+            writes: 0,
+            rewrites: 0,
+            newest: Arc::default(),
+        };
+
+        let mut rewrites = 0;
+        for round in 0..60 {
+            mirror.change(|directory| {
+                let key = format!("services/web/{}", round % 7);
+                let value = format!(r#"{{"Addr":"10.0.0.{round}:80","Tags":"{round:9000}"}}"#);
+                directory.put(
+                    Api::V3,
+                    key.as_bytes(),
+                    value.as_bytes(),
+                    Lifetime::Lease(1),
+                );
+                directory.remove(&Key::v3(format!("services/web/{}", round % 5).into()));
+            });
+            let before = fs::read(folder.path().join(NAME)).ok();
+            let (index, write) = keeper.prepare().expect("keys");
+            keeper.note(index, write());
+            rewrites += usize::from(before != fs::read(folder.path().join(NAME)).ok());
+            assert_eq!(
+                keys_of(&mirror_of(&file)),
+                keys_of(&mirror),
+                "round {round}"
+            );
+        }
+        assert_eq!(rewrites, 2);
+
+        // Neither file keeps what the user may no longer read.
+        mirror.change(|directory| directory.retain(Api::V3, None, |_| false));
+        let (_, write) = keeper.prepare().expect("keys");
+        write().expect("written");
+        for name in [NAME, JOURNAL] {
+            let text = fs::read_to_string(folder.path().join(name)).expect("a file");
+            assert!(!text.contains("services/web"), "{name}");
         }
     }
 

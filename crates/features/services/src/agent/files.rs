@@ -1,4 +1,4 @@
-//! Registers the services that the files of a folder describe, and follows changes of the files.
+//! Checks the services that the files of a folder describe, and follows changes of the files.
 //!
 //! A file has one service or a list of them, with the flags of `service register` as keys, or
 //! Consul's service definitions. A file with a mistake spoils only itself, and what it had registered
@@ -13,14 +13,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 
 use super::{consul, json};
-use crate::follow::Source;
 use crate::layout::Prefixes;
-use crate::register::{Registrar, Registration};
+use crate::metrics::Counters;
+use crate::register::{Instances, Registration, check_forever};
 
 const READ_EVERY: Duration = Duration::from_secs(1);
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -33,15 +34,10 @@ pub(super) type Pairs = Vec<(String, String)>;
 /// The bytes of each file, or why it is not read.
 type Contents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
 
-/// Ways to end a registration.
-enum End {
-    Removed,
-    /// Another one takes over the key.
-    Replaced,
-}
-
-pub(super) async fn register(
-    source: &Source,
+/// Keeps `instances` equal to the files and the results of their checks.
+pub(super) async fn follow(
+    instances: &watch::Sender<Instances>,
+    counters: &Counters,
     prefixes: &Prefixes,
     folder: &Path,
     read: ReadDocuments,
@@ -53,46 +49,39 @@ pub(super) async fn register(
         contents: Contents::new(),
         services: BTreeMap::new(),
     };
-    let mut running = BTreeMap::<String, (Pairs, Registration, oneshot::Sender<End>)>::new();
-    let mut tasks = FuturesUnordered::new();
+    let mut running = BTreeMap::<String, (Pairs, AbortHandle)>::new();
+    let mut checks = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(READ_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            Some(()) = tasks.next() => continue,
+            Some(_) = checks.next() => continue,
             _ = ticks.tick() => {}
         }
         if !files.update(folder, own_host) {
             continue;
         }
+
+        // An edited instance stays as it is until its new checks have a result.
         let wanted = files.by_key(prefixes);
-        let mut replaced = BTreeMap::new();
-        for (key, (pairs, previous, end)) in std::mem::take(&mut running) {
-            match wanted.get(&key) {
-                Some((same, _)) if *same == pairs => {
-                    _ = running.insert(key, (pairs, previous, end))
-                }
-                Some(_) => {
-                    _ = end.send(End::Replaced);
-                    replaced.insert(key, previous);
-                }
-                None => _ = end.send(End::Removed),
+        running.retain(|key, (pairs, check)| {
+            let new = wanted.get(key).map(|(pairs, _)| pairs);
+            if new.is_none() {
+                instances.send_modify(|instances| instances.remove(key));
             }
-        }
+            if new != Some(pairs) {
+                check.abort();
+            }
+            new == Some(pairs)
+        });
         for (key, (pairs, registration)) in wanted {
             running.entry(key).or_insert_with_key(|key| {
-                let (end, ended) = oneshot::channel();
-                let registrar = Registrar::new(source, prefixes, registration.clone())
-                    .replacing(replaced.remove(key));
-                tasks.push(async move {
-                    tokio::select! {
-                        never = registrar.run() => match never {},
-                        end = ended => if let Ok(End::Removed) = end {
-                            registrar.end().await;
-                        },
-                    }
+                let (key, registration) = (key.clone(), registration.clone());
+                let (check, handle) = abortable(async move {
+                    check_forever(&key, &registration, instances, counters).await
                 });
-                (pairs.clone(), registration.clone(), end)
+                checks.push(check);
+                (pairs.clone(), handle)
             });
         }
     }

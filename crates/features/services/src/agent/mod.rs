@@ -6,14 +6,20 @@
 pub(crate) mod cache_file;
 mod consul;
 mod files;
+mod journal;
 mod json;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::sync::watch;
 
 use crate::follow::Source;
 use crate::layout::Prefixes;
-use crate::server::{Host, Ports, Server};
+use crate::metrics::Counters;
+use crate::register::{Instances, Publisher};
+use crate::server::{AgentParts, Host, Ports, Server};
 use crate::settings::Settings;
 use cache_file::CacheFile;
 use client::Client as _;
@@ -35,13 +41,21 @@ pub struct Options {
 /// An agent that has started. When it is dropped, its instances stay until their leases end, so that a
 /// restart takes none away.
 pub struct Agent {
-    server: Option<Server>,
-    /// A connection apart from the server's, which belongs to another thread.
-    source: Source,
+    registry: Registry,
+    instances: watch::Sender<Instances>,
+    counters: Arc<Counters>,
     prefixes: Prefixes,
     services_dir: Option<PathBuf>,
     read_documents: ReadDocuments,
     own_host: Box<dyn Fn() -> Option<String>>,
+}
+
+/// The owner of the one connection to the cluster. The files and checks stay on the caller's thread, so
+/// that they cannot delay DNS.
+enum Registry {
+    Server(Server),
+    /// Without a listener, the agent follows only its own keys.
+    Alone(Box<Source>),
 }
 
 impl Agent {
@@ -62,25 +76,29 @@ impl Agent {
             std::fs::read_dir(folder)
                 .map_err(|why| format!("--services-dir {}: {why}", folder.display()))?;
         }
-        let (source, prefixes) = (Source::new(cluster.clone())?, settings.prefixes.clone());
-        let mut server = None;
-        if settings.listens() {
+        let source = Source::lasting(cluster)?;
+        let prefixes = settings.prefixes.clone();
+        let instances = watch::Sender::default();
+        let counters = Arc::<Counters>::default();
+        let registry = if settings.listens() {
             let ports = Ports::bind(&settings)
                 .await
                 .map_err(|(option, why)| format!("--{option}: {why}"))?;
-            let copy = CacheFile::open(&data_dir, source.user().unwrap_or_default());
-            let copy = copy.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
-            server = Some(Server::with_copy(
-                settings,
-                ports,
-                Source::new(cluster)?,
-                Host::standalone(),
-                Some(copy),
-            )?);
-        }
+            let cache = CacheFile::open(&data_dir, source.user().unwrap_or_default());
+            let parts = AgentParts {
+                cache: cache.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?,
+                instances: instances.subscribe(),
+                counters: counters.clone(),
+            };
+            let server = Server::with(settings, ports, source, Host::standalone(), Some(parts));
+            Registry::Server(server?)
+        } else {
+            Registry::Alone(Box::new(source))
+        };
         Ok(Agent {
-            server,
-            source,
+            registry,
+            instances,
+            counters,
             prefixes,
             services_dir,
             read_documents,
@@ -94,24 +112,32 @@ impl Agent {
     /// The server's thread has ended.
     pub async fn run(&self) -> Result<Infallible, String> {
         machine::service_manager::tell_ready();
-        let accept = async { Some(self.server.as_ref()?.accept().await) };
-        let register = async {
+        let serve = async {
+            match &self.registry {
+                Registry::Server(server) => server.accept().await,
+                Registry::Alone(source) => {
+                    let instances = self.instances.subscribe();
+                    Ok(Publisher::new(source, &self.counters, instances)
+                        .run_alone()
+                        .await)
+                }
+            }
+        };
+        let check = async {
             let folder = self.services_dir.as_ref()?;
-            Some(
-                files::register(
-                    &self.source,
-                    &self.prefixes,
-                    folder,
-                    self.read_documents,
-                    &*self.own_host,
-                )
-                .await,
-            )
+            let checks = files::follow(
+                &self.instances,
+                &self.counters,
+                &self.prefixes,
+                folder,
+                self.read_documents,
+                &*self.own_host,
+            );
+            Some(checks.await)
         };
         tokio::select! {
-            Some(ended) = accept => ended,
-            Some(never) = register => match never {},
-            else => std::future::pending().await,
+            ended = serve => ended,
+            Some(never) = check => match never {},
         }
     }
 }

@@ -3,24 +3,17 @@
 //! Each host is a node, and each instance has one check. Source: the answers of Consul 1.7.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{PATHS, Query, Refusal, json_list};
+use super::{PATHS, Query, Refusal, json_list, service_name};
 use crate::directory::{Directory, Entry, Service};
-
-/// The usual and the longest wait of a blocking query.
-const WAIT: Duration = Duration::from_secs(5 * 60);
-const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct Call<'a> {
     path: Path<'a>,
     query: &'a Query,
     datacenter: &'a str,
-    /// The index that the client has, and how long it waits for another one.
-    pub blocks: Option<(u64, Duration)>,
 }
 
 enum Path<'a> {
@@ -40,10 +33,7 @@ impl<'a> Call<'a> {
         let path = match path.rsplit_once('/').unwrap_or_default() {
             ("/v1/agent", "self") => Path::Agent,
             ("/v1/catalog", "services") => Path::Services,
-            ("/v1/health/service", name) if !name.is_empty() => {
-                let name = go::url::path_unescape(name.as_bytes()).map_err(wrong)?;
-                Path::Service(String::from_utf8_lossy(&name).to_ascii_lowercase())
-            }
+            ("/v1/health/service", name) if !name.is_empty() => Path::Service(service_name(name)?),
             ("/v1/health/state", state @ ("any" | "passing" | "warning" | "critical")) => {
                 Path::State(state)
             }
@@ -63,18 +53,10 @@ impl<'a> Call<'a> {
             let text = format!("No path to datacenter; --services-datacenter is {datacenter}");
             return Err((StatusCode::INTERNAL_SERVER_ERROR, text));
         }
-        let index = given("index").map(str::parse::<u64>).transpose();
-        let index = index.map_err(|_| wrong("Invalid index".to_owned()))?;
-        let wait = given("wait").map(go::read_duration).transpose();
-        let wait = match wait.map_err(|_| wrong("Invalid wait time".to_owned()))? {
-            Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
-            _ => WAIT,
-        };
         Ok(Call {
             path,
             query,
             datacenter,
-            blocks: index.map(|index| (index, wait)),
         })
     }
 
@@ -105,18 +87,13 @@ impl<'a> Call<'a> {
                 json!(all).to_string()
             }
             Path::Service(name) => {
-                let passing = self.query.get("passing");
-                let only_passing = passing.is_some_and(|value| go::parse_bool(value) != Ok(false));
+                let only_passing = self.query.is_on("passing");
                 let entries = directory
                     .service(name)
                     .into_iter()
                     .flat_map(Service::entries);
                 let entries = entries.filter(|Entry { instance, .. }| {
-                    (!only_passing || instance.is_passing())
-                        && self
-                            .query
-                            .all("tag")
-                            .all(|tag| tag.is_empty() || instance.has_tag(tag))
+                    (!only_passing || instance.is_passing()) && self.query.has_tags(instance)
                 });
                 json_list(entries.map(|entry| self.instance(entry)))
             }

@@ -1,7 +1,8 @@
-//! The catalog: the services over HTTP, for Prometheus's `http_sd`, for Consul's clients, and as
-//! `service list` has them. It only reads, and knows no users of its own.
+//! The catalog: the services over HTTP, one by one, as `service list` has them, for Prometheus's
+//! `http_sd` and for Consul's clients. It only reads, and knows no users of its own.
 
 mod consul;
+mod lookup;
 mod prometheus;
 
 use std::cell::Ref;
@@ -19,19 +20,26 @@ use transport::grpc::body::Body;
 use transport::{Caller, Handler, Incoming, ResponseFuture, origins};
 
 use crate::directory::Directory;
-use crate::follow::Mirror;
 use crate::listing::Listing;
+use crate::metrics::{self, Counters};
+use crate::mirror::Mirror;
+use crate::value::Instance;
+use lookup::Lookup;
 
 /// Time for which a request waits for the memory of responses that their clients have not read yet.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 /// A blocking query looks this often whether the data was found to be wrong.
 const VERDICT_EVERY: Duration = Duration::from_secs(2);
+/// The usual and the longest wait of a blocking query.
+const WAIT: Duration = Duration::from_secs(5 * 60);
+const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 
-const PATHS: &str = "the catalog serves /services and /prometheus, and with --enable-consul-catalog \
-    /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
+const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, /health and /metrics, \
+    and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
 
 pub(crate) struct Catalog {
     mirror: Rc<Mirror>,
+    counters: Arc<Counters>,
     /// `None`: Consul's paths are not served.
     datacenter: Option<String>,
     unsent: Arc<Semaphore>,
@@ -62,6 +70,30 @@ impl Query {
     fn get(&self, name: &'static str) -> Option<&str> {
         self.all(name).next()
     }
+
+    /// Whether a switch is present, and not set to false.
+    fn is_on(&self, name: &'static str) -> bool {
+        (self.get(name)).is_some_and(|value| go::parse_bool(value) != Ok(false))
+    }
+
+    fn has_tags(&self, instance: &Instance) -> bool {
+        (self.all("tag")).all(|tag| tag.is_empty() || instance.has_tag(tag))
+    }
+
+    /// The index that the client has, and how long it waits for another one. The errors have
+    /// Consul's texts.
+    fn blocks(&self) -> Result<Option<(u64, Duration)>, Refusal> {
+        let wrong = |why: &str| (StatusCode::BAD_REQUEST, why.to_owned());
+        let given = |name| self.get(name).filter(|value| !value.is_empty());
+        let index = given("index").map(str::parse::<u64>).transpose();
+        let index = index.map_err(|_| wrong("Invalid index"))?;
+        let wait = given("wait").map(go::read_duration).transpose();
+        let wait = match wait.map_err(|_| wrong("Invalid wait time"))? {
+            Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
+            _ => WAIT,
+        };
+        Ok(index.map(|index| (index, wait)))
+    }
 }
 
 impl Handler for Catalog {
@@ -76,7 +108,7 @@ impl Handler for Catalog {
                 .run_async(self.answer(&head))
                 .await;
             let failed = |why: Panicked| Err((StatusCode::INTERNAL_SERVER_ERROR, why.to_string()));
-            answered
+            let mut response = answered
                 .unwrap_or_else(failed)
                 .unwrap_or_else(|(status, text)| {
                     respond(
@@ -84,7 +116,13 @@ impl Handler for Catalog {
                         "text/plain; charset=utf-8",
                         format!("{text}\n").into(),
                     )
-                })
+                });
+
+            let is_stale = self.mirror.staleness().is_some();
+            let headers = response.headers_mut();
+            headers.insert("x-quorate-age-ms", self.mirror.age_ms().into());
+            headers.insert("x-quorate-stale", boolean(is_stale));
+            response
         })
     }
 
@@ -94,10 +132,15 @@ impl Handler for Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(mirror: Rc<Mirror>, datacenter: Option<String>) -> Catalog {
+    pub(crate) fn new(
+        mirror: Rc<Mirror>,
+        counters: Arc<Counters>,
+        datacenter: Option<String>,
+    ) -> Catalog {
         let unsent = Arc::new(Semaphore::new(mirror.host.limits.unsent_bytes as usize));
         Catalog {
             mirror,
+            counters,
             datacenter,
             unsent,
         }
@@ -114,9 +157,15 @@ impl Catalog {
             Query::parse(head.uri.query().unwrap_or_default())?,
         );
         match (path.trim_end_matches('/'), &self.datacenter) {
-            ("/services", _) => {
-                self.json(|directory| Listing::of(directory).to_json())
-                    .await
+            ("/services", _) => self.json(|directory| self.list(directory, &query)).await,
+            (path, _) if path.starts_with("/services/") => {
+                self.look_up(&path["/services/".len()..], &query).await
+            }
+            ("/health", _) => Ok(self.health()),
+            ("/metrics", _) => {
+                let page = metrics::page(&self.mirror, &self.counters);
+                let kind = "text/plain; version=0.0.4; charset=utf-8";
+                Ok(respond(StatusCode::OK, kind, page.into()))
             }
             ("/prometheus", _) => {
                 self.need_all_keys()?;
@@ -130,6 +179,62 @@ impl Catalog {
         }
     }
 
+    fn list(&self, directory: &Directory, query: &Query) -> String {
+        let mut listing = Listing::of(directory, self.mirror.staleness());
+        if let Some(name) = query.get("service") {
+            listing.keep(&self.mirror.prefixes, name);
+        }
+        listing.to_json()
+    }
+
+    async fn look_up(&self, name: &str, query: &Query) -> Result<Response<Body>, Refusal> {
+        let name = service_name(name)?;
+        if name.contains('/') {
+            return Err((StatusCode::NOT_FOUND, PATHS.to_owned()));
+        }
+        self.block(query, |directory| directory.index_of(&name))
+            .await?;
+        self.need_all_keys()?;
+        self.json(|directory| {
+            Lookup::of(directory, &name, query, self.mirror.staleness()).to_json()
+        })
+        .await
+    }
+
+    /// In the form of a member's `/health`.
+    fn health(&self) -> Response<Body> {
+        let problem = self.mirror.problem();
+        let status = problem.map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
+        let body = serde_json::json!({
+            "health": problem.is_none().to_string(),
+            "reason": problem.unwrap_or_default(),
+            "age_ms": self.mirror.age_ms(),
+        });
+        respond(status, "application/json", body.to_string().into())
+    }
+
+    /// Waits for a change, if the query asks for that.
+    async fn block(
+        &self,
+        query: &Query,
+        index_of: impl Fn(&Directory) -> u64,
+    ) -> Result<(), Refusal> {
+        let Some((seen, wait)) = query.blocks()? else {
+            return Ok(());
+        };
+        let changed = self.mirror.other_index(seen, index_of);
+        let until_wrong = async {
+            while !(self.mirror.host.is_wrong)() {
+                tokio::time::sleep(VERDICT_EVERY).await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(wait, changed) => {}
+            () = until_wrong => {}
+        }
+        Ok(())
+    }
+
     async fn consul(
         &self,
         path: &str,
@@ -138,18 +243,7 @@ impl Catalog {
     ) -> Result<Response<Body>, Refusal> {
         let call = consul::Call::parse(path, query, datacenter)?;
         let index_of = |directory: &Directory| call.index(directory);
-        if let Some((seen, wait)) = call.blocks {
-            let changed = self.mirror.other_index(seen, index_of);
-            let until_wrong = async {
-                while !(self.mirror.host.is_wrong)() {
-                    tokio::time::sleep(VERDICT_EVERY).await;
-                }
-            };
-            tokio::select! {
-                _ = tokio::time::timeout(wait, changed) => {}
-                () = until_wrong => {}
-            }
-        }
+        self.block(query, index_of).await?;
         self.need_all_keys()?;
         let mut index = 0;
         let mut response = self
@@ -160,16 +254,17 @@ impl Catalog {
             .await?;
         let headers = response.headers_mut();
         headers.insert("x-consul-index", index.into());
-        headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));
-        headers.insert("x-consul-lastcontact", 0.into());
+        headers.insert(
+            "x-consul-knownleader",
+            boolean(self.mirror.staleness().is_none()),
+        );
+        headers.insert("x-consul-lastcontact", self.mirror.age_ms().into());
         Ok(response)
     }
 
     fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
-        self.mirror.served().ok_or_else(|| match (self.mirror.host.is_wrong)() {
-            true => unavailable("this member's data may be corrupt or outdated; ask another member, and see `quorate status`"),
-            false => unavailable("the services are not loaded yet"),
-        })
+        let problem = || unavailable(self.mirror.problem().unwrap_or_default());
+        self.mirror.served().ok_or_else(problem)
     }
 
     /// These clients would take a missing instance for one that is gone. After an error they keep their last list.
@@ -208,6 +303,17 @@ impl Catalog {
             Err(_) => Err(unavailable("too many unread responses are pending")),
         }
     }
+}
+
+/// The lowercase name in a path segment.
+fn service_name(segment: &str) -> Result<String, Refusal> {
+    let name = go::url::path_unescape(segment.as_bytes());
+    let name = name.map_err(|why| (StatusCode::BAD_REQUEST, why))?;
+    Ok(String::from_utf8_lossy(&name).to_ascii_lowercase())
+}
+
+fn boolean(value: bool) -> HeaderValue {
+    HeaderValue::from_static(if value { "true" } else { "false" })
 }
 
 fn unavailable(why: &str) -> Refusal {

@@ -18,9 +18,7 @@ pub(super) fn targets(directory: &Directory, query: &Query) -> String {
     };
     let services = directory.services().filter(|(name, _)| is_wanted(name));
     let entries = services.flat_map(|(_, service)| service.entries());
-    let with_failing = query
-        .get("failing")
-        .is_some_and(|value| go::parse_bool(value) != Ok(false));
+    let with_failing = query.is_on("failing");
     let entries = entries.filter(|Entry { instance, .. }| {
         (with_failing || instance.is_passing())
             && instance.address.port.is_some()

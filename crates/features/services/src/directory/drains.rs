@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::{Api, Content, Directory, Entry, Key};
 use crate::drain::marker::{self, MarkerKeys};
 use crate::listing::AbsentInstance;
-use crate::value::Instance;
 
 impl Entry {
     pub(crate) fn marker_keys(&self) -> MarkerKeys {
@@ -64,18 +63,8 @@ impl Directory {
             None => self.drains.remove(marker),
         };
 
-        for old in self.named_by(marker) {
-            // Without a marker, the instance's own value decides.
-            let instance = Instance::parse(&self.keys[&old.key].value);
-            self.remove_instance(&old);
-            let content = self.add_instance(Entry {
-                instance: instance.expect("it was parsed before"),
-                ..Entry::clone(&old)
-            });
-            self.keys
-                .get_mut(&old.key)
-                .expect("it was found above")
-                .content = content;
+        for entry in self.named_by(marker) {
+            self.reevaluate(&entry.key);
         }
     }
 
@@ -86,10 +75,7 @@ impl Directory {
             .iter()
             .rposition(|byte| *byte == b'@')
             .unwrap_or(stem.len());
-        let first = Key {
-            api: Api::V3,
-            bytes: marker.slice(..length),
-        };
+        let first = Key::v3(marker.slice(..length));
 
         let near = self
             .keys

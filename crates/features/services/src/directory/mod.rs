@@ -6,7 +6,9 @@ mod drains;
 mod expiry;
 #[cfg(test)]
 pub(crate) mod tests;
+mod view;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -18,12 +20,15 @@ use bytes::Bytes;
 use crate::drain::marker;
 use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
-pub(crate) use expiry::{Expiries, Expiry, Holder, Lifetime};
+pub(crate) use expiry::{Expiry, Lifetime};
+pub(crate) use view::OwnCheck;
 
 /// Estimate of what a key takes beside its own bytes.
 const KEY_OVERHEAD: usize = 512;
 /// The same for each further table that it is the first in: those of its service and of its address.
 const TABLE_OVERHEAD: usize = 512;
+/// With more changed keys, [`Directory::take_changes`] no longer names them.
+const CHANGES_MAX: usize = 10_000;
 
 /// The API through which a key was written. Each has keys of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -39,6 +44,15 @@ pub(crate) struct Key {
     pub bytes: Bytes,
 }
 
+impl Key {
+    pub(crate) fn v3(bytes: Bytes) -> Key {
+        Key {
+            api: Api::V3,
+            bytes,
+        }
+    }
+}
+
 /// An instance with its key.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
@@ -51,6 +65,7 @@ pub(crate) struct Entry {
     pub instance: Instance,
     /// 0: none.
     pub lease: i64,
+    /// For a v2 key with a TTL.
     pub expiry: Option<Rc<Expiry>>,
 }
 
@@ -60,7 +75,7 @@ pub(crate) struct SkyEntry {
     /// The key behind `/skydns/`, in small letters.
     pub path: Box<[u8]>,
     pub record: SkyRecord,
-    pub expiry: Option<Rc<Expiry>>,
+    pub has_lease: bool,
 }
 
 /// The instances with one name. There is at least one.
@@ -107,7 +122,11 @@ pub(crate) struct Directory {
     sky: BTreeMap<Box<[u8]>, SkyEntry>,
     /// The reason in each drain marker, by its key.
     drains: BTreeMap<Bytes, Arc<str>>,
-    pub expiries: Expiries,
+    /// The keys that the cluster no longer has, with the end of their grace period.
+    unconfirmed: BTreeMap<Key, u64>,
+    own_checks: BTreeMap<Bytes, OwnCheck>,
+    /// See [`Directory::take_changes`].
+    changes: Option<BTreeSet<Key>>,
     /// Grows with each change.
     index: u64,
     /// The index at which a service last lost its last instance.
@@ -131,7 +150,9 @@ impl Directory {
             addresses: BTreeMap::new(),
             sky: BTreeMap::new(),
             drains: BTreeMap::new(),
-            expiries: Expiries::default(),
+            unconfirmed: BTreeMap::new(),
+            own_checks: BTreeMap::new(),
+            changes: None,
             index,
             gone_index: index,
             bytes: 0,
@@ -159,7 +180,15 @@ impl Directory {
                 ..
             }) => Some(why.clone()),
             Some(known) if known.value == value && known.lifetime.is_like(lifetime) => {
-                self.expiries.learn(&key, lifetime);
+                if let (Content::Instance(entry), Lifetime::Until { ms }) =
+                    (&known.content, lifetime)
+                    && let Some(expiry) = &entry.expiry
+                {
+                    expiry.ends_ms.set(ms);
+                }
+                if self.unconfirmed.remove(&key).is_some() {
+                    self.touch(&key);
+                }
                 return None;
             }
             _ => None,
@@ -171,6 +200,7 @@ impl Directory {
             return Some(self.no_room());
         }
         self.index += 1;
+        self.note_change(&key);
         let content = self
             .add(&key, value, lifetime)?
             .unwrap_or_else(Content::IgnoredKey);
@@ -212,7 +242,53 @@ impl Directory {
 
     /// Forgets all keys. The index goes on growing.
     pub(crate) fn clear(&mut self) {
-        *self = Directory::new(self.prefixes.clone(), self.index + 1, self.bytes_max);
+        *self = Directory {
+            own_checks: std::mem::take(&mut self.own_checks),
+            ..Directory::new(self.prefixes.clone(), self.index + 1, self.bytes_max)
+        };
+    }
+
+    /// The keys that were put or removed since the last call. `None`: treat all as changed.
+    pub(crate) fn take_changes(&mut self) -> Option<BTreeSet<Key>> {
+        self.changes.replace(BTreeSet::new())
+    }
+
+    fn note_change(&mut self, key: &Key) {
+        if let Some(changes) = &mut self.changes {
+            changes.insert(key.clone());
+        }
+        self.changes.take_if(|changes| changes.len() > CHANGES_MAX);
+    }
+
+    fn entry(&self, key: &Key) -> Option<&Rc<Entry>> {
+        match &self.keys.get(key)?.content {
+            Content::Instance(entry) => Some(entry),
+            _ => None,
+        }
+    }
+
+    /// Advances the indexes, because the listing of a key has changed.
+    fn touch(&mut self, key: &Key) {
+        self.index += 1;
+        let name = self.entry(key).map(|entry| entry.service.clone());
+        if let Some(service) = name.and_then(|name| self.services.get_mut(&name)) {
+            service.index = self.index;
+        }
+    }
+
+    /// Derives an instance from its value again, after a drain or an own check has changed.
+    fn reevaluate(&mut self, key: &Key) {
+        let Some(old) = self.entry(key).cloned() else {
+            return;
+        };
+        let instance = Instance::parse(&self.keys[key].value);
+        self.index += 1;
+        self.remove_instance(&old);
+        let content = self.add_instance(Entry {
+            instance: instance.expect("it was parsed before"),
+            ..Entry::clone(&old)
+        });
+        self.keys.get_mut(key).expect("it was found above").content = content;
     }
 
     /// Enters a key into the tables. `None`: it is below no prefix.
@@ -226,13 +302,12 @@ impl Directory {
             let place = sky_place(key)?;
             return Some(SkyRecord::parse(value).map(|record| {
                 let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
-                let expiry = self.expiries.hold(key, lifetime);
                 self.sky.insert(
                     place,
                     SkyEntry {
                         path,
                         record,
-                        expiry,
+                        has_lease: lifetime != Lifetime::Lasting,
                     },
                 );
                 Content::Sky
@@ -258,7 +333,12 @@ impl Directory {
                     Lifetime::Lease(id) => id,
                     _ => 0,
                 },
-                expiry: self.expiries.hold(key, lifetime),
+                expiry: match lifetime {
+                    Lifetime::Until { ms } => Some(Rc::new(Expiry {
+                        ends_ms: Cell::new(ms),
+                    })),
+                    _ => None,
+                },
             };
             Ok(self.add_instance(entry))
         }))
@@ -268,6 +348,7 @@ impl Directory {
         if let Some(reason) = self.drain_of(&entry) {
             entry.instance.drained = Some(reason);
         }
+        self.apply_own_check(&mut entry);
         let entry = Rc::new(entry);
 
         if entry.service.contains('.') {
@@ -289,16 +370,17 @@ impl Directory {
         };
         self.index += 1;
         self.bytes -= stored.bytes;
+        self.unconfirmed.remove(key);
+        self.note_change(key);
         match stored.content {
-            Content::IgnoredKey(_) => return,
-            Content::Drain => return self.set_drain(&key.bytes, None),
+            Content::IgnoredKey(_) => {}
+            Content::Drain => self.set_drain(&key.bytes, None),
             Content::Sky => {
                 let removed = sky_place(key).and_then(|place| self.sky.remove(&place));
                 assert!(removed.is_some(), "each record is in the table");
             }
             Content::Instance(entry) => self.remove_instance(&entry),
         }
-        self.expiries.release(key, stored.lifetime);
     }
 
     fn remove_instance(&mut self, entry: &Entry) {
@@ -323,19 +405,32 @@ impl Directory {
         }
     }
 
-    /// Removes the keys of an API, or of a span of it, that `is_kept` does not name.
+    /// Removes the keys of an API, or of a span of it, that the user may not read. They get no grace
+    /// period, and must not stay in a journal of changes either.
     pub(crate) fn retain(
         &mut self,
         api: Api,
         span: Option<&Span>,
         is_kept: impl Fn(&[u8]) -> bool,
     ) {
+        for key in self.keys_except(api, span, is_kept) {
+            self.changes = None;
+            self.remove(&key);
+        }
+    }
+
+    /// The keys of an API, or of a span of it, that `is_kept` does not name.
+    pub(crate) fn keys_except(
+        &self,
+        api: Api,
+        span: Option<&Span>,
+        is_kept: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Key> {
         let bytes = span.map(|span| span.start.clone()).unwrap_or_default();
         let keys = self.keys.range(Key { api, bytes }..).map(|(key, _)| key);
         let keys = keys
             .take_while(|key| key.api == api && span.is_none_or(|span| span.contains(&key.bytes)));
-        let gone: Vec<Key> = keys.filter(|key| !is_kept(&key.bytes)).cloned().collect();
-        gone.iter().for_each(|key| self.remove(key));
+        keys.filter(|key| !is_kept(&key.bytes)).cloned().collect()
     }
 
     /// The index of the last change.
@@ -391,6 +486,12 @@ impl Directory {
                 Content::IgnoredKey(why) => Some((key, why.as_str())),
                 _ => None,
             })
+    }
+
+    /// A key that is served, as it was put.
+    pub(crate) fn get(&self, key: &Key) -> Option<(&Bytes, Lifetime)> {
+        let stored = self.keys.get(key)?;
+        (!stored.value.is_empty()).then_some((&stored.value, stored.lifetime))
     }
 
     /// All that is served, as it was put.

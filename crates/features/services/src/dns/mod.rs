@@ -151,7 +151,7 @@ impl Responder {
         }
         self.missing.clone_from(&answer.missing);
         self.note.clone_from(&answer.note);
-        let written = writer.answer(&answer, &directory.expiries, now.ms);
+        let written = writer.answer(&answer, now.ms);
         match (via, answer.records.len()) {
             (_, all) if written == all => {}
             (Via::Udp { .. }, _) => writer.mark_cut(),

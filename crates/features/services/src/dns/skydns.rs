@@ -13,6 +13,7 @@ use super::record::{Glue, Record, Ttl};
 use super::resolve::{Found, Search};
 use crate::directory::{Directory, SkyEntry};
 use crate::names::{Host, below};
+use crate::settings::Zones;
 
 /// The zone's servers, below the zone.
 pub(super) const SERVER: &str = "ns.dns";
@@ -23,6 +24,7 @@ pub(super) const NEGATIVE_TTL_S: u32 = 30;
 const TTL_S: u32 = 300;
 
 pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: RecordType) -> Found {
+    let zones = search.zones;
     let special = |search: &mut _, labels| lookup(search, zone, &format!("{labels}.{zone}"));
     let keys = match kind {
         RecordType::NS if name == zone => special(search, SERVER).or(Some(Keys::default())),
@@ -55,7 +57,7 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
     let inherits = own.is_empty() && !hosts.iter().any(|entry| is_deeper(entry));
     if name != zone
         && !is_reverse
-        && let Some((target, ttl)) = alias_in(if inherits { &hosts } else { &own })
+        && let Some((target, ttl)) = alias_in(zones, if inherits { &hosts } else { &own })
     {
         return Some(search.alias(name, target, kind, ttl));
     }
@@ -71,7 +73,7 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
                         None
                     }
                     Host::Name(_) if is_deeper(entry) && !entry.record.text.is_empty() => None,
-                    host => Some((host, ttl(entry))),
+                    host => Some((host, ttl(zones, entry))),
                 });
             search.addresses(name, &hosts.collect::<Vec<_>>(), kind)
         }
@@ -83,7 +85,7 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
             });
             entries
                 .iter()
-                .map(|entry| Record::text([entry.record.text.as_str()], ttl(entry)))
+                .map(|entry| Record::text([entry.record.text.as_str()], ttl(zones, entry)))
                 .collect()
         }
         RecordType::SRV | RecordType::MX => targets(search, kind, &hosts),
@@ -102,7 +104,7 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
         RecordType::PTR => own
             .iter()
             .filter_map(|entry| match &entry.record.host {
-                Some(Host::Name(host)) => Record::to(kind, ttl(entry), &[], host),
+                Some(Host::Name(host)) => Record::to(kind, ttl(zones, entry), &[], host),
                 _ => None,
             })
             .collect(),
@@ -111,13 +113,13 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
 }
 
 /// The target, if these keys are a CNAME: they have one host name, and are neither SRV nor MX records.
-fn alias_in<'a>(entries: &[&'a SkyEntry]) -> Option<(&'a str, Ttl<'a>)> {
+fn alias_in<'a>(zones: &Zones, entries: &[&'a SkyEntry]) -> Option<(&'a str, Ttl<'a>)> {
     let first = *entries.first()?;
     let is_alias = entries.iter().all(|SkyEntry { record, .. }| {
         record.host == first.record.host && !record.is_mail && record.port.unwrap_or(0) == 0
     });
     match &first.record.host {
-        Some(Host::Name(target)) if is_alias => Some((target, ttl(first))),
+        Some(Host::Name(target)) if is_alias => Some((target, ttl(zones, first))),
         _ => None,
     }
 }
@@ -216,13 +218,20 @@ fn keep_group(entries: &mut Vec<&SkyEntry>) {
     }
 }
 
-fn ttl(entry: &SkyEntry) -> Ttl<'_> {
-    let ttl_s = Some(entry.record.ttl_s).filter(|ttl_s| *ttl_s != 0);
-    Ttl(ttl_s.unwrap_or(TTL_S), entry.expiry.as_ref())
+/// The end of a lease is not known, so such a record is cached no longer than an instance.
+fn ttl(zones: &Zones, entry: &SkyEntry) -> Ttl<'static> {
+    let stored_s = Some(entry.record.ttl_s).filter(|ttl_s| *ttl_s != 0);
+    let limit_s = if entry.has_lease {
+        zones.ttl_s
+    } else {
+        u32::MAX
+    };
+    Ttl(stored_s.unwrap_or(TTL_S).min(limit_s), None)
 }
 
 /// The records of the types SRV, MX or NS, with the addresses of their targets.
 fn targets(search: &mut Search<'_>, kind: RecordType, entries: &[&SkyEntry]) -> Vec<Record> {
+    let zones = search.zones;
     let mut weights = BTreeMap::<u16, u64>::new();
     for SkyEntry { record, .. } in entries {
         *weights.entry(record.priority).or_default() += u64::from(record.weight);
@@ -246,7 +255,7 @@ fn targets(search: &mut Search<'_>, kind: RecordType, entries: &[&SkyEntry]) -> 
                     &own.rsplit('/').collect::<Vec<_>>().join("."),
                     sky.target_strip,
                 );
-                let address = Record::address(*ip, ttl(entry));
+                let address = Record::address(*ip, ttl(zones, entry));
                 if seen.insert((target.clone(), Err(*ip))) {
                     addresses.entry(target.clone()).or_default().push(address);
                 }
@@ -265,8 +274,9 @@ fn targets(search: &mut Search<'_>, kind: RecordType, entries: &[&SkyEntry]) -> 
             }
             _ => continue,
         };
-        records
-            .extend(Record::to(kind, ttl(entry), &numbers, &target).map(|record| (record, target)));
+        records.extend(
+            Record::to(kind, ttl(zones, entry), &numbers, &target).map(|record| (record, target)),
+        );
     }
     let glues: BTreeMap<_, _> = addresses
         .into_iter()

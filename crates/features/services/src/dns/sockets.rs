@@ -24,7 +24,8 @@ use transport::url::Url;
 
 use super::external::Question;
 use super::{Now, Responder, Via, recursor};
-use crate::follow::Mirror;
+use crate::metrics::Counters;
+use crate::mirror::Mirror;
 use crate::throttle::Throttle;
 
 /// Longer queries are malformed.
@@ -80,6 +81,7 @@ fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
 /// Answers on all ports.
 pub(crate) struct Dns {
     mirror: Rc<Mirror>,
+    counters: Arc<Counters>,
     responder: RefCell<Responder>,
     notes: Throttle,
     connections: RefCell<BTreeMap<u64, Connection>>,
@@ -95,9 +97,14 @@ struct Connection {
 }
 
 impl Dns {
-    pub(crate) fn new(mirror: Rc<Mirror>, responder: Responder) -> Rc<Dns> {
+    pub(crate) fn new(
+        mirror: Rc<Mirror>,
+        counters: Arc<Counters>,
+        responder: Responder,
+    ) -> Rc<Dns> {
         Rc::new(Dns {
             mirror,
+            counters,
             responder: responder.into(),
             notes: Throttle::default(),
             connections: RefCell::default(),
@@ -146,7 +153,6 @@ impl Dns {
         if mirror.host.boundary.run(respond).is_err() {
             responder.fail(query, out);
         }
-        mirror.ask_for_wanted();
         if let Some(note) = responder.note.take()
             && self.notes.allows(ms)
         {
@@ -221,9 +227,11 @@ impl Dns {
                 let (_permit, mut out) = (permit, Vec::new());
                 dns.look_up(&missing).await;
                 dns.respond(&query, via, local, &mut out);
+                dns.counters.count_dns(&out);
                 send(&socket, &out, place, &client);
             });
         } else if !out.is_empty() {
+            self.counters.count_dns(out);
             send(socket, out, place, &client);
         }
         Ok(())
@@ -297,6 +305,7 @@ impl Dns {
                 if out.is_empty() {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
+                self.counters.count_dns(&out);
                 out.splice(..0, (out.len() as u16).to_be_bytes());
                 stream.write_all(&out).await
             };

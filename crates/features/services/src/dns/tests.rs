@@ -378,28 +378,25 @@ fn ten_thousand_instances_fill_a_message_and_the_log_says_so() {
 }
 
 #[test]
-fn no_ttl_outlasts_the_lease() {
+fn no_ttl_outlasts_the_known_end_of_a_key() {
     let mut asked = Asked::with_instances(1);
-    asked.add(1, Lifetime::Lease(7));
-    let lease = asked
-        .directory
-        .expiries
-        .next_wanted()
-        .expect("a new lease is wanted");
-    for (ends_ms, now_ms, ttl) in [
-        (0, 0, 0),
-        (10_000, 1_000, 5),
-        (10_000, 7_500, 2),
-        (10_000, 20_000, 0),
-    ] {
-        lease.ends_ms.set(ends_ms);
+    asked.add(1, Lifetime::Until { ms: 10_000 });
+    // After its end, the key must have been refreshed.
+    for (now_ms, ttl) in [(1_000, 5), (7_500, 2), (9_999, 0), (20_000, 5)] {
         asked.now_ms = now_ms;
         let answers = asked.ask("web.service.quorate", A, UDP).answers;
-        assert_eq!(
-            answers.iter().map(|record| record.ttl).collect::<Vec<_>>(),
-            [ttl, ttl]
-        );
-        assert_eq!(asked.directory.expiries.next_wanted().is_some(), ttl < 5);
+        let ttls: Vec<_> = answers.iter().map(|record| record.ttl).collect();
+        assert_eq!(ttls, [ttl, ttl]);
+    }
+}
+
+#[test]
+fn a_skydns_record_with_a_lease_has_at_most_the_ttl_of_services() {
+    let mut asked = Asked::new(&[]);
+    for (lifetime, ttl) in [(Lifetime::Lasting, 300), (Lifetime::Lease(7), 5)] {
+        let (key, value) = (b"/skydns/org/example/a", br#"{"host":"10.0.0.1"}"#);
+        asked.directory.put(Api::V3, key, value, lifetime);
+        assert_eq!(asked.ask("a.example.org", A, UDP).answers[0].ttl, ttl);
     }
 }
 

@@ -4,7 +4,6 @@ use hickory_proto::op::{Edns, ResponseCode};
 
 use super::UDP_BYTES_MAX;
 use super::record::{Answer, Record};
-use crate::directory::Expiries;
 
 pub(super) const HEADER_BYTES: usize = 12;
 const OPT_BYTES: usize = 11;
@@ -75,7 +74,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the records from the one whose turn it is. Returns how many have fitted.
-    pub(super) fn answer(&mut self, answer: &Answer, expiries: &Expiries, now_ms: u64) -> usize {
+    pub(super) fn answer(&mut self, answer: &Answer, now_ms: u64) -> usize {
         if answer.code != ResponseCode::Refused {
             self.out[2] |= AUTHORITATIVE;
         }
@@ -102,11 +101,10 @@ impl<'a> Writer<'a> {
             self.mark_cut();
         }
         self.glue(&mut written, turn);
-        // The records of a set must have one TTL, so the shortest lease counts for all.
-        let leases = written.iter().filter_map(|(record, _)| {
-            Some(expiries.left_s(record.expiry.as_ref()?, record.ttl_s, now_ms))
-        });
-        if let Some(left_s) = leases.min() {
+        // The records of a set must have one TTL, so the first known end counts for all.
+        let ends = written.iter();
+        let ends = ends.filter_map(|(record, _)| record.expiry.as_ref()?.left_s(now_ms));
+        if let Some(left_s) = ends.min() {
             for (record, at) in written {
                 let ttl_s = record.ttl_s.min(left_s);
                 self.out[at - 6..at - 2].copy_from_slice(&ttl_s.to_be_bytes());

@@ -135,6 +135,7 @@ impl DrainRequest {
         let mut outcome = DrainOutcome::default();
         for target in &targets {
             let marker = marker_for(&directory, target, &others);
+            check_marker(prefixes, target, &marker)?;
             self.change(client, &directory, target, &marker, &mut outcome)
                 .await?;
         }
@@ -301,6 +302,18 @@ fn marker_for(directory: &Directory, target: &Entry, others: &[&Entry]) -> Bytes
     } else {
         keys.by_address
     }
+}
+
+/// Refuses a marker that readers would not attribute to the instance's service.
+fn check_marker(prefixes: &Prefixes, target: &Entry, marker: &[u8]) -> Result<(), Error> {
+    if matches!(prefixes.split(marker), Some(Ok((name, _))) if *name == *target.spelling) {
+        return Ok(());
+    }
+    let text = format!(
+        "this instance cannot be drained, because --services-prefix puts the key {} outside its service",
+        quoted(marker)
+    );
+    Err(Status::new(Code::InvalidArgument, text).into())
 }
 
 fn put_marker(key: &Bytes, reason: &str) -> Request {

@@ -79,7 +79,7 @@ pub(crate) async fn pages(
         let mut pages = Pages::new(request, PageSize::SERVICES);
         while pages.has_more {
             let start = pages.request.key.clone();
-            let page = pages.next(client).await?;
+            let page = next_page(client, &mut pages).await?;
             revision = pages.pin(&page);
             let end = match pages.has_more {
                 true => pages.request.key.clone(),
@@ -89,6 +89,19 @@ pub(crate) async fn pages(
         }
     }
     Ok(revision)
+}
+
+/// A value that exceeds the limit for a response is read as an empty one, which is no instance.
+async fn next_page(client: &impl Client, pages: &mut Pages) -> Result<pb::RangeResponse, Error> {
+    match pages.next(client).await {
+        Err(why) if why.is_too_large() && pages.request.limit == 1 => {
+            pages.request.keys_only = true;
+            let page = pages.next(client).await;
+            pages.request.keys_only = false;
+            page
+        }
+        page => page,
+    }
 }
 
 pub(crate) fn put(directory: &mut Directory, kv: &KeyValue) -> Option<String> {

@@ -1,8 +1,10 @@
 //! The way to a cluster, over the network or within a member's process.
 
+use std::convert::Infallible;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use backoff::Backoff;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -11,18 +13,32 @@ use client::http1::Http;
 use client::{Channel, Client, Credentials, Endpoint, Error, Options};
 use http::{Request, header};
 use proto::error::{self, Code};
-use proto::etcdserverpb::StatusRequest;
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{RangeRequest, StatusRequest, TxnRequest};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{read, v2};
+use super::{random_below, read, v2};
+use crate::calls::operations;
 use crate::drain::{DrainOutcome, DrainRequest};
-use crate::layout::Prefixes;
+use crate::layout::{Prefixes, Span};
 use crate::limits::Limits;
 use crate::listing::Listing;
 
 /// Time limit of one call.
-pub(super) const CALL_MAX: Duration = Duration::from_secs(3);
+pub(crate) const CALL_MAX: Duration = Duration::from_secs(3);
+/// The same for a lasting source. Its heartbeat ends the calls on a connection that does not work,
+/// and repeating those of a slow cluster would only add load.
+const LASTING_CALL_MAX: Duration = Duration::from_secs(30);
+/// Interval of the reads that confirm the keys and the permissions.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
+/// A heartbeat is repeated on a spare connection after this time.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Operations in one heartbeat, well below the default of `--max-txn-ops`.
+const HEARTBEAT_SPANS_MAX: usize = 16;
+/// Pauses between the attempts to return to the first endpoint.
+const REBALANCE: Backoff =
+    Backoff::new(Duration::from_secs(20), Duration::from_secs(600)).doubling();
 
 /// A cluster, and the user who reads it.
 pub struct Source {
@@ -30,17 +46,34 @@ pub struct Source {
     pub(super) http: Http,
     /// The name of a server in this process.
     local: Option<Endpoint>,
-    /// Whether there is more than one endpoint.
-    pub(super) can_fail_over: bool,
+    call_max: Duration,
     credentials: Credentials,
     /// The common name of the client certificate.
     certified: Option<String>,
 }
 
 impl Source {
+    /// For a command that makes a few calls.
+    ///
     /// # Errors
     /// A certificate can't be read, or no endpoint is an address.
     pub fn new(options: Options) -> Result<Source, String> {
+        Source::remote(options, Channel::new, CALL_MAX)
+    }
+
+    /// For a process with a [`super::Follower`], whose heartbeat does the failover.
+    ///
+    /// # Errors
+    /// As [`Source::new`].
+    pub fn lasting(options: Options) -> Result<Source, String> {
+        Source::remote(options, Channel::lasting, LASTING_CALL_MAX)
+    }
+
+    fn remote(
+        options: Options,
+        channel: fn(Options) -> Result<Channel, String>,
+        call_max: Duration,
+    ) -> Result<Source, String> {
         let mistakes = options.endpoints.iter().map(Endpoint::mistake);
         if let Some(mistakes) = mistakes.collect::<Option<Vec<_>>>() {
             return Err(mistakes.join("; "));
@@ -48,10 +81,10 @@ impl Source {
         Ok(Source {
             http: Http::new(options.tls.as_ref(), CALL_MAX)?,
             local: None,
-            can_fail_over: options.endpoints.len() > 1,
+            call_max,
             credentials: options.credentials.clone(),
             certified: options.tls.as_ref().and_then(|tls| tls.common_name().ok()),
-            channel: Channel::new(options)?,
+            channel: channel(options)?,
         }
         .within(Limits::of_process()))
     }
@@ -68,7 +101,7 @@ impl Source {
         Ok(Source {
             http: Http::local(server.clone())?,
             local: Some(Endpoint::in_list(&format!("http://{host}"))),
-            can_fail_over: false,
+            call_max: CALL_MAX,
             credentials: credentials.clone(),
             certified: None,
             channel: Channel::local(server, credentials)?,
@@ -103,8 +136,45 @@ impl Source {
         }
     }
 
-    /// Gets a token if a user is named. Without a quorum there is none, and reads go on with the old one.
+    /// The current revision, from a member with a quorum. The server also checks that the user may
+    /// read `spans`, which etcd does for a watch only at its creation.
+    pub(super) async fn heartbeat(&self, spans: &[Span]) -> Result<i64, Error> {
+        let mut revision = 0;
+        for some in spans.chunks(HEARTBEAT_SPANS_MAX) {
+            let request = permission_check(some);
+            let response = self.channel.call_hedged(&request, PATIENCE).await?;
+            revision = response.header.map_or(0, |header| header.revision);
+        }
+        Ok(revision)
+    }
+
+    /// Provides the failover during a wait that has no heartbeat. A denial serves as well as a result.
+    pub(super) async fn stay_connected(&self) -> Infallible {
+        sleep(PATIENCE).await;
+        loop {
+            let _ = self.channel.call_hedged(&any_read(), PATIENCE).await;
+            sleep(HEARTBEAT).await;
+        }
+    }
+
+    /// Undoes failovers, so that the hosts spread over the members again.
+    pub(super) async fn rebalance(&self) -> Infallible {
+        let mut pauses = REBALANCE;
+        loop {
+            let pause = pauses.pause();
+            sleep(pause + random_below(pause)).await;
+            if self.channel.return_to_first(&any_read()).await {
+                pauses = REBALANCE;
+            }
+        }
+    }
+
+    /// Gets a token if a user is named and has none. Calls replace one that has expired. Without a
+    /// quorum there is none, and reads go on without.
     pub(crate) async fn log_in(&self) -> Result<(), Error> {
+        if self.channel.has_token() {
+            return Ok(());
+        }
         let outcome = tokio::time::timeout(CALL_MAX, self.channel.log_in()).await;
         match outcome.unwrap_or(Err(Error::DeadlineExceeded { unreachable: None })) {
             // The certificate's user would stand in for the named one.
@@ -128,13 +198,18 @@ impl Source {
         let limits = Limits::of_process();
         let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
         for target in prefixes.v2_targets() {
-            let body = v2::read_once(self, &target, budget)
-                .await
-                .unwrap_or_default();
+            let response = v2::get_once(self, &target, budget).await;
+            let body = response.unwrap_or_default().into_body();
             budget = budget.saturating_sub(body.len());
             bodies.push(body);
         }
-        Listing::read(self, prefixes, &bodies, limits).await
+        let mut listing = Listing::read(self, prefixes, &bodies, limits).await?;
+        if listing.stale.is_some()
+            && let Some(version) = v2::get_once(self, "/version", 4 << 10).await
+        {
+            listing.set_age(version.headers());
+        }
+        Ok(listing)
     }
 
     /// Drains or undrains an instance.
@@ -164,7 +239,7 @@ impl Source {
 impl Client for Source {
     async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
         self.channel
-            .call_until(request, Some(Instant::now() + CALL_MAX))
+            .call_until(request, Some(Instant::now() + self.call_max))
             .await
     }
 
@@ -179,6 +254,27 @@ impl Client for Source {
             Credentials::None => self.certified.clone(),
         }
     }
+}
+
+/// A linearizable transaction whose ranges are in the branch that is not taken. So they are checked
+/// against the permissions, but cost no reading.
+fn permission_check(spans: &[Span]) -> TxnRequest {
+    let range = |span: &Span| {
+        Operation::RequestRange(RangeRequest {
+            key: span.start.clone(),
+            range_end: span.end.clone(),
+            count_only: true,
+            ..RangeRequest::default()
+        })
+    };
+    TxnRequest {
+        failure: operations(spans.iter().map(range)),
+        ..TxnRequest::default()
+    }
+}
+
+fn any_read() -> TxnRequest {
+    permission_check(&[Span::of_key(b"health")])
 }
 
 /// Whether the cluster has said that this user may not do it.

@@ -15,17 +15,20 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use transport::http_client::{Connection, read_body};
 
+use super::Source;
 use super::source::CALL_MAX;
-use super::{Mirror, Source};
 use crate::directory::{Api, Key, Lifetime};
 use crate::layout::Span;
+use crate::mirror::Mirror;
 
 /// A request waits this long for an event. The next one shows whether the server is still there, and
 /// whether the user may still read.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The same without any key to protect. Each timeout costs a connection.
+const EMPTY_WAIT_MAX: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// Pause before a server that refuses is asked again.
-const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(25);
 /// Largest response that is not that of all keys: an event, or one key with its folder.
 const EVENT_BYTES_MAX: usize = 8 << 20;
 /// Source: etcd 3.4 `etcdserver/api/v2error`.
@@ -107,15 +110,14 @@ fn tree(answer: &[u8], asked_ms: u64) -> Option<(Keys, bool)> {
     Some((keys, has_folder_with_ttl))
 }
 
-/// The body of the answer to a GET.
-pub(super) async fn read_once(source: &Source, target: &str, bytes_max: usize) -> Option<Bytes> {
+/// Sends a GET on a connection of its own.
+pub(super) async fn get_once(
+    source: &Source,
+    target: &str,
+    bytes_max: usize,
+) -> Option<Response<Bytes>> {
     let mut connection = source.http.connect(&source.endpoint().await).await.ok()?;
-    Some(
-        get(source, &mut connection, target, bytes_max)
-            .await
-            .ok()?
-            .into_body(),
-    )
+    get(source, &mut connection, target, bytes_max).await.ok()
 }
 
 async fn get(
@@ -129,26 +131,6 @@ async fn get(
         .await
         .map_err(|why| why.to_string())?;
     answer.map_err(|why| why.to_string())
-}
-
-/// A time until which a key lives, by its own TTL and that of its folder.
-pub(super) async fn end_of(source: &Source, key: &[u8], asked_ms: u64) -> Option<u64> {
-    let end = async |key: &[u8]| {
-        let answer = read_once(
-            source,
-            &format!("/v2/keys{}", go::url::escaped_path(key)),
-            EVENT_BYTES_MAX,
-        )
-        .await?;
-        Some(
-            serde_json::from_slice::<Event>(&answer)
-                .ok()?
-                .node?
-                .ends_ms(asked_ms),
-        )
-    };
-    let folder = &key[..key.iter().rposition(|byte| *byte == b'/')?];
-    end(key).await?.into_iter().chain(end(folder).await?).min()
 }
 
 enum End {
@@ -175,7 +157,7 @@ impl Shared {
     }
 }
 
-pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
+pub(crate) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
     let directories: Vec<_> = mirror.prefixes.v2_directories().collect();
     loop {
         let shared = Shared {
@@ -225,10 +207,10 @@ async fn session(
     target: &str,
 ) -> Result<End, String> {
     // etcd serves v2 to anyone while v3 refuses.
-    if mirror.is_refused.get() {
+    if mirror.is_refused() {
         return Ok(End::Refused);
     }
-    if !mirror.is_known.get().0 {
+    if !mirror.has_read_v3() {
         return std::future::pending().await;
     }
     // A watch of v2 is silent at a member that is cut off. That of v3 notices it, and moves on.
@@ -246,9 +228,12 @@ async fn session(
     else {
         return Ok(End::Refused);
     };
+    let grace = mirror.grace_end_ms();
     mirror.change(|directory| {
         let kept: BTreeSet<&[u8]> = all.iter().map(|(key, ..)| key.as_bytes()).collect();
-        directory.retain(Api::V2, Some(span), |key| kept.contains(key));
+        for key in directory.keys_except(Api::V2, Some(span), |key| kept.contains(key)) {
+            directory.vanish(&key, grace);
+        }
         for (key, value, lifetime) in &all {
             let key = key.as_bytes();
             mirror.report(
@@ -257,6 +242,8 @@ async fn session(
             );
         }
     });
+    let is_empty = all.is_empty();
+    let wait_max = if is_empty { EMPTY_WAIT_MAX } else { WAIT_MAX };
     drop((all, answer, reading));
     shared.mark_read(mirror, span);
     loop {
@@ -274,7 +261,7 @@ async fn session(
             return Ok(End::ReadAgain);
         }
         let began_at = index_of(&head).unwrap_or(index);
-        let Ok(body) = timeout(WAIT_MAX, read_body(head.into_body(), EVENT_BYTES_MAX)).await else {
+        let Ok(body) = timeout(wait_max, read_body(head.into_body(), EVENT_BYTES_MAX)).await else {
             // A lower index is that of other data, such as a restored backup.
             if began_at < index {
                 return Ok(End::ReadAgain);
@@ -285,15 +272,20 @@ async fn session(
         let event = serde_json::from_slice(&body.map_err(|why| why.to_string())?);
         let Event { action, node, .. } = event.map_err(|why| why.to_string())?;
         // An event has neither the content of a folder, nor the TTL of the folder above its key.
-        let Some(node) = node.filter(|node| !node.dir && !has_folder_with_ttl) else {
+        // After a long wait, the permission must be checked again too.
+        let Some(node) = node.filter(|node| !node.dir && !has_folder_with_ttl && !is_empty) else {
             return Ok(End::ReadAgain);
         };
         index = node.modified_index;
+        let grace = mirror.grace_end_ms().filter(|_| action == "expire");
         mirror.change(|directory| match action.as_str() {
-            "delete" | "compareAndDelete" | "expire" => directory.remove(&Key {
-                api: Api::V2,
-                bytes: node.key.into(),
-            }),
+            "delete" | "compareAndDelete" | "expire" => {
+                let key = Key {
+                    api: Api::V2,
+                    bytes: node.key.into(),
+                };
+                directory.vanish(&key, grace);
+            }
             _ => {
                 let lifetime = node
                     .ends_ms(asked_ms)

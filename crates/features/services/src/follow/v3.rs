@@ -1,294 +1,465 @@
-//! Follows the keys of v3.
+//! Follows the keys of v3, and reports them to [`Subscriber`]s.
 //!
-//! The watch is opened before the keys are read, and events up to the revision of the read are skipped.
-//! So it never begins in the past, where a compaction or a restored backup could leave it silent.
+//! A session resumes the watch at its [`Position`] if the cluster still has that history. Otherwise it
+//! opens a watch, reads all keys, and skips the events up to the revision of that read. A heartbeat
+//! confirms that a member with a quorum has nothing newer, and moves to another connection if it is late.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use backoff::Backoff;
-use client::cost::WatchPlan;
-use client::{Client as _, Error, Stream};
-use proto::error::Code;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{RangeRequest, WatchRequest, WatchResponse};
-use proto::mvccpb::event::EventType;
-use tokio::time::{sleep, timeout};
+use client::cost::{self, Server};
+use client::{Client as _, Error, Sender};
+use proto::error::{self, Code};
+use proto::etcdserverpb::RangeRequest;
+use proto::mvccpb::{Event, KeyValue};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use transport::grpc::status::Status;
 
-use super::source::CALL_MAX;
-use super::{Mirror, Source, is_refusal, read, reason};
-use crate::directory::{Api, Directory, Key};
+use super::position::Position;
+use super::source::{CALL_MAX, HEARTBEAT};
+use super::watch::{Watch, request_progress};
+use super::{Source, is_refusal, random_below, read, reason};
 use crate::layout::Span;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).doubling();
-/// etcd checks permissions only when a watch is created, so they are probed this often.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// New permissions are looked for at every so many probes. In etcd that writes to the log.
-const PROBES_PER_SEARCH: u32 = 6;
+/// Pauses while the user may read nothing.
+const REFUSED_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(15)).doubling();
+const HEARTBEAT_GAP_MIN: Duration = Duration::from_secs(1);
+/// New permissions are looked for after so many heartbeats. In etcd that writes to the log.
+const HEARTBEATS_PER_SEARCH: u64 = 6;
+/// A watch that needs longer to deliver a confirmed revision is replaced.
+const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+/// A backlog of this many revisions is always resumed, and so is one that is shorter than the catalog.
+const BACKLOG_MIN: i64 = 10_000;
+/// The evidence of a [`Position`] can miss a rollback. So a resumed watch ends with a reload, at a
+/// random time between this and twice this.
+const RELOAD_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
-const REFUSED: &str = "this user cannot read any services, so none are served; set another user \
-    with --services-user for a member, or --user for an agent";
 const LACKS_KEYS: &str = "keys skipped for lack of memory may fit now";
-const MOVED: &str = "requests have moved to another member";
 const CORRUPT: &str = "a member has a CORRUPT alarm";
 
-pub(super) async fn follow(mirror: &Mirror, source: &Source) -> Infallible {
-    let mut follower = Follower {
-        mirror,
-        source,
-        backoff: BACKOFF,
-        trouble: None,
-        read_from: Cell::new(None),
-        has_deleted: Cell::new(false),
-    };
-    loop {
-        match follower.session().await {
-            Ok(cause) => tracing::info!(cause, "reloading services"),
-            Err(why) => follower.failed(&why).await,
-        }
-        sleep(follower.backoff.pause()).await;
+/// News from the cluster.
+#[derive(Clone, Copy)]
+pub enum Update<'a> {
+    /// The user may read only these keys.
+    Readable(&'a [Span]),
+    /// Pages follow.
+    Loading,
+    /// All keys of a span.
+    Page(&'a Span, &'a [KeyValue]),
+    /// The pages are complete.
+    Loaded {
+        revision: i64,
+    },
+    /// A watch is open again. Changes before it may have been missed, unless it is resumed.
+    Watching {
+        is_resumed: bool,
+    },
+    Events(&'a [Event]),
+    /// Nothing is missing of what a member with a quorum had at this time.
+    Confirmed {
+        at: Instant,
+    },
+    /// A session has ended. The keys stay as they are.
+    Failed(&'a Error),
+    /// The user may read nothing.
+    Refused(&'a Error),
+    /// The keys were read from a member with corrupt data.
+    Corrupt,
+}
+
+/// A user of the keys.
+pub trait Subscriber {
+    fn take(&self, update: Update<'_>);
+
+    /// The revision of the keys that it has.
+    fn revision(&self) -> i64 {
+        0
+    }
+
+    /// Whether it has skipped keys that may fit now. `is_thorough` is set about twice a minute.
+    fn lacks_keys(&self, _is_thorough: bool) -> bool {
+        false
+    }
+
+    /// The time at which it needs a confirmation.
+    fn confirmation_due(&self) -> Option<Instant> {
+        None
     }
 }
 
-struct Follower<'a> {
-    mirror: &'a Mirror,
+/// Keeps its subscribers up to date, through any outage.
+pub struct Follower<'a> {
     source: &'a Source,
-    backoff: Backoff,
-    /// The last warning, so that it is logged once.
-    trouble: Option<&'static str>,
-    /// The id of the member that the keys are from.
-    read_from: Cell<Option<u64>>,
-    has_deleted: Cell<bool>,
+    wanted: Vec<Span>,
+    subscribers: Vec<&'a dyn Subscriber>,
+    /// `None`: the next session loads all keys.
+    position: RefCell<Option<Position>>,
+    advanced: Notify,
+    /// The members that the keys are from.
+    read_from: RefCell<BTreeSet<u64>>,
+    /// The channel's connection count at the last sign of life.
+    connection: Cell<u64>,
+    reload_at: Cell<Option<Instant>>,
+    backoff: Cell<(Backoff, Backoff)>,
 }
 
-impl Follower<'_> {
-    /// Reads and watches until that has to begin again. Returns the cause.
-    async fn session(&mut self) -> Result<String, Error> {
-        let (mirror, source) = (self.mirror, self.source);
-        source.log_in().await?;
-        let member = self.check_member().await?;
-        let spans = read::readable(source, &mirror.spans).await?;
-        let is_readable = |key: &[u8]| spans.iter().any(|span| span.contains(key));
-        mirror.change(|directory| directory.retain(Api::V3, None, is_readable));
-        let opened = timeout(CALL_MAX, watch(source, &spans)).await;
-        let stream = match opened.unwrap_or(Err(Error::DeadlineExceeded { unreachable: None })) {
-            Ok(stream) => stream,
-            Err(why) => {
-                // A learner, or a member without a leader, can still be read. One that has never had
-                // data is at revision 1.
-                if read::probe(source, &spans[0]).await? > mirror.revision.get().max(1) {
-                    self.load(&spans, true, member).await?;
+/// The reason why a session that works has ended.
+enum End {
+    Moved,
+    Reload(String),
+}
+
+impl<'a> Follower<'a> {
+    /// `wanted` must not be empty.
+    pub fn new(source: &'a Source, wanted: Vec<Span>, subscribers: &[&'a dyn Subscriber]) -> Self {
+        Follower {
+            source,
+            wanted: Span::joined(wanted),
+            subscribers: subscribers.to_vec(),
+            position: RefCell::new(None),
+            advanced: Notify::new(),
+            read_from: RefCell::default(),
+            connection: Cell::new(0),
+            reload_at: Cell::new(None),
+            backoff: Cell::new((BACKOFF, REFUSED_BACKOFF)),
+        }
+    }
+
+    /// The position, once the keys are loaded.
+    pub fn position(&self) -> Option<Position> {
+        self.position.borrow().clone()
+    }
+
+    /// Continues from the position of another follower, for subscribers that keep no keys.
+    #[must_use]
+    pub fn resuming(self, position: Position) -> Self {
+        self.position.replace(Some(position));
+        self
+    }
+
+    pub async fn run(&self) -> Infallible {
+        let sessions = async {
+            loop {
+                let outcome = self.session().await;
+                let (mut backoff, mut refused_backoff) = self.backoff.get();
+                let pause = match &outcome {
+                    Err(why) if is_refusal(why) => refused_backoff.pause(),
+                    _ => backoff.pause(),
+                };
+                self.backoff.set((backoff, refused_backoff));
+
+                match outcome {
+                    Ok(End::Moved) => {}
+                    Ok(End::Reload(cause)) => {
+                        tracing::info!(cause, "reloading services");
+                        self.position.take();
+                    }
+                    Err(why) => self.failed(&why).await,
                 }
-                return Err(why);
+                sleep(pause).await;
             }
         };
-        let revision = self.load(&spans, false, member).await?;
-        if self.trouble.take().is_some() {
-            tracing::info!(revision, "services are in sync with the cluster again");
-        }
-        self.backoff = BACKOFF;
         tokio::select! {
-            ended = self.apply(stream, revision) => ended,
-            ended = self.until_other_access(&spans) => ended,
-            () = until_failover(source, &spans[0]), if source.can_fail_over => Ok(MOVED.to_owned()),
+            never = sessions => never,
+            never = self.source.rebalance() => never,
         }
     }
 
-    /// Forgets keys that are from a corrupt member, and fails if the calls go to one. Returns that one's id.
-    async fn check_member(&self) -> Result<Option<u64>, Error> {
-        let Some((member, corrupt)) = self.source.corrupt_members().await else {
+    fn report(&self, update: Update<'_>) {
+        for subscriber in &self.subscribers {
+            subscriber.take(update);
+        }
+    }
+
+    async fn session(&self) -> Result<End, Error> {
+        let (mut watch, spans) = tokio::select! {
+            opened = self.open() => opened?,
+            never = self.source.stay_connected() => match never {},
+        };
+        let (sender, server) = (watch.sender(), watch.server);
+        tokio::select! {
+            ended = self.apply(&mut watch) => ended,
+            ended = self.confirm(&spans, &sender, server) => ended,
+            ended = self.review(&spans) => ended,
+        }
+    }
+
+    async fn open(&self) -> Result<(Watch, Vec<Span>), Error> {
+        self.source.log_in().await?;
+        let member = self.check_member().await?;
+        let spans = read::readable(self.source, &self.wanted).await?;
+        self.connection.set(self.source.channel.connection_count());
+        self.report(Update::Readable(&spans));
+
+        let why = match self.resume_or_load(&spans, member).await {
+            Ok(watch) => return Ok((watch, spans)),
+            Err(why) => why,
+        };
+        // A learner, or a member without a leader, can still be read. One that has never had data is
+        // at revision 1.
+        if why.is(&error::NOT_SUPPORTED_FOR_LEARNER) || self.position.borrow().is_none() {
+            let revisions = self.subscribers.iter().map(|one| one.revision());
+            let known = revisions.fold(1, i64::max);
+            if read::probe(self.source, &spans[0]).await? > known {
+                self.load(&spans, true, member).await?;
+            }
+        }
+        Err(why)
+    }
+
+    async fn resume_or_load(&self, spans: &[Span], member: Option<u64>) -> Result<Watch, Error> {
+        if let Some(revision) = self.resumable_revision(spans).await? {
+            let watch = Watch::open(self.source, spans, Some(revision + 1)).await?;
+            self.read_from.borrow_mut().extend(member);
+            let reload_at = || Instant::now() + RELOAD_AFTER + random_below(RELOAD_AFTER);
+            self.reload_at
+                .set(Some(self.reload_at.get().unwrap_or_else(reload_at)));
+            self.report(Update::Watching { is_resumed: true });
+            return Ok(watch);
+        }
+
+        // The events until then are older than the load.
+        let opened = timeout(CALL_MAX, async {
+            let mut watch = Watch::open(self.source, spans, None).await?;
+            while !watch.is_complete() {
+                watch.next().await?;
+            }
+            Ok(watch)
+        });
+        let late = Error::DeadlineExceeded { unreachable: None };
+        let watch = opened.await.unwrap_or(Err(late))?;
+        self.load(spans, false, member).await?;
+        self.report(Update::Watching { is_resumed: false });
+        Ok(watch)
+    }
+
+    /// The revision after which a watch delivers all that is missing, if that is cheaper than a load.
+    async fn resumable_revision(&self, spans: &[Span]) -> Result<Option<i64>, Error> {
+        let Some(position) = self.position().filter(|position| position.covers(spans)) else {
             return Ok(None);
         };
-        if let Some(id) = self.read_from.get().filter(|id| corrupt.contains(id)) {
-            tracing::warn!(
-                "member-id" = format!("{id:x}"),
-                "the services were read from a member with corrupt data; none is served until another member responds"
-            );
-            self.read_from.set(None);
-            self.mirror.forget();
-            return Err(Status::new(Code::DataLoss, CORRUPT).into());
+        let server = self.source.server().await;
+        for part in &position.parts {
+            let range = RangeRequest {
+                key: part.span.start.clone(),
+                range_end: part.span.end.clone(),
+                revision: part.revision,
+                limit: part.evidence_limit(),
+                ..RangeRequest::default()
+            };
+            let Some(request) = cost::written_since(server, part.recent_from, range) else {
+                return Ok(None);
+            };
+            let evidence = match self.source.call(&request).await {
+                Err(why) if why.is(&error::COMPACTED) || why.is(&error::FUTURE_REV) => {
+                    return Ok(None);
+                }
+                Err(why) if why.is_too_large() => return Ok(None),
+                evidence => evidence?,
+            };
+
+            let backlog = evidence.header.map_or(0, |header| header.revision) - part.revision;
+            let is_short = backlog <= BACKLOG_MIN.max(position.keys());
+            if !is_short || !part.matches(evidence.count, &evidence.kvs) {
+                return Ok(None);
+            }
         }
-        match corrupt.contains(&member) {
-            true => Err(Status::new(Code::DataLoss, CORRUPT).into()),
-            false => Ok(Some(member)),
-        }
+        Ok(Some(position.revision()))
     }
 
-    async fn failed(&mut self, why: &Error) {
-        let mirror = self.mirror;
-        let trouble = if is_refusal(why) {
-            mirror.change(|directory| {
-                directory.retain(Api::V3, None, |_| false);
-                directory.retain(Api::V2, None, |_| false);
-            });
-            mirror.revision.set(0);
-            mirror.is_refused.set(true);
-            (mirror.host.on_refusal)(true);
-            mirror.review.notify_one();
-            mirror.set_known(Api::V3);
-            mirror.set_known(Api::V2);
-            REFUSED
-        } else {
-            if !why.has_moved() {
-                self.source.channel.leave().await;
-            }
-            match mirror.known() {
-                Some(_) => "services are out of sync with the cluster; serving cached data",
-                None => "cannot read services, and there is no cached data to serve",
-            }
-        };
-        // A member starts before its first election, and one break of a connection is no trouble.
-        let is_lasting = trouble == REFUSED
-            || self.backoff.is_at_limit()
-            || matches!(why, Error::DeadlineExceeded { .. });
-        if is_lasting && self.trouble.replace(trouble) != Some(trouble) {
-            tracing::warn!(error = reason(why), "{trouble}");
-        }
-    }
-
-    /// Makes the directory equal to the keys, a page at a time. Returns their revision.
     async fn load(
         &self,
         spans: &[Span],
         serializable: bool,
         member: Option<u64>,
-    ) -> Result<i64, Error> {
-        let mirror = self.mirror;
-        self.read_from.set(member.or(self.read_from.get()));
-        let overflow_before = mirror.directory.borrow().overflow;
-        let revision = read::pages(self.source, spans, serializable, |span, page| {
-            mirror.change(|directory| {
-                let is_kept = |key: &[u8]| page.binary_search_by(|kv| kv.key[..].cmp(key)).is_ok();
-                directory.retain(Api::V3, Some(span), is_kept);
-                for kv in page {
-                    mirror.report(&kv.key, read::put(directory, kv));
-                }
-            });
+    ) -> Result<(), Error> {
+        let began = Instant::now();
+        self.position.take();
+        self.read_from.borrow_mut().extend(member);
+        self.report(Update::Loading);
+
+        let mut position = Position::new(spans);
+        let pages = read::pages(self.source, spans, serializable, |span, page| {
+            position.add_page(span, page);
+            self.report(Update::Page(span, page));
         });
-        let revision = revision.await?;
-        mirror.change(|directory| directory.overflow -= overflow_before);
-        mirror.revision.set(revision);
-        mirror.is_refused.set(false);
-        (mirror.host.on_refusal)(false);
-        mirror.review.notify_one();
-        mirror.set_known(Api::V3);
-        Ok(revision)
+        let revision = pages.await?;
+        position.advance_to(revision);
+
+        self.position.replace(Some(position));
+        self.reload_at.set(None);
+        if let Some(member) = member {
+            self.read_from.replace(BTreeSet::from([member]));
+        }
+        if !serializable {
+            self.report(Update::Confirmed { at: began });
+        }
+        self.report(Update::Loaded { revision });
+        Ok(())
     }
 
-    async fn apply(&self, mut stream: Stream, loaded: i64) -> Result<String, Error> {
-        let mirror = self.mirror;
+    /// Forgets keys that are from a corrupt member, and fails if the calls go to one. Returns the ID of
+    /// the member that they go to.
+    async fn check_member(&self) -> Result<Option<u64>, Error> {
+        let Some((member, corrupt)) = self.source.corrupt_members().await else {
+            return Ok(None);
+        };
+        let was_read = |id: &&u64| self.read_from.borrow().contains(id);
+        if let Some(id) = corrupt.iter().find(was_read) {
+            tracing::warn!(
+                "member-id" = format!("{id:x}"),
+                "the services were read from a member with corrupt data; none is served until another member responds"
+            );
+            self.read_from.take();
+            self.position.take();
+            self.report(Update::Corrupt);
+        }
+        if corrupt.contains(&member) {
+            self.connection.set(self.source.channel.connection_count());
+            return Err(Status::new(Code::DataLoss, CORRUPT).into());
+        }
+        Ok(Some(member))
+    }
+
+    async fn failed(&self, why: &Error) {
+        if is_refusal(why) {
+            self.position.take();
+            return self.report(Update::Refused(why));
+        }
+        tracing::debug!(error = reason(why), "failed to follow the services");
+        self.report(Update::Failed(why));
+
+        // Slowness is for the heartbeat to judge, and a newer connection has not failed yet.
+        let is_of_member = why.is_unavailable()
+            || why.is(&error::NOT_SUPPORTED_FOR_LEARNER)
+            || matches!(why, Error::Status(status) if status.code == Code::DataLoss);
+        if is_of_member && self.source.channel.connection_count() == self.connection.get() {
+            self.source.channel.leave().await;
+        }
+    }
+
+    async fn apply(&self, watch: &mut Watch) -> Result<End, Error> {
         loop {
-            let answer = next(&mut stream).await?;
-            if answer.compact_revision != 0 {
-                return Ok("the watch revision was compacted".to_owned());
-            }
-            if answer.canceled {
-                return Ok(answer.cancel_reason);
-            }
-            mirror.change(|directory| {
-                for event in &answer.events {
-                    let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > loaded) else {
-                        continue;
-                    };
-                    self.has_deleted
-                        .set(self.has_deleted.get() || event.r#type() == EventType::Delete);
-                    match event.r#type() {
-                        EventType::Put => mirror.report(&kv.key, read::put(directory, kv)),
-                        EventType::Delete => directory.remove(&Key {
-                            api: Api::V3,
-                            bytes: kv.key.clone(),
-                        }),
+            let (span, mut response) = match watch.next().await {
+                Ok(next) => next,
+                Err(why) if why.is_unavailable() => return Err(why),
+                // A resumed watch would meet the same compaction, or the same oversized response.
+                Err(why) => return Ok(End::Reload(why.to_string())),
+            };
+            let mut position = self.position.borrow_mut();
+            let Some(position) = position.as_mut() else {
+                return Ok(End::Moved);
+            };
+
+            match (span, response.header) {
+                (Some(span), _) => {
+                    position.parts[span].apply(&mut response.events, response.fragment);
+                    if !response.events.is_empty() {
+                        self.report(Update::Events(&response.events));
                     }
-                    mirror
-                        .revision
-                        .set(mirror.revision.get().max(kv.mod_revision));
                 }
-            });
+                (None, Some(header)) if watch.is_complete() => position.advance_to(header.revision),
+                (None, _) => {}
+            }
+            self.advanced.notify_waiters();
         }
     }
 
-    fn lacks_keys(&self, may_fit: impl Fn(&Directory) -> bool) -> bool {
-        let directory = self.mirror.directory.borrow();
-        directory.overflow > 0 && may_fit(&directory)
-    }
-
-    async fn until_other_access(&self, spans: &[Span]) -> Result<String, Error> {
-        let (source, wanted) = (self.source, &self.mirror.spans);
+    async fn confirm(&self, spans: &[Span], sender: &Sender, server: Server) -> Result<End, Error> {
+        // Hosts that have reconnected together must not stay in step.
+        let mut interval = HEARTBEAT_GAP_MIN + random_below(HEARTBEAT - HEARTBEAT_GAP_MIN);
         loop {
-            for _ in 0..PROBES_PER_SEARCH {
-                sleep(PROBE_EVERY).await;
-                // A member of etcd goes on serving with the alarm.
-                self.check_member().await?;
-                if self.lacks_keys(Directory::has_room) {
-                    return Ok(LACKS_KEYS.to_owned());
-                }
-                for span in spans {
-                    match read::probe(source, span).await {
-                        Err(why) if is_refusal(&why) => return Ok(why.to_string()),
-                        outcome => _ = outcome?,
+            let began = Instant::now();
+            let outcome = self.source.heartbeat(spans).await;
+            if self.source.channel.connection_count() != self.connection.get() {
+                return Ok(End::Moved);
+            }
+            let mut next = began + HEARTBEAT_GAP_MIN;
+            match outcome {
+                Ok(revision) => {
+                    // etcd's progress notifications can overtake events, or never come.
+                    if server == Server::Quorate {
+                        self.catch_up(sender, revision).await?;
                     }
+                    self.report(Update::Confirmed { at: began });
+                    self.backoff.set((BACKOFF, REFUSED_BACKOFF));
+
+                    let wanted = self.subscribers.iter();
+                    let due = wanted.filter_map(|one| one.confirmation_due());
+                    next = next.max(due.fold(began + interval, Instant::min));
+                    interval = HEARTBEAT;
                 }
+                Err(why) if is_refusal(&why) => return Ok(End::Reload(why.to_string())),
+                Err(why) => self.report(Update::Failed(&why)),
             }
-            // The deleted keys may be those that found no room.
-            if self.lacks_keys(|_| self.has_deleted.take()) {
-                return Ok(LACKS_KEYS.to_owned());
+            sleep_until(next).await;
+        }
+    }
+
+    /// Waits until the watch has delivered `revision`.
+    async fn catch_up(&self, sender: &Sender, revision: i64) -> Result<(), Error> {
+        let has_arrived = || {
+            let position = self.position.borrow();
+            position
+                .as_ref()
+                .is_some_and(|at| at.revision() >= revision)
+        };
+        let arrived = async {
+            while !has_arrived() {
+                self.advanced.notified().await;
             }
-            if spans != wanted && read::readable(source, wanted).await? != spans {
-                return Ok("the permissions have changed".to_owned());
+        };
+        // A request has no effect until all watchers exist.
+        let ask = async {
+            let mut pauses = BACKOFF.skip(2);
+            loop {
+                request_progress(sender).await;
+                sleep(pauses.pause()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = arrived => Ok(()),
+            never = ask => never,
+            never = self.source.stay_connected() => match never {},
+            () = sleep(CATCH_UP_MAX) => {
+                Err(Status::new(Code::Unavailable, "the watch has fallen behind").into())
             }
         }
     }
-}
 
-/// Completes once the channel uses another member.
-///
-/// A member that has stopped applying writes keeps its watches open, and passes the other probes,
-/// which are serializable. But it delays a linearizable read, which starts the channel's failover.
-async fn until_failover(source: &Source, span: &Span) {
-    let request = RangeRequest {
-        key: span.start.clone(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-
-    let watched = source.endpoint().await;
-    while source.endpoint().await == watched {
-        sleep(PROBE_EVERY).await;
-        // An error is no reason to reload: the whole cluster may be slow.
-        let _ = source.call(&request).await;
-    }
-}
-
-/// Opens a stream with a watcher for each span. Events that come meanwhile are older than the read
-/// that follows.
-///
-/// etcd sends no fragments. A response above the channel's limit fails the stream, and the next
-/// session reloads the keys.
-async fn watch(source: &Source, spans: &[Span]) -> Result<Stream, Error> {
-    let plan = |span: &Span| WatchPlan::from_now(span.start.clone(), span.end.clone());
-    let (mut stream, server) = source.channel.watch(&plan(&spans[0])).await?;
-    for index in 1..=spans.len() {
+    /// Looks for corruption, new permissions and other reasons to reload.
+    async fn review(&self, spans: &[Span]) -> Result<End, Error> {
+        let mut pause = random_below(HEARTBEAT);
+        let mut round = 0_u64;
         loop {
-            let answer = next(&mut stream).await?;
-            if answer.canceled {
-                return Err(Status::new(Code::Aborted, answer.cancel_reason).into());
+            sleep(std::mem::replace(&mut pause, HEARTBEAT)).await;
+            round += 1;
+            // A member of etcd goes on serving with the alarm.
+            self.check_member().await?;
+
+            let is_thorough = round.is_multiple_of(HEARTBEATS_PER_SEARCH);
+            if self.position.borrow().is_none() {
+                return Ok(End::Moved);
             }
-            if answer.created {
-                break;
+            if (self.subscribers.iter()).any(|one| one.lacks_keys(is_thorough)) {
+                return Ok(End::Reload(LACKS_KEYS.to_owned()));
             }
-        }
-        if let Some(span) = spans.get(index) {
-            let create = plan(span).request(server).map_err(Status::from)?;
-            let request_union = Some(RequestUnion::CreateRequest(create));
-            stream.sender().send(&WatchRequest { request_union }).await;
+            if self.reload_at.get().is_some_and(|at| at <= Instant::now()) {
+                return Ok(End::Reload("a periodic comparison is due".to_owned()));
+            }
+            if is_thorough
+                && spans != self.wanted
+                && read::readable(self.source, &self.wanted).await? != spans
+            {
+                return Ok(End::Reload("the permissions have changed".to_owned()));
+            }
         }
     }
-    Ok(stream)
-}
-
-async fn next(stream: &mut Stream) -> Result<WatchResponse, Error> {
-    let ended = || Status::new(Code::Unavailable, "the server closed the watch").into();
-    stream.next().await?.ok_or_else(ended)
 }

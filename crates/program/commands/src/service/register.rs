@@ -6,8 +6,8 @@ use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::flags::{self, Given as _};
 use ctl::session::Session;
-use services::Source;
 use services::register::{FIELDS, Registrar, Registration};
+use services::{Counters, Source};
 
 use super::child::Child;
 use crate::runtime::with_log;
@@ -83,8 +83,9 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
         pairs.extend(values.map(|value| (field.name.to_owned(), text(value.as_encoded_bytes()))));
     }
     let registration = Registration::new(&pairs).map_err(CommandError::bad_args)?;
-    let source = Source::new(Session::new(given)?.options)?;
-    let registrar = Registrar::new(&source, &super::prefix(given)?, registration);
+    let source = Source::lasting(Session::new(given)?.options)?;
+    let counters = Counters::default();
+    let registrar = Registrar::new(&source, &counters, &super::prefix(given)?, registration);
     let mut child = Child::catch_signals()?;
     let lasting = async {
         tokio::select! {

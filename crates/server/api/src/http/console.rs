@@ -231,8 +231,13 @@ async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Respo
         bodies.push(body);
     }
 
-    let text = (Listing::read(&visitor, &prefixes, &bodies, limits).await?).to_json();
-    drop(turn);
+    let mut listing = Listing::read(&visitor, &prefixes, &bodies, limits).await?;
+    if let Some(stale) = &mut listing.stale {
+        let lost_at = contain::core(|| client.shard.member.raft.leader_lost_at());
+        stale.age_ms = lost_at.map(|at| at.elapsed().as_millis() as u64);
+    }
+    let text = listing.to_json();
+    drop((listing, turn));
 
     let bytes = text.len();
     let kept = bytes;

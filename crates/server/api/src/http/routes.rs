@@ -5,7 +5,9 @@ use std::pin::Pin;
 
 use config::VERSION_ETCD;
 use http::{Method, Request, Response};
+use member::Member;
 use proto::routes::{self, Path, Route};
+use services::Listing;
 use transport::grpc::body::Body;
 use transport::{Incoming, Protocols};
 
@@ -45,7 +47,7 @@ fn served(route: Route) -> (Served, Handler) {
         Metrics         => (Served::Always,    |x| Box::pin(async move { metrics::answer(&x.client.shard, x.request.headers()) })),
         Health          => (Served::Always,    |x| Box::pin(get(x, async |x| health::health(x.client, &Query::of(x.request)).await))),
         Livez | Readyz  => (Served::Always,    |x| Box::pin(check(x))),
-        Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| with_type("application/json", x.client.shard.member.versions(VERSION_ETCD))))),
+        Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| version(&x.client.shard.member)))),
         Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard)))),
         Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices | ConsoleTop | ConsoleHistory
                         => (Served::ToClients, |x| Box::pin(console::answer(x))),
@@ -114,6 +116,17 @@ async fn get<'a>(
         Method::GET => answer(exchange).await,
         _ => wrong_method("GET"),
     }
+}
+
+/// The header lets `service list` tell the age of a list that it has read without a quorum.
+fn version(member: &Member) -> Response<Body> {
+    let mut response = with_type("application/json", member.versions(VERSION_ETCD));
+    if let Some(lost_at) = member.raft.leader_lost_at() {
+        let elapsed_ms = lost_at.elapsed().as_millis() as u64;
+        let headers = response.headers_mut();
+        headers.insert(Listing::LEADERLESS_HEADER, elapsed_ms.into());
+    }
+    response
 }
 
 async fn check(exchange: Exchange<'_>) -> Response<Body> {

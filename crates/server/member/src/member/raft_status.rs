@@ -194,6 +194,11 @@ impl RaftStatus {
         !self.has_leader() && lock(&self.leaderless_since).is_none_or(|since| since <= then)
     }
 
+    /// The time at which the last leader was lost. `None` if there is a leader, or never was one.
+    pub fn leader_lost_at(&self) -> Option<Instant> {
+        *lock(&self.leaderless_since)
+    }
+
     /// Number of changes to another leader.
     pub fn leaders_seen(&self) -> u64 {
         self.leaders_seen.get()

@@ -1,0 +1,136 @@
+//! Where the directory differs from the cluster's keys: vanished instances in their grace period, and
+//! the results of this host's own checks.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Api, Content, Directory, Entry, Key, Lifetime};
+use crate::names::Address;
+
+/// The current result of a check on this host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnCheck {
+    /// A key with another address belongs to another instance.
+    pub address: Address,
+    pub failing: Option<String>,
+}
+
+impl Directory {
+    /// Removes a key that the cluster no longer has. With `grace_end_ms`, an instance or record that
+    /// may merely have expired stays until then, unless it is in a grace period already.
+    pub(crate) fn vanish(&mut self, key: &Key, grace_end_ms: Option<u64>) {
+        let may_return = self.keys.get(key).is_some_and(|stored| {
+            stored.lifetime != Lifetime::Lasting
+                && matches!(stored.content, Content::Instance(_) | Content::Sky)
+        });
+        match grace_end_ms {
+            _ if self.is_unconfirmed(key) => {}
+            Some(end_ms) if may_return => {
+                self.unconfirmed.insert(key.clone(), end_ms);
+                self.touch(key);
+            }
+            _ => self.remove(key),
+        }
+    }
+
+    /// Like [`Directory::put`] for v3, where instances that share an ID swap `ID` and `ID@ADDRESS`. One
+    /// that loses its key to another has vanished too, and one that returns under its other key is
+    /// no longer missing.
+    pub(crate) fn replace(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        lifetime: Lifetime,
+        grace_end_ms: Option<u64>,
+    ) -> Option<String> {
+        if grace_end_ms.is_none() && self.unconfirmed.is_empty() {
+            return self.put(Api::V3, key, value, lifetime);
+        }
+        let key = Key::v3(Bytes::copy_from_slice(key));
+        let grace_end_ms = self.unconfirmed.get(&key).copied().or(grace_end_ms);
+        let old = self.entry(&key).map(|entry| {
+            let stored = &self.keys[&key];
+            (
+                entry.instance.address.clone(),
+                stored.value.clone(),
+                stored.lifetime,
+            )
+        });
+        let left_out = self.put(Api::V3, &key.bytes, value, lifetime);
+        let Some(address) = self.address_at(&key).cloned() else {
+            return left_out;
+        };
+
+        let twin = other_key(&key, &address);
+        if self.is_unconfirmed(&twin) && self.address_at(&twin) == Some(&address) {
+            self.remove(&twin);
+        }
+        if let Some((old_address, old_value, old_lifetime)) = old
+            && old_address != address
+            && old_lifetime != lifetime
+            && grace_end_ms.is_some()
+        {
+            let refuge = other_key(&key, &old_address);
+            if !self.keys.contains_key(&refuge) {
+                self.put(Api::V3, &refuge.bytes, &old_value, old_lifetime);
+                self.vanish(&refuge, grace_end_ms);
+            }
+        }
+        left_out
+    }
+
+    pub(crate) fn is_unconfirmed(&self, key: &Key) -> bool {
+        self.unconfirmed.contains_key(key)
+    }
+
+    pub(crate) fn unconfirmed_count(&self) -> usize {
+        self.unconfirmed.len()
+    }
+
+    pub(crate) fn next_grace_end_ms(&self) -> Option<u64> {
+        self.unconfirmed.values().copied().min()
+    }
+
+    /// Removes the keys whose grace period had ended at `confirmed_ms`.
+    pub(crate) fn end_grace(&mut self, confirmed_ms: u64) {
+        let ended = self.unconfirmed.iter();
+        let ended = ended.filter(|(_, end_ms)| **end_ms <= confirmed_ms);
+        let ended: Vec<Key> = ended.map(|(key, _)| key.clone()).collect();
+        ended.iter().for_each(|key| self.remove(key));
+    }
+
+    /// Replaces the checks that override the stored health, by key. They never add an instance, because
+    /// only the cluster decides who may register one.
+    pub(crate) fn set_own_checks(&mut self, checks: BTreeMap<Bytes, OwnCheck>) {
+        let old = std::mem::replace(&mut self.own_checks, checks);
+        let all = old.keys().chain(self.own_checks.keys());
+        let changed = all.filter(|key| old.get(*key) != self.own_checks.get(*key));
+        let changed: Vec<Key> = changed.cloned().map(Key::v3).collect();
+        for key in changed {
+            self.reevaluate(&key);
+        }
+    }
+
+    pub(super) fn apply_own_check(&self, entry: &mut Entry) {
+        if let Some(own) = self.own_checks.get(&entry.key.bytes)
+            && entry.key.api == Api::V3
+            && own.address == entry.instance.address
+        {
+            entry.instance.failing.clone_from(&own.failing);
+        }
+    }
+
+    fn address_at(&self, key: &Key) -> Option<&Address> {
+        Some(&self.entry(key)?.instance.address)
+    }
+}
+
+/// `ID@ADDRESS` for `ID`, and the reverse.
+fn other_key(key: &Key, address: &Address) -> Key {
+    let suffix = format!("@{address}");
+    Key::v3(match key.bytes.strip_suffix(suffix.as_bytes()) {
+        Some(id) => Bytes::copy_from_slice(id),
+        None => [&key.bytes, suffix.as_bytes()].concat().into(),
+    })
+}

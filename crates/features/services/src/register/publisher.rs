@@ -1,0 +1,517 @@
+//! Makes the cluster's keys equal to a host's desired instances.
+//!
+//! Each round asks `reconcile` for the next step of every instance, and carries the steps out in batches.
+//! While nothing differs, the only calls are the renewals.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use backoff::Backoff;
+use bytes::Bytes;
+use client::{Client as _, Error};
+use proto::error::{self, Code};
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::leases::{Leases, News};
+use super::observed::Observed;
+use super::reconcile::{Claim, Seen, Step, Write, Written};
+use super::{Desired, Instances, STARTING};
+use crate::calls::{self, operations};
+use crate::directory::OwnCheck;
+use crate::follow::{Follower, Source, Subscriber, is_refusal, reason};
+use crate::layout::Span;
+use crate::metrics::Counters;
+use crate::mirror::Mirror;
+
+/// Pauses between consecutive rounds with calls. They also slow down a fight with another writer.
+const PACE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs(2)).doubling();
+/// Pauses for an instance whose write the cluster has rejected.
+const REJECTED: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(5)).doubling();
+/// Instances in one write and keys in one read, within the default of `--max-txn-ops`.
+const WRITES_MAX: usize = 16;
+const READS_MAX: usize = 64;
+
+/// Keeps the instances of one host registered.
+pub struct Publisher<'a> {
+    source: &'a Source,
+    counters: &'a Counters,
+    instances: watch::Receiver<Instances>,
+    leases: Leases<'a>,
+    observed: Observed,
+    /// By preferred key.
+    slots: RefCell<BTreeMap<String, Slot>>,
+    /// The channel's connection count in the last round.
+    connection: Cell<u64>,
+}
+
+struct Slot {
+    /// `None`: the instance is being removed.
+    desired: Option<Desired>,
+    /// The last one that was desired.
+    check: OwnCheck,
+    claim: Claim,
+    /// Whether the log says that it is registered.
+    is_announced: bool,
+    rejection: Option<Rejection>,
+}
+
+struct Rejection {
+    why: Error,
+    retry_at: Instant,
+    backoff: Backoff,
+}
+
+/// Writes with their slots' names.
+type Batch = [(String, Write)];
+
+impl<'a> Publisher<'a> {
+    pub fn new(
+        source: &'a Source,
+        counters: &'a Counters,
+        instances: watch::Receiver<Instances>,
+    ) -> Self {
+        Publisher {
+            source,
+            counters,
+            instances,
+            leases: Leases::new(source, counters),
+            observed: Observed::default(),
+            slots: RefCell::default(),
+            connection: Cell::new(0),
+        }
+    }
+
+    /// The subscriber that a [`Follower`] of the services must have while [`Publisher::run`] runs.
+    pub fn subscriber(&self) -> &dyn Subscriber {
+        &self.observed
+    }
+
+    pub async fn run(&self) -> Infallible {
+        self.run_beside(None).await
+    }
+
+    /// Like [`Publisher::run`], with a follower of its own keys.
+    pub(crate) async fn run_alone(&self) -> Infallible {
+        let mut instances = self.instances.clone();
+        let follow = async {
+            loop {
+                let spans = own_spans(&instances.borrow_and_update());
+                let follower = Follower::new(self.source, spans.clone(), &[&self.observed]);
+                let differs = |now: &Instances| own_spans(now) != spans;
+                tokio::select! {
+                    never = follower.run(), if !spans.is_empty() => return never,
+                    true = async { instances.wait_for(differs).await.is_ok() } => {}
+                    else => return std::future::pending().await,
+                }
+            }
+        };
+        tokio::select! {
+            never = self.run() => never,
+            never = follow => never,
+        }
+    }
+
+    /// Like [`Publisher::run`], and lets `mirror` believe this host's checks.
+    pub(crate) async fn run_beside(&self, mirror: Option<&Mirror>) -> Infallible {
+        let share_checks = || {
+            if let Some(mirror) = mirror {
+                let checks = self.own_checks();
+                mirror.change(|directory| directory.set_own_checks(checks));
+            }
+        };
+        let follow_instances = async {
+            let mut instances = self.instances.clone();
+            loop {
+                self.take_instances(&instances.borrow_and_update());
+                share_checks();
+                if instances.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let renew = self.leases.renew(|news| {
+            for slot in self.slots.borrow_mut().values_mut() {
+                slot.claim.may_move |= news == News::Renewed;
+            }
+            self.count();
+            self.observed.changed.notify_one();
+        });
+        tokio::select! {
+            biased;
+            never = follow_instances => never,
+            never = renew => never,
+            never = self.write_forever(share_checks) => never,
+        }
+    }
+
+    /// Writes the instances once.
+    ///
+    /// # Errors
+    /// A call has failed, or the cluster has rejected an instance.
+    pub(super) async fn write_once(&self) -> Result<(), Error> {
+        self.take_instances(&self.instances.borrow());
+        while self.round().await? {}
+        let slots = self.slots.borrow();
+        let rejection = slots.values().find_map(|slot| slot.rejection.as_ref());
+        rejection.map_or(Ok(()), |rejection| Err(rejection.why.clone()))
+    }
+
+    /// Removes all instances. Returns whether any may have been registered.
+    ///
+    /// # Errors
+    /// They stay until their leases expire.
+    pub(super) async fn revoke(&self) -> Result<bool, Error> {
+        self.leases.revoke().await
+    }
+
+    fn take_instances(&self, instances: &Instances) {
+        let mut slots = self.slots.borrow_mut();
+        for (key, slot) in slots.iter_mut() {
+            if !instances.0.contains_key(key) {
+                slot.desired = None;
+                slot.check.failing = Some("it is no longer registered".to_owned());
+            }
+        }
+        for (key, desired) in &instances.0 {
+            let check = OwnCheck {
+                address: desired.instance.address.clone(),
+                failing: desired.instance.failing.clone(),
+            };
+            let slot = slots.entry(key.clone()).or_insert_with(|| Slot {
+                desired: None,
+                check: check.clone(),
+                claim: Claim::new(key.clone().into()),
+                is_announced: false,
+                rejection: None,
+            });
+            slot.desired = Some(desired.clone());
+            slot.check = check;
+        }
+        self.observed.changed.notify_one();
+    }
+
+    fn own_checks(&self) -> BTreeMap<Bytes, OwnCheck> {
+        let mut checks = BTreeMap::new();
+        for Slot { claim, check, .. } in self.slots.borrow().values() {
+            let keys = claim.served_keys(&check.address).into_iter();
+            checks.extend(keys.map(|key| (key, check.clone())));
+        }
+        checks
+    }
+
+    fn count(&self) {
+        let slots = self.slots.borrow();
+        let desired = || slots.values().filter(|slot| slot.desired.is_some());
+        let is_registered = |slot: &&Slot| {
+            slot.rejection.is_none()
+                && slot
+                    .claim
+                    .lease()
+                    .is_some_and(|id| self.leases.is_alive(id))
+        };
+        let registered = desired().filter(is_registered).count();
+        self.counters.registered.set(registered);
+        self.counters
+            .unregistered
+            .set(desired().count() - registered);
+    }
+
+    async fn write_forever(&self, after_round: impl Fn()) -> Infallible {
+        let mut pace = PACE;
+        let mut has_warned = false;
+        loop {
+            self.count();
+            let outcome = self.round().await;
+            after_round();
+            self.count();
+
+            match outcome {
+                Ok(false) => {
+                    pace = PACE;
+                    has_warned = false;
+                    self.wait_for_work().await;
+                    continue;
+                }
+                Ok(true) => {}
+                Err(why) => {
+                    pace = pace.skip(3);
+                    if !std::mem::replace(&mut has_warned, true) {
+                        let text = "this host's instances may not be registered; trying again";
+                        tracing::warn!(error = reason(&why), "{text}");
+                    }
+                }
+            }
+            sleep(pace.pause()).await;
+        }
+    }
+
+    async fn wait_for_work(&self) {
+        let retry_at = (self.slots.borrow().values())
+            .filter_map(|slot| Some(slot.rejection.as_ref()?.retry_at))
+            .min();
+        let changed = self.observed.changed.notified();
+        match retry_at {
+            Some(at) => _ = timeout_at(at, changed).await,
+            None => changed.await,
+        }
+    }
+
+    /// Takes one step for each instance. Returns whether any was necessary.
+    async fn round(&self) -> Result<bool, Error> {
+        let ttls: BTreeSet<i64> = (self.slots.borrow().values())
+            .filter_map(|slot| Some(slot.desired.as_ref()?.ttl_s))
+            .collect();
+        for ttl_s in ttls {
+            self.leases.ensure(ttl_s).await?;
+        }
+
+        let (reads, mut writes) = self.plan();
+        let reads = Vec::from_iter(reads);
+        for keys in reads.chunks(READS_MAX) {
+            self.read(keys).await?;
+        }
+        // One lease in each batch, so that it is clear which one has ended.
+        let lease_of = |(_, write): &(String, Write)| write.put.as_ref().map(|put| put.lease);
+        writes.sort_by_key(lease_of);
+        for same_lease in writes.chunk_by(|one, other| lease_of(one) == lease_of(other)) {
+            for batch in same_lease.chunks(WRITES_MAX) {
+                self.write(batch).await?;
+            }
+        }
+        Ok(!reads.is_empty() || !writes.is_empty())
+    }
+
+    /// Returns the keys to read and the writes, and forgets what no instance needs any more.
+    fn plan(&self) -> (BTreeSet<Bytes>, Vec<(String, Write)>) {
+        let connection = self.source.channel.connection_count();
+        let has_reconnected = self.connection.replace(connection) != connection;
+        let (mut reads, mut writes) = (BTreeSet::new(), Vec::new());
+        let mut relevant = BTreeSet::new();
+
+        let mut slots = self.slots.borrow_mut();
+        slots.retain(|name, slot| {
+            if has_reconnected {
+                slot.claim.doubt();
+            }
+            let desired = slot.desired.as_ref();
+            let lease = match desired {
+                Some(desired) => self.leases.id(desired.ttl_s),
+                None => Some(0),
+            };
+            // It was lost a moment ago, and the next round replaces it.
+            let Some(lease) = lease else { return true };
+            relevant.extend(slot.claim.relevant_keys(desired, lease));
+            if (slot.rejection.as_ref()).is_some_and(|one| Instant::now() < one.retry_at) {
+                return true;
+            }
+
+            match (slot.claim).next_step(desired, lease, &|key| self.observed.get(key)) {
+                Step::Read(keys) => reads.extend(keys),
+                Step::Write(write) => writes.push((name.clone(), write)),
+                Step::Done(stored) => return slot.settle(name, stored),
+            }
+            true
+        });
+
+        self.observed.keep_only(&relevant);
+        self.leases.keep_only(|ttl_s, id| {
+            let wants = |slot: &Slot| slot.desired.as_ref().is_some_and(|one| one.ttl_s == ttl_s);
+            (slots.values()).any(|slot| wants(slot) || slot.claim.lease() == Some(id))
+        });
+        (reads, writes)
+    }
+
+    async fn read(&self, keys: &[Bytes]) -> Result<(), Error> {
+        keys.iter().for_each(|key| self.observed.expect(key));
+        match self.read_together(keys).await {
+            Err(why) if why.is(&error::PERMISSION_DENIED) || why.is_too_large() => {}
+            outcome => return outcome,
+        }
+        for key in keys {
+            match self.read_together(std::slice::from_ref(key)).await {
+                Err(why) if why.is(&error::PERMISSION_DENIED) || why.is_too_large() => {
+                    self.observed.note(key, 0, || Seen::Hidden);
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_together(&self, keys: &[Bytes]) -> Result<(), Error> {
+        let ranges = keys.iter().cloned().map(calls::range);
+        let request = pb::TxnRequest {
+            success: operations(ranges.map(Request::RequestRange)),
+            ..pb::TxnRequest::default()
+        };
+        let response = self.source.call(&request).await?;
+        let revision = response.header.map_or(0, |header| header.revision);
+        for (key, result) in keys.iter().zip(response.responses) {
+            if let Some(Response::ResponseRange(range)) = result.response {
+                (self.observed).note(key, revision, || Seen::of(range.kvs.first()));
+            }
+        }
+        Ok(())
+    }
+
+    /// An instance that the cluster rejects must not hold up the others.
+    async fn write(&self, batch: &Batch) -> Result<(), Error> {
+        let why = match self.commit(batch).await {
+            Err(why) if is_rejection(&why) => why,
+            outcome => return outcome,
+        };
+        if let [(name, _)] = batch {
+            self.reject(name, why);
+            return Ok(());
+        }
+        for one in batch.chunks(1) {
+            match self.commit(one).await {
+                Err(why) if is_rejection(&why) => self.reject(&one[0].0, why),
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, batch: &Batch) -> Result<(), Error> {
+        let writes = || batch.iter().map(|(_, write)| write);
+        for (name, write) in batch {
+            if let Some(slot) = self.slots.borrow_mut().get_mut(name) {
+                slot.attempt(write);
+            }
+        }
+
+        let outcome = self.source.call(&transaction(writes())).await;
+        let Some(response) = outcome.as_ref().ok().filter(|response| response.succeeded) else {
+            let guards = writes().flat_map(|write| &write.guards);
+            guards.for_each(|(key, _)| self.observed.forget(key));
+            return match (outcome, &batch[0].1.put) {
+                (Err(why), Some(put)) if why.is(&error::LEASE_NOT_FOUND) => {
+                    self.leases.lose(put.lease);
+                    Ok(())
+                }
+                (outcome, _) => outcome.map(drop),
+            };
+        };
+
+        let revision = response.header.map_or(0, |header| header.revision);
+        for (name, write) in batch {
+            self.note_written(write, revision);
+            if let Some(slot) = self.slots.borrow_mut().get_mut(name) {
+                slot.claim.settle(write.put.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn note_written(&self, write: &Write, mod_revision: i64) {
+        let is_readable = |key: &Bytes| write.guards.iter().any(|(guarded, _)| guarded == key);
+        for key in write.deletes.iter().filter(|key| is_readable(key)) {
+            self.observed.note(key, mod_revision, || Seen::Missing);
+        }
+        if let Some(put) = write.put.as_ref().filter(|put| is_readable(&put.key)) {
+            self.observed.note(&put.key, mod_revision, || Seen::Stored {
+                value: put.value.clone(),
+                lease: put.lease,
+                mod_revision,
+            });
+        }
+    }
+
+    fn reject(&self, name: &str, why: Error) {
+        let mut slots = self.slots.borrow_mut();
+        let Some(slot) = slots.get_mut(name) else {
+            return;
+        };
+        if slot.rejection.is_none() {
+            let text = "the instance may not be registered; trying again";
+            tracing::warn!(key = name, error = reason(&why), "{text}");
+        }
+        let mut backoff = slot.rejection.take().map_or(REJECTED, |last| last.backoff);
+        slot.is_announced = false;
+        slot.rejection = Some(Rejection {
+            why,
+            retry_at: Instant::now() + backoff.pause(),
+            backoff,
+        });
+    }
+}
+
+impl Slot {
+    fn attempt(&mut self, write: &Write) {
+        let Some(put) = &write.put else { return };
+        self.is_announced &= self.claim.lease() == Some(put.lease);
+        if !self.claim.attempt(put) {
+            return;
+        }
+        let key = &*String::from_utf8_lossy(&put.key);
+        if let Some(rival) = &write.rival {
+            let text = "another instance has this id; using a different key to keep both";
+            tracing::warn!(key, other = %rival, "{text}");
+        }
+        if let Some(reason) = write.drained.as_deref() {
+            let text = "the instance is drained until `quorate service undrain`";
+            tracing::warn!(key, reason, "{text}");
+        }
+    }
+
+    /// Returns whether the slot is still needed.
+    fn settle(&mut self, key: &str, stored: Option<Written>) -> bool {
+        self.claim.settle(stored);
+        self.rejection = None;
+        if self.desired.is_none() {
+            tracing::info!(key, "the instance is no longer registered");
+            return false;
+        }
+        let is_checked = self.check.failing.as_deref() != Some(STARTING);
+        if is_checked && !std::mem::replace(&mut self.is_announced, true) {
+            tracing::info!(key, "the instance is registered");
+        }
+        true
+    }
+}
+
+/// The keys that begin with an instance's preferred key and `@`, and that key itself.
+fn own_spans(instances: &Instances) -> Vec<Span> {
+    let span = |key: &String| Span {
+        start: key.clone().into(),
+        end: Span::below(format!("{key}@").as_bytes()).end,
+    };
+    instances.0.keys().map(span).collect()
+}
+
+/// Deletions come first, so that a reader in doubt does not keep the old key of an instance that moves.
+fn transaction<'a>(writes: impl Iterator<Item = &'a Write>) -> pb::TxnRequest {
+    let mut txn = pb::TxnRequest::default();
+    for write in writes {
+        let guards = write.guards.iter().cloned();
+        (txn.compare).extend(guards.map(|(key, revision)| calls::unchanged(key, revision)));
+        let put = write.put.clone().map(|Written { key, value, lease }| {
+            Request::RequestPut(pb::PutRequest {
+                key,
+                value,
+                lease,
+                ..pb::PutRequest::default()
+            })
+        });
+        let deletes = write.deletes.iter().cloned().map(calls::delete);
+        txn.success.extend(operations(deletes.chain(put)));
+    }
+    txn
+}
+
+/// Whether the cluster objects to the write itself.
+fn is_rejection(why: &Error) -> bool {
+    let codes = [Code::InvalidArgument, Code::FailedPrecondition];
+    is_refusal(why)
+        || why.is_too_large()
+        || why.is(&error::NO_SPACE)
+        || matches!(why, Error::Status(status) if codes.contains(&status.code))
+}

@@ -1,0 +1,304 @@
+//! Compares an instance with its stored keys, and decides what to write. Pure.
+//!
+//! Consul's IDs are unique only per host, so its users give every host the same one. An instance takes
+//! the first available key of `ID`, `ID@ADDRESS` and `ID@LEASE`. Start with [`Claim::next_step`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Desired;
+use crate::drain::marker::{self, MarkerKeys};
+use crate::names::Address;
+use crate::value::Instance;
+
+/// The stored state of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Seen {
+    /// The user may not read it.
+    Hidden,
+    Missing,
+    Stored {
+        value: Bytes,
+        lease: i64,
+        mod_revision: i64,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The decision needs these keys.
+    Read(Vec<Bytes>),
+    Write(Write),
+    /// The cluster has this instance, or none that is to be removed.
+    Done(Option<Written>),
+}
+
+/// One transaction's worth of changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Write {
+    /// Keys that must still have this revision, which is 0 for a missing one.
+    pub guards: Vec<(Bytes, i64)>,
+    pub deletes: Vec<Bytes>,
+    pub put: Option<Written>,
+    /// The instance that has the preferred key, if that is another one.
+    pub rival: Option<Address>,
+    pub drained: Option<Arc<str>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Written {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub lease: i64,
+}
+
+/// What a host remembers about the keys of one instance.
+#[derive(Debug)]
+pub(super) struct Claim {
+    preferred: Bytes,
+    /// The last write that is known to have succeeded.
+    held: Option<Written>,
+    /// Keys that may have this instance, including those of writes that timed out.
+    attempted: BTreeSet<Bytes>,
+    /// Whether a key that cannot be read may have lost `held`.
+    is_in_doubt: bool,
+    /// Whether it may leave a key that works for a better one. Hosts that share an ID would all try
+    /// at once, so each waits for its next renewal.
+    pub may_move: bool,
+}
+
+type Look<'a> = &'a dyn Fn(&[u8]) -> Option<Seen>;
+
+impl Claim {
+    pub(super) fn new(preferred: Bytes) -> Claim {
+        Claim {
+            preferred,
+            held: None,
+            attempted: BTreeSet::new(),
+            is_in_doubt: false,
+            may_move: false,
+        }
+    }
+
+    /// The next step towards `desired` with this lease, or without it towards the removal.
+    pub(super) fn next_step(&self, desired: Option<&Desired>, lease: i64, look: Look<'_>) -> Step {
+        let step = match desired {
+            Some(desired) => self.registration(&desired.instance, lease, look),
+            None => self.cleanup(None, lease, look).map(|write| {
+                if write.deletes.is_empty() {
+                    Step::Done(None)
+                } else {
+                    Step::Write(write)
+                }
+            }),
+        };
+        step.unwrap_or_else(Step::Read)
+    }
+
+    /// Call it before the write is sent. Returns whether its key is a new one.
+    pub(super) fn attempt(&mut self, put: &Written) -> bool {
+        self.attempted.insert(put.key.clone())
+    }
+
+    /// Notes that the cluster has exactly this for the instance.
+    pub(super) fn settle(&mut self, stored: Option<Written>) {
+        self.attempted = stored.iter().map(|stored| stored.key.clone()).collect();
+        self.held = stored;
+        self.is_in_doubt = false;
+        self.may_move = false;
+    }
+
+    /// Notes that the cluster may have been restored.
+    pub(super) fn doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    pub(super) fn lease(&self) -> Option<i64> {
+        Some(self.held.as_ref()?.lease)
+    }
+
+    /// The keys under which other hosts may have read this instance.
+    pub(super) fn served_keys(&self, address: &Address) -> Vec<Bytes> {
+        match &self.held {
+            Some(held) => vec![held.key.clone()],
+            None => self.candidates(address, 0)[..2].to_vec(),
+        }
+    }
+
+    /// All keys that [`Claim::next_step`] may look at.
+    pub(super) fn relevant_keys(&self, desired: Option<&Desired>, lease: i64) -> Vec<Bytes> {
+        let mut keys = Vec::from_iter(self.attempted.iter().cloned());
+        if let Some(Desired { instance, .. }) = desired {
+            for key in self.candidates(&instance.address, lease) {
+                keys.extend(MarkerKeys::of(&key, &instance.address, lease).both());
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    fn candidates(&self, address: &Address, lease: i64) -> [Bytes; 3] {
+        let suffixes = [String::new(), format!("@{address}"), format!("@{lease:x}")];
+        suffixes.map(|suffix| [&self.preferred, suffix.as_bytes()].concat().into())
+    }
+
+    /// `Err`: the keys to read first.
+    fn registration(
+        &self,
+        instance: &Instance,
+        lease: i64,
+        look: Look<'_>,
+    ) -> Result<Step, Vec<Bytes>> {
+        let address = &instance.address;
+        let usual = MarkerKeys::of(&self.preferred, address, lease).both();
+        require(
+            usual.iter().chain([&self.preferred]).chain(&self.attempted),
+            look,
+        )?;
+
+        let (key, rival) = self.choose_key(address, lease, look)?;
+        let markers = MarkerKeys::of(&key, address, lease).both();
+        let states = require([&key, &markers[0], &markers[1]], look)?;
+        let (own, marked) = (&states[0], &states[1..]);
+
+        let mut instance = instance.clone();
+        instance.is_drainable = !marked.contains(&Seen::Hidden);
+        instance.drained = if instance.is_drainable {
+            marked.iter().find_map(|seen| marker::parse(seen.value()?))
+        } else {
+            (own.value()).and_then(|value| Instance::parse(value).ok()?.drained)
+        };
+        let wanted = Written {
+            key: key.clone(),
+            value: instance.to_value().into(),
+            lease,
+        };
+        let is_current = match own {
+            Seen::Hidden => self.held.as_ref() == Some(&wanted) && !self.is_in_doubt,
+            Seen::Missing => false,
+            Seen::Stored { value, lease, .. } => (value, *lease) == (&wanted.value, wanted.lease),
+        };
+
+        let mut write = self.cleanup(Some(&key), lease, look)?;
+        if is_current && write.deletes.is_empty() {
+            return Ok(Step::Done(Some(wanted)));
+        }
+        // A drain changes the marker and the value at once, but their events may arrive apart.
+        for (key, seen) in [key].into_iter().chain(markers).zip(&states) {
+            write.guards.extend(seen.guard(key));
+        }
+        Ok(Step::Write(Write {
+            put: Some(wanted),
+            rival,
+            drained: instance.drained,
+            ..write
+        }))
+    }
+
+    /// The key to use, and the address in the preferred key if that is another instance's.
+    fn choose_key(
+        &self,
+        address: &Address,
+        lease: i64,
+        look: Look<'_>,
+    ) -> Result<(Bytes, Option<Address>), Vec<Bytes>> {
+        let candidates = self.candidates(address, lease);
+        if let Some(held) = self.held.as_ref().filter(|_| !self.may_move)
+            && candidates.contains(&held.key)
+            && look(&held.key).is_some_and(|seen| self.owns(&seen, lease))
+        {
+            return Ok((held.key.clone(), None));
+        }
+
+        let [first, second, last] = candidates;
+        let mut rival = None;
+        for key in [first, second] {
+            match self.rival_in(&require([&key], look)?[0], address, lease) {
+                Some(other) => _ = rival.get_or_insert(other),
+                None => return Ok((key, rival)),
+            }
+        }
+        Ok((last, rival))
+    }
+
+    /// The address in a key that belongs to another instance.
+    fn rival_in(&self, seen: &Seen, address: &Address, own_lease: i64) -> Option<Address> {
+        let Seen::Stored { value, lease, .. } = seen else {
+            return None;
+        };
+        let other = Instance::parse(value).ok()?.address;
+        // At the start, another lease with this address is taken for the process before a restart.
+        // If that process is alive, it notices the loss and moves to the next key.
+        let may_replace = other == *address && (*lease == 0 || self.held.is_none());
+        (!self.owns(seen, own_lease) && !may_replace).then_some(other)
+    }
+
+    fn owns(&self, seen: &Seen, own_lease: i64) -> bool {
+        let is_own = |lease| lease != 0 && (lease == own_lease || Some(lease) == self.lease());
+        matches!(seen, Seen::Stored { lease, .. } if is_own(*lease))
+    }
+
+    /// Deletes the instance from all keys but `kept`.
+    fn cleanup(
+        &self,
+        kept: Option<&Bytes>,
+        lease: i64,
+        look: Look<'_>,
+    ) -> Result<Write, Vec<Bytes>> {
+        let others: Vec<_> = (self.attempted.iter())
+            .filter(|key| Some(*key) != kept)
+            .collect();
+        let states = require(others.iter().copied(), look)?;
+
+        let mut write = Write::default();
+        for (key, seen) in others.into_iter().zip(states) {
+            let was_held = self.held.as_ref().is_some_and(|held| held.key == *key);
+            if self.owns(&seen, lease) || (seen == Seen::Hidden && was_held) {
+                write.guards.extend(seen.guard(key.clone()));
+                write.deletes.push(key.clone());
+            }
+        }
+        Ok(write)
+    }
+}
+
+impl Seen {
+    fn value(&self) -> Option<&Bytes> {
+        match self {
+            Seen::Stored { value, .. } => Some(value),
+            _ => None,
+        }
+    }
+
+    fn guard(&self, key: Bytes) -> Option<(Bytes, i64)> {
+        match self {
+            Seen::Hidden => None,
+            Seen::Missing => Some((key, 0)),
+            Seen::Stored { mod_revision, .. } => Some((key, *mod_revision)),
+        }
+    }
+}
+
+/// The states of the keys, or else those keys that are not known.
+fn require<'a>(
+    keys: impl IntoIterator<Item = &'a Bytes>,
+    look: Look<'_>,
+) -> Result<Vec<Seen>, Vec<Bytes>> {
+    let (mut states, mut unknown) = (Vec::new(), Vec::new());
+    for key in keys {
+        match look(key) {
+            Some(seen) => states.push(seen),
+            None => unknown.push(key.clone()),
+        }
+    }
+    if unknown.is_empty() {
+        Ok(states)
+    } else {
+        Err(unknown)
+    }
+}
+
+#[cfg(test)]
+mod tests;
