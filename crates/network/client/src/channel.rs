@@ -51,8 +51,9 @@ const HEAD_START_SPREADING: Duration = Duration::from_millis(3);
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How often a call is repeated. Source: as above.
 const REPEATS_MAX: u32 = 100;
-/// Time limit for a login of a [lasting](Channel::lasting) channel. A retry would cost another hash.
-const LASTING_LOGIN_MAX: Duration = Duration::from_secs(30);
+/// Time limit for a [lasting](Channel::lasting) channel to log in, or to identify a server. Giving up
+/// would cost a slow cluster more.
+const LASTING_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// How to reach the servers.
 #[derive(Clone, Debug)]
@@ -136,6 +137,7 @@ pub struct Channel {
     spare: Mutex<()>,
     /// The time that the last hedged request took on the usual connection.
     latency_ms: AtomicU64,
+    unreachable: std::sync::Mutex<Option<String>>,
 }
 
 /// A call's wait for a connection. It is reported on drop, so whichever timeout ends the call.
@@ -166,7 +168,6 @@ struct State {
     has_left: bool,
     /// The endpoint to begin with, counted up after each connection that broke.
     next: usize,
-    unreachable: Option<String>,
 }
 
 impl State {
@@ -209,6 +210,7 @@ impl Channel {
             login: Mutex::new(()),
             spare: Mutex::new(()),
             latency_ms: AtomicU64::new(0),
+            unreachable: std::sync::Mutex::default(),
         };
         channel.set_token(token);
         Ok(channel)
@@ -229,7 +231,7 @@ impl Channel {
         let limit = channel.options.dial_timeout;
         if !limit.is_zero() {
             channel.connections = channel.connections.with_connect_timeout(limit);
-            channel.options.dial_timeout = limit.max(LASTING_LOGIN_MAX);
+            channel.options.dial_timeout = limit.max(LASTING_WAIT_MAX);
         }
         Ok(channel)
     }
@@ -278,6 +280,11 @@ impl Channel {
     /// The number of connections that it has used so far.
     pub fn connection_count(&self) -> u64 {
         self.connection_count.load(Ordering::Relaxed)
+    }
+
+    /// The reason why the last attempt to connect has failed. `None`: it has succeeded.
+    pub fn unreachable(&self) -> Option<String> {
+        lock(&self.unreachable).clone()
     }
 
     /// Whether calls carry a token.
@@ -442,11 +449,25 @@ impl Channel {
         })
     }
 
+    /// Like [`Channel::server`], but `None` if the server has not responded. That takes it for etcd,
+    /// which is wrong for a caller that would then read more.
+    pub fn confirmed_server(&self) -> BoxFuture<'_, Option<Server>> {
+        Box::pin(async move {
+            let (connected, link) = self.try_connect().await.ok()?;
+            let server = self.identify(&connected, &link).await;
+            (server == Server::Quorate || link.server.get().is_some()).then_some(server)
+        })
+    }
+
     async fn identify(&self, connected: &Connected, link: &Link) -> Server {
         if self.connections.local.is_some() {
             return Server::Quorate;
         }
-        identify::server(connected, link).await
+        let limit = match self.is_lasting {
+            true => LASTING_WAIT_MAX,
+            false => identify::TIMEOUT,
+        };
+        identify::server(connected, link, limit).await
     }
 
     /// Opens a watch in the form that suits the server, which it also returns. Both use the same
@@ -700,7 +721,7 @@ impl Channel {
             match first_open(&self.options.endpoints, state.next, head_start, open).await {
                 Ok((index, connected)) => {
                     state.next = index;
-                    state.unreachable = None;
+                    *lock(&self.unreachable) = None;
                     self.connection_count.fetch_add(1, Ordering::Relaxed);
                     let link = Link::new(&self.monitor, self.options.endpoints[index].clone());
                     Ok(state.connected.insert((connected, link)).clone())
@@ -708,7 +729,7 @@ impl Channel {
                 Err(why) => {
                     // An endpoint may accept connections and speak something else.
                     state.next += 1;
-                    state.unreachable = Some(why.text.clone());
+                    *lock(&self.unreachable) = Some(why.text.clone());
                     Err(why)
                 }
             }
@@ -725,15 +746,13 @@ impl Channel {
         };
         match timeout_at(until, answer).await {
             Ok(answer) => answer,
-            Err(_) => Err(self.too_late().await),
+            Err(_) => Err(self.too_late()),
         }
     }
 
-    async fn too_late(&self) -> Error {
-        // Whoever holds the lock is connecting, and has no news for us.
-        let state = self.state.try_lock();
+    fn too_late(&self) -> Error {
         Error::DeadlineExceeded {
-            unreachable: state.ok().and_then(|state| state.unreachable.clone()),
+            unreachable: self.unreachable(),
         }
     }
 }

@@ -24,12 +24,12 @@ const UNKNOWN_SYMBOL: &str = "quorate";
 const QUORATE_ERROR: &str = "not found: quorate";
 
 /// Asks once for each link, unless the server is unavailable.
-pub(crate) async fn server(connected: &Connected, link: &Link) -> Server {
+pub(crate) async fn server(connected: &Connected, link: &Link, limit: Duration) -> Server {
     if let Some(known) = link.server.get() {
         return *known;
     }
 
-    let server = match timeout(TIMEOUT, reflect(connected)).await {
+    let server = match timeout(limit, reflect(connected)).await {
         Ok(Ok(Some(MessageResponse::ErrorResponse(response))))
             if response.error_message == QUORATE_ERROR =>
         {

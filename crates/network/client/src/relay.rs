@@ -213,7 +213,7 @@ impl Relay {
     /// The program at the current endpoint.
     pub async fn server(&self) -> Server {
         match self.pool().await {
-            Ok(pool) => identify::server(&pool.connected, &pool.link).await,
+            Ok(pool) => identify::server(&pool.connected, &pool.link, identify::TIMEOUT).await,
             Err(_) => Server::Etcd,
         }
     }

@@ -23,6 +23,7 @@ use crate::directory::Directory;
 use crate::listing::Listing;
 use crate::metrics::{self, Counters};
 use crate::mirror::Mirror;
+use crate::names::quoted;
 use crate::value::Instance;
 use lookup::Lookup;
 
@@ -33,6 +34,9 @@ const VERDICT_EVERY: Duration = Duration::from_secs(2);
 /// The usual and the longest wait of a blocking query.
 const WAIT: Duration = Duration::from_secs(5 * 60);
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The parameters of `/services/NAME`.
+const LOOKUP: [&str; 4] = ["tag", "failing", "index", "wait"];
 
 const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, /health and /metrics, \
     and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
@@ -80,18 +84,19 @@ impl Query {
         (self.all("tag")).all(|tag| tag.is_empty() || instance.has_tag(tag))
     }
 
-    /// The index that the client has, and how long it waits for another one. The errors have
-    /// Consul's texts.
+    /// The index that the client has, and how long it waits for another one. The errors begin
+    /// with Consul's texts.
     fn blocks(&self) -> Result<Option<(u64, Duration)>, Refusal> {
         let wrong = |why: &str| (StatusCode::BAD_REQUEST, why.to_owned());
         let given = |name| self.get(name).filter(|value| !value.is_empty());
         let index = given("index").map(str::parse::<u64>).transpose();
         let index = index.map_err(|_| wrong("Invalid index"))?;
         let wait = given("wait").map(go::read_duration).transpose();
-        let wait = match wait.map_err(|_| wrong("Invalid wait time"))? {
-            Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
-            _ => WAIT,
-        };
+        let wait =
+            match wait.map_err(|_| wrong("Invalid wait time: expected a duration such as 30s"))? {
+                Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
+                _ => WAIT,
+            };
         Ok(index.map(|index| (index, wait)))
     }
 }
@@ -191,6 +196,12 @@ impl Catalog {
         let name = service_name(name)?;
         if name.contains('/') {
             return Err((StatusCode::NOT_FOUND, PATHS.to_owned()));
+        }
+        // A misspelled filter would select too many instances.
+        if let Some((unknown, _)) = query.0.iter().find(|(key, _)| !LOOKUP.contains(&&**key)) {
+            let (unknown, known) = (quoted(unknown), LOOKUP.join(", "));
+            let text = format!("unknown parameter {unknown}; expected {known}");
+            return Err((StatusCode::BAD_REQUEST, text));
         }
         self.block(query, |directory| directory.index_of(&name))
             .await?;

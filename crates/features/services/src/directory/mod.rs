@@ -193,9 +193,13 @@ impl Directory {
             }
             _ => None,
         };
+        // A full directory must still take a new health, or a drain.
+        let is_update =
+            key.bytes.ends_with(marker::SUFFIX.as_bytes()) || self.entry(&key).is_some();
+        let reserve = if is_update { self.bytes_max / 16 } else { 0 };
         self.remove(&key);
         // The last key may exceed the limit, by what it takes when it is parsed.
-        if self.used() + KEY_OVERHEAD + key.bytes.len() > self.bytes_max {
+        if self.used() + KEY_OVERHEAD + key.bytes.len() > self.bytes_max.saturating_add(reserve) {
             self.overflow += 1;
             return Some(self.no_room());
         }

@@ -88,6 +88,27 @@ fn keys_beyond_the_memory_are_counted_and_the_rest_is_served() {
 }
 
 #[test]
+fn a_full_directory_still_takes_a_drain_and_a_change_of_a_known_instance() {
+    let mut directory = Directory::new(Prefixes::default(), 0, 100_000);
+    let mut put = |key: &str, value: &str| {
+        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting)
+    };
+    put("services/a/1", "10.0.0.1:80");
+    put("services/a/2", "10.0.0.2:80");
+    let large = format!(
+        r#"{{"Addr":"10.0.1.1:80","Meta":{{"a":"{}"}}}}"#,
+        "x".repeat(900)
+    );
+    let is_skipped = |number| put(&format!("services/big/{number}"), &large).is_some();
+    assert!((0..100).any(is_skipped));
+
+    let marker = r#"{"Drained":{"Reason":"x"}}"#;
+    assert_eq!(put("services/a/1@drained", marker), None);
+    assert_eq!(put("services/a/2", "10.0.0.3:80"), None);
+    assert_eq!(served(&directory), set(["10.0.0.3:80"]));
+}
+
+#[test]
 fn a_marker_drains_only_the_instances_that_it_names() {
     let value = marker::value("why");
     for (id, expected) in [

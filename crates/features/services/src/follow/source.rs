@@ -128,6 +128,12 @@ impl Source {
         Some((status.header?.member_id, corrupt))
     }
 
+    /// The reason why a call has no response yet.
+    pub(crate) fn silence(&self) -> String {
+        let unreachable = self.channel.unreachable();
+        unreachable.unwrap_or_else(|| "no member has confirmed the request".to_owned())
+    }
+
     /// The endpoint that the calls of v3 go to.
     pub(super) async fn endpoint(&self) -> Endpoint {
         match &self.local {

@@ -244,7 +244,9 @@ impl<'a> Follower<'a> {
         let Some(position) = self.position().filter(|position| position.covers(spans)) else {
             return Ok(None);
         };
-        let server = self.source.server().await;
+        let unknown = || Status::new(Code::Unavailable, "the member does not respond");
+        let server = self.source.channel.confirmed_server().await;
+        let server = server.ok_or_else(unknown)?;
         for part in &position.parts {
             let range = RangeRequest {
                 key: part.span.start.clone(),
@@ -348,9 +350,11 @@ impl<'a> Follower<'a> {
         loop {
             let (span, mut response) = match watch.next().await {
                 Ok(next) => next,
-                Err(why) if why.is_unavailable() => return Err(why),
-                // A resumed watch would meet the same compaction, or the same oversized response.
-                Err(why) => return Ok(End::Reload(why.to_string())),
+                // A resumed watch would meet the same.
+                Err(why) if why.is(&error::COMPACTED) || why.is_too_large() => {
+                    return Ok(End::Reload(why.to_string()));
+                }
+                Err(why) => return Err(why),
             };
             let mut position = self.position.borrow_mut();
             let Some(position) = position.as_mut() else {

@@ -35,8 +35,9 @@ const STALE_POLL: Duration = Duration::from_secs(1);
 /// reason to doubt a deletion.
 const CACHE_TRUST_MS: u64 = 5 * 60_000;
 
-const REFUSED: &str = "this user cannot read any services, so none are served; set another user \
-    with --services-user for a member, or --user for an agent";
+const REFUSED: &str = "this user cannot read any services, so none are served; check its password and \
+    permissions, or set another with --services-user for a member, or --user for an agent";
+const FULL: &str = "some services are not served for lack of memory; raise the memory limit";
 const WRONG: &str =
     "this member's data may be corrupt or outdated; ask another member, and see `quorate status`";
 const STALE: &str = "services are out of sync with the cluster; serving cached data";
@@ -123,7 +124,7 @@ impl Mirror {
         tokio::select! {
             never = follower.run() => never,
             never = v2::follow(self, source) => never,
-            never = self.warn_while_stale() => never,
+            never = self.warn_while_stale(source) => never,
         }
     }
 
@@ -133,6 +134,9 @@ impl Mirror {
 
     /// The time since a member with a quorum confirmed the keys.
     pub(crate) fn age_ms(&self) -> u64 {
+        if self.is_refused() {
+            return 0;
+        }
         self.freshness.get().age_ms(self.now_ms())
     }
 
@@ -151,6 +155,8 @@ impl Mirror {
             Some(REFUSED)
         } else if self.known().is_none() {
             Some("the services are not loaded yet")
+        } else if self.directory.borrow().overflow > 0 {
+            Some(FULL)
         } else {
             self.staleness().map(|_| STALE)
         }
@@ -313,8 +319,7 @@ impl Mirror {
         if !self.freshness.get().is_stale(now_ms) {
             self.last_error.take();
             if self.trouble.take().is_some() {
-                let revision = self.revision.get();
-                tracing::info!(revision, "services are in sync with the cluster again");
+                tracing::info!("services are in sync with the cluster again");
             }
         }
     }
@@ -341,15 +346,16 @@ impl Mirror {
     }
 
     /// A member starts before its first election, so the first seconds are no trouble.
-    async fn warn_while_stale(&self) -> Infallible {
+    async fn warn_while_stale(&self, source: &Source) -> Infallible {
         sleep(Duration::from_millis(STALE_AFTER_MS / 2)).await;
         loop {
             sleep(STALE_POLL).await;
-            let error = self.last_error.borrow().clone();
+            let error = source.channel.unreachable();
+            let error = error.or_else(|| self.last_error.borrow().clone());
             let is_loading = error.is_none() && self.now_ms() < GRACE_MS && !self.has_read_v3();
             if self.staleness().is_some() && !is_loading {
                 let trouble = if self.has_read_v3() { STALE } else { UNKNOWN };
-                self.warn(trouble, error.as_deref().unwrap_or("no member responds"));
+                self.warn(trouble, &error.unwrap_or_else(|| source.silence()));
             }
         }
     }

@@ -137,7 +137,7 @@ impl<'a> Leases<'a> {
             let outcome = match timeout(ttl, &mut renewal).await {
                 Ok(outcome) => outcome,
                 Err(_) => {
-                    self.set_overdue(ttl_s, id, Some("no member responds"), report);
+                    self.set_overdue(ttl_s, id, Some(&self.source.silence()), report);
                     renewal.await
                 }
             };

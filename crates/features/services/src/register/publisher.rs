@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use backoff::Backoff;
@@ -16,7 +17,7 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::leases::{Leases, News};
 use super::observed::Observed;
@@ -34,6 +35,8 @@ const PACE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs
 /// Pauses for an instance whose write the cluster has rejected.
 const REJECTED: Backoff =
     Backoff::new(Duration::from_millis(200), Duration::from_secs(5)).doubling();
+/// A round that takes longer is logged.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Instances in one write and keys in one read, within the default of `--max-txn-ops`.
 const WRITES_MAX: usize = 16;
 const READS_MAX: usize = 64;
@@ -49,6 +52,8 @@ pub struct Publisher<'a> {
     slots: RefCell<BTreeMap<String, Slot>>,
     /// The channel's connection count in the last round.
     connection: Cell<u64>,
+    /// Whether the present trouble is in the log.
+    has_warned: Cell<bool>,
 }
 
 struct Slot {
@@ -85,6 +90,7 @@ impl<'a> Publisher<'a> {
             observed: Observed::default(),
             slots: RefCell::default(),
             connection: Cell::new(0),
+            has_warned: Cell::new(false),
         }
     }
 
@@ -157,7 +163,7 @@ impl<'a> Publisher<'a> {
     /// A call has failed, or the cluster has rejected an instance.
     pub(super) async fn write_once(&self) -> Result<(), Error> {
         self.take_instances(&self.instances.borrow());
-        while self.round().await? {}
+        while self.logged_round().await? {}
         let slots = self.slots.borrow();
         let rejection = slots.values().find_map(|slot| slot.rejection.as_ref());
         rejection.map_or(Ok(()), |rejection| Err(rejection.why.clone()))
@@ -225,27 +231,23 @@ impl<'a> Publisher<'a> {
 
     async fn write_forever(&self, after_round: impl Fn()) -> Infallible {
         let mut pace = PACE;
-        let mut has_warned = false;
         loop {
             self.count();
-            let outcome = self.round().await;
+            let outcome = self.logged_round().await;
             after_round();
             self.count();
 
             match outcome {
                 Ok(false) => {
                     pace = PACE;
-                    has_warned = false;
+                    self.has_warned.set(false);
                     self.wait_for_work().await;
                     continue;
                 }
                 Ok(true) => {}
                 Err(why) => {
                     pace = pace.skip(3);
-                    if !std::mem::replace(&mut has_warned, true) {
-                        let text = "this host's instances may not be registered; trying again";
-                        tracing::warn!(error = reason(&why), "{text}");
-                    }
+                    self.warn_once(&reason(&why));
                 }
             }
             sleep(pace.pause()).await;
@@ -261,6 +263,22 @@ impl<'a> Publisher<'a> {
             Some(at) => _ = timeout_at(at, changed).await,
             None => changed.await,
         }
+    }
+
+    fn warn_once(&self, error: &str) {
+        if !self.has_warned.replace(true) {
+            let text = "this host's instances may not be registered; trying again";
+            tracing::warn!(error, "{text}");
+        }
+    }
+
+    async fn logged_round(&self) -> Result<bool, Error> {
+        let mut round = pin!(self.round());
+        if let Ok(outcome) = timeout(SILENCE_MAX, &mut round).await {
+            return outcome;
+        }
+        self.warn_once(&self.source.silence());
+        round.await
     }
 
     /// Takes one step for each instance. Returns whether any was necessary.
@@ -308,13 +326,18 @@ impl<'a> Publisher<'a> {
             // It was lost a moment ago, and the next round replaces it.
             let Some(lease) = lease else { return true };
             relevant.extend(slot.claim.relevant_keys(desired, lease));
-            if (slot.rejection.as_ref()).is_some_and(|one| Instant::now() < one.retry_at) {
-                return true;
-            }
+            let waiting = (slot.rejection.as_ref()).filter(|one| Instant::now() < one.retry_at);
+            let desired = match waiting {
+                None => desired,
+                // A full cluster accepts no new health, but still a deletion.
+                Some(one) if one.why.is(&error::NO_SPACE) && slot.check.failing.is_some() => None,
+                Some(_) => return true,
+            };
 
             match (slot.claim).next_step(desired, lease, &|key| self.observed.get(key)) {
                 Step::Read(keys) => reads.extend(keys),
                 Step::Write(write) => writes.push((name.clone(), write)),
+                Step::Done(_) if waiting.is_some() => {}
                 Step::Done(stored) => return slot.settle(name, stored),
             }
             true
@@ -463,7 +486,9 @@ impl Slot {
     }
 
     /// Returns whether the slot is still needed.
-    fn settle(&mut self, key: &str, stored: Option<Written>) -> bool {
+    fn settle(&mut self, name: &str, stored: Option<Written>) -> bool {
+        let key = stored.as_ref().map_or(name.as_bytes(), |one| &one.key);
+        let key = String::from_utf8_lossy(key).into_owned();
         self.claim.settle(stored);
         self.rejection = None;
         if self.desired.is_none() {

@@ -121,10 +121,9 @@ impl Claim {
 
     /// The keys under which other hosts may have read this instance.
     pub(super) fn served_keys(&self, address: &Address) -> Vec<Bytes> {
-        match &self.held {
-            Some(held) => vec![held.key.clone()],
-            None => self.candidates(address, 0)[..2].to_vec(),
-        }
+        let mut keys = self.candidates(address, 0)[..2].to_vec();
+        keys.extend(self.held.iter().map(|held| held.key.clone()));
+        keys
     }
 
     /// All keys that [`Claim::next_step`] may look at.
@@ -229,9 +228,9 @@ impl Claim {
             return None;
         };
         let other = Instance::parse(value).ok()?.address;
-        // At the start, another lease with this address is taken for the process before a restart.
-        // If that process is alive, it notices the loss and moves to the next key.
-        let may_replace = other == *address && (*lease == 0 || self.held.is_none());
+        // With a new lease, another one with this address is taken for its predecessor, from before a
+        // restart or from a backup. If that one's process is alive, it moves to the next key.
+        let may_replace = other == *address && (*lease == 0 || self.lease() != Some(own_lease));
         (!self.owns(seen, own_lease) && !may_replace).then_some(other)
     }
 

@@ -18,7 +18,7 @@ use transport::BoxFuture;
 use transport::grpc::frame;
 
 use super::Channel;
-use crate::connection::{Connected, dial};
+use crate::connection::{Connected, dial, lock};
 use crate::link::Link;
 use crate::{Error, Request, Stream};
 
@@ -181,7 +181,7 @@ impl Channel {
             link.replace_with(self.options.endpoints[spare.index].clone());
         }
         state.next = spare.index;
-        state.unreachable = None;
+        *lock(&self.unreachable) = None;
         self.connection_count.fetch_add(1, Ordering::Relaxed);
     }
 }

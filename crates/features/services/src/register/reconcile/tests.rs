@@ -184,6 +184,22 @@ fn a_restored_health_is_corrected_under_the_same_lease() {
 }
 
 #[test]
+fn a_restored_key_of_an_earlier_lease_is_replaced() {
+    let (mut host, mut store) = (Host::new(0), Store::default());
+    host.step(&store.clone(), &mut store, true);
+    let snapshot = store.clone();
+    host.lease = 7;
+    host.step(&store.clone(), &mut store, true);
+
+    let mut store = snapshot;
+    host.lease = 8;
+    host.desired = Some(desired(0, true));
+    assert!(host.step(&store.clone(), &mut store, true));
+    assert_eq!(store.keys.len(), 1);
+    assert_eq!(store.instances_of(8)[0].health(), "failing");
+}
+
+#[test]
 fn a_user_who_may_not_read_writes_after_a_change_or_a_doubt_only() {
     let mut claim = Claim::new(KEY.into());
     let writes = |claim: &mut Claim, is_failing| {
