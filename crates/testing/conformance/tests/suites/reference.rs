@@ -17,8 +17,7 @@ const UPDATE: &str = "UPDATE_DOCS=1 scripts/test.sh reference::";
 const INTRODUCTION: &str = "\
 A member serves these metrics in the Prometheus text format at `/metrics`, on its client URLs and on
 `--listen-metrics-urls`. A metric with labels may be absent until it has a value.
-[Monitoring](monitoring.md) suggests alerts. DNS and the service catalog report only
-`quorate_feature_panics_total`; the agent and the TCP gateway export no metrics.";
+[Monitoring](monitoring.md) suggests alerts. The TCP gateway exports no metrics.";
 
 /// Name prefix, heading and introduction. A member's metric goes into the first section that fits.
 #[rustfmt::skip]
@@ -110,6 +109,24 @@ fn grpc_proxy_metrics(program: &Program, member: &Server) -> Metrics {
     scrape_all(socket, "/proxy/metrics", &sources)
 }
 
+fn agent_metrics(program: &Program, member: &Server) -> Metrics {
+    let [port] = free_ports();
+    let socket = SocketAddr::from(([127, 0, 0, 1], port));
+    let dir = tempfile::tempdir().expect("a directory");
+    let launch = Launch::new(program).bare();
+    let launch = launch.flags(["agent", "--listen-dns=", "--listen-gateway="]);
+    let _agent = launch
+        .flags([
+            format!("--endpoints={}", member.address()),
+            format!("--listen-catalog={socket}"),
+            format!("--data-dir={}", dir.path().display()),
+        ])
+        .spawn();
+    until("the agent listens", || http_get(socket, "/metrics").ok());
+    let sources = read("crates/features/services/src/metrics.rs");
+    scrape_all(socket, "/metrics", &sources)
+}
+
 /// Sends the requests that the metrics with labels need. Leaves the member with an alarm.
 fn member_metrics(member: &Server) -> Metrics {
     let send = |method, path, body: &str| http(member.socket(), method, path, body).expect(path);
@@ -163,6 +180,7 @@ fn the_metrics_reference_is_current() {
     let v2_proxy = proxy_of(&program, &member, &[]);
     http_get(v2_proxy.socket(), "/v2/keys/").expect("a forwarded response");
     let of_grpc_proxy = grpc_proxy_metrics(&program, &member);
+    let of_agent = agent_metrics(&program, &member);
     let mut of_member = member_metrics(&member);
     member.kill();
     http_get(v2_proxy.socket(), "/v2/keys/a").expect("a response to the dropped request");
@@ -175,6 +193,9 @@ fn the_metrics_reference_is_current() {
         (fitting, of_member) = (of_member.into_iter()).partition(|row| row.0.starts_with(prefix));
         page += &section(heading, introduction, fitting);
     }
+    let introduction =
+        "Served at `/metrics` on the `--listen-catalog` address of an agent or a member.";
+    page += &section("Service discovery", introduction, of_agent);
     let introduction = "Served at `/proxy/metrics`. The proxy's `/metrics` relays a member's.";
     page += &section("gRPC proxy", introduction, of_grpc_proxy);
     page += &section("v2 proxy", "Served at the proxy's `/metrics`.", of_v2_proxy);

@@ -1,5 +1,6 @@
 //! Services by name: registration, DNS and the agent, seen through `dig`. `consumers` has the other programs.
 
+mod agent;
 mod consumers;
 mod drain;
 mod failures;
@@ -280,9 +281,10 @@ fn an_agent_in_front_of_etcd_registers_its_files_and_answers_after_a_restart_wit
     let etcd = need!("services", programs::etcd("etcd-3.4"));
     let mut server = Launch::new(&etcd).flags(["--enable-v2"]).start();
     let (folder, [dns, gateway]) = (tempfile::tempdir().expect("a folder"), free_ports());
+    let backend = Server::start(&quorate);
     let text = format!(
         "\u{feff}name: web\r\naddress: 10.0.0.1:80\r\ncheck: http://{}/health\r\n",
-        server.address()
+        backend.address()
     );
     let on_windows: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let write = |name: &str, bytes: &[u8]| {
