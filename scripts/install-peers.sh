@@ -57,6 +57,7 @@
 #   rust-VERSION/    cargo, rustc             conda-forge's: the `rust-version` of Cargo.toml
 #   guest/           bin/, vmlinuz, initrd/   Debian's kernel, QEMU and mkfs programs, for scripts/guest.sh
 #   helm-3/          helm                     conda-forge's
+#   consul/          consul                   conda-forge's: the fleet test compares with it
 #
 # Usage: scripts/install-peers.sh [FOLDER [PART]]     (default: target/peers, and all parts)
 #
@@ -500,6 +501,12 @@ END
         rm -rf kernel debs root/usr/share/{doc,locale,man} && bin/qemu-system-x86_64 --version
 }
 
+conda_consul() {
+    micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" \
+        --override-channels --channel conda-forge --no-deps consul=1.7.3 &&
+        cp conda/bin/consul . && rm -rf conda && CHECKPOINT_DISABLE=1 ./consul version
+}
+
 conda_helm() {
     micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" \
         --override-channels --channel conda-forge --no-deps "kubernetes-helm=$2" &&
@@ -608,6 +615,7 @@ on_request rust-programs register rust_programs examples/rust "$clients/rust"
 on_request "rust-$rust_version" bin/rustc oldest_rust
 on_request guest vmlinuz guest
 on_request helm-3 helm helm_3
+on_request consul consul conda_consul
 part helm helm helm_4 || say "no micromamba here (optional): the Helm chart is not tested"
 part kube-apiserver kube-apiserver kube_apiserver || say "no micromamba here (optional): the Helm chart is not installed"
 part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the image is not tested with the manifests of Kubernetes"

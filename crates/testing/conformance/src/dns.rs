@@ -105,7 +105,7 @@ pub fn resolve(server: SocketAddr, service: &str) -> Result<Resolved, String> {
         let name = Name::from_ascii(format!("{service}.service.quorate."))?;
         let mut query = Message::query();
         query.add_query(Query::query(name, RecordType::A));
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.set_read_timeout(Some(Duration::from_secs(2)))?;
         socket.connect(server)?;
         socket.send(&query.to_vec()?)?;

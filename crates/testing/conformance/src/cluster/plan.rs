@@ -307,7 +307,13 @@ impl Cluster {
     /// Creates the CA of the members that have no managed certificates.
     fn create_authority(&mut self) {
         let authority = Authority::new("the CA");
+        let mut hosts = Vec::from_iter(CertSpec::default().hosts.iter().map(ToString::to_string));
+        if let Some(network) = &self.network {
+            let voters = 0..self.parameters.voters;
+            hosts.extend(voters.map(|host| network.address(host).to_string()));
+        }
         let lasting = CertSpec {
+            hosts: &Vec::from_iter(hosts.iter().map(String::as_str)),
             until: 365,
             ..CertSpec::default()
         };

@@ -6,6 +6,7 @@
 mod compare;
 mod deployment;
 mod disks;
+mod fleet;
 mod inject;
 mod observation;
 mod runbooks;

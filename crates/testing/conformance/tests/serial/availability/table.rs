@@ -6,9 +6,6 @@ use super::scenario::Scenario;
 use conformance::{process, programs};
 use std::process::Command;
 
-const BEGIN: &str = "<!-- availability -->\n";
-const END: &str = "<!-- /availability -->";
-
 const COLUMNS: [(&str, Client, Measure); 6] = [
     (
         "All endpoints: failed",
@@ -46,12 +43,17 @@ pub fn update_manual(results: &[(Scenario, Comparison)]) {
         });
         table += &format!("| {scenario} | {} |\n", cells.join(" | "));
     }
+    replace_in_manual("availability", &table);
+}
 
+/// Replaces the text between the comments `NAME` and `/NAME`.
+pub fn replace_in_manual(name: &str, table: &str) {
+    let (begin, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
     let path = programs::repository().join("docs/performance.md");
     let page = std::fs::read_to_string(&path).expect("the page");
-    let (before, rest) = page.split_once(BEGIN).expect(BEGIN);
-    let (_, after) = rest.split_once(END).expect(END);
-    std::fs::write(path, format!("{before}{BEGIN}\n{table}\n{END}{after}")).expect("the page");
+    let (before, rest) = page.split_once(&begin).expect(&begin);
+    let (_, after) = rest.split_once(&end).expect(&end);
+    std::fs::write(path, format!("{before}{begin}\n{table}\n{end}{after}")).expect("the page");
 }
 
 /// The figure of the client's worst operation.
