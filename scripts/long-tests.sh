@@ -18,6 +18,7 @@ groups=(stress search compat release)
 
 stress() {
     step availability availability
+    step fleet fleet
     step operator operator
     step durability durability
     step overload overload
@@ -53,7 +54,8 @@ release() {
 }
 
 # The ignored tests of each step, as nextest filters. "stress others" runs all that none of them selects.
-availability_tests='test(/^availability::/)'
+fleet_tests='test(/^availability::fleet::/)'
+availability_tests="(test(/^availability::/) - $fleet_tests)"
 operator_tests='test(/^operator::/)'
 etcd_tests='test(/^(mixed|migration|backups::history)::|::etcd_3_6_/)'
 chart_tests='test(/^chart::/)'
@@ -71,8 +73,8 @@ ignored() { tests --run-ignored only -E "$@"; }
 install_peers() { for part in "$@"; do scripts/install-peers.sh "$QUORATE_PEERS" "$part"; done; }
 
 others() {
-    local failed=0 claimed="$availability_tests | $operator_tests | $etcd_tests | $chart_tests | $upgrade_tests
-        | $program_tests | $release_tests"
+    local failed=0 claimed="$availability_tests | $fleet_tests | $operator_tests | $etcd_tests | $chart_tests
+        | $upgrade_tests | $program_tests | $release_tests"
     install_peers guest
     ignored "not ($claimed)" || failed=1
     # With --tests, Cargo builds the unit tests instead of the black-box suites.
@@ -85,6 +87,12 @@ availability() {
         [[ ! -e $QUORATE_PEERS/etcd-$version/etcd ]] || export QUORATE_REFERENCE=etcd-$version
     done
     QUORATE_SEEDS=50 ignored "$availability_tests"
+}
+
+fleet() {
+    install_peers consul
+    QUORATE_SEEDS=30 ignored "$fleet_tests"
+    cargo run --release --locked -p fleet -- --quorate "$QUORATE_BIN" --check
 }
 
 operator() { QUORATE_SEEDS=100 ignored "$operator_tests"; }

@@ -11,7 +11,7 @@
 
 mod args;
 mod cgroup;
-mod cluster;
+pub mod cluster;
 pub mod engine;
 pub mod load;
 mod page;
@@ -20,10 +20,10 @@ pub mod procfs;
 mod relay;
 mod report;
 mod results;
-mod row;
-mod servers;
+pub mod row;
+pub mod servers;
 pub mod stats;
-mod suite;
+pub mod suite;
 pub mod transport;
 pub mod workload;
 
@@ -76,7 +76,7 @@ fn write(path: &Path, content: &str) -> Result<()> {
 }
 
 /// Thousands of connections need more descriptors than most shells allow by default.
-fn raise_open_files() {
+pub fn raise_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(

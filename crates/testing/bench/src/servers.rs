@@ -462,7 +462,7 @@ fn data_path(dir: &Path) -> PathBuf {
 }
 
 /// Pairs of ports that were free a moment ago.
-pub(crate) fn free_ports(pairs: usize) -> Result<Vec<(u16, u16)>> {
+pub fn free_ports(pairs: usize) -> Result<Vec<(u16, u16)>> {
     // All listeners stay open until all ports are known, so no port is returned twice.
     let listeners: Vec<TcpListener> = (0..2 * pairs)
         .map(|_| TcpListener::bind("127.0.0.1:0"))

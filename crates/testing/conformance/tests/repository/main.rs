@@ -255,7 +255,7 @@ fn core_crates_name_no_clock_thread_socket_file_or_random_order() {
 /// In the static binary that could crash: decision 0012.
 #[test]
 fn no_name_is_looked_up_by_the_c_library() {
-    let outside = ["crates/testing/conformance/", "crates/testing/bench/"];
+    let outside = ["conformance", "bench", "fleet"].map(|name| format!("crates/testing/{name}/"));
     let mut wrong = Vec::new();
     for file in all_rust_files() {
         if file.is_test() || outside.iter().any(|path| file.name.starts_with(path)) {
