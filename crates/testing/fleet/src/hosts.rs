@@ -16,7 +16,7 @@ pub const PER_HOST: usize = 10;
 /// Each service has an instance on this many hosts.
 const PER_SERVICE: usize = 50;
 /// Pause between the starts of two hosts, and between those of their watches.
-const RAMP: Duration = Duration::from_millis(3);
+const RAMP: Duration = Duration::from_millis(7);
 const POLL: Duration = Duration::from_millis(50);
 
 /// What the hosts have seen.
