@@ -32,6 +32,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const AGE_EVERY: Duration = Duration::from_secs(60);
 /// The file is rewritten when the journal exceeds both its size and this.
 const JOURNAL_BYTES_MIN: usize = 256 << 10;
+/// Larger changes rewrite the file, so that they are not encoded twice.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The content of the file.
 #[derive(Debug, PartialEq)]
@@ -193,10 +195,15 @@ impl Keeper<'_> {
             })
         };
 
+        let is_small = |keys: &BTreeSet<Key>| {
+            let value_size = |key| directory.get(key).map_or(0, |(value, _)| value.len());
+            let sizes = keys.iter().map(|key| key.bytes.len() + value_size(key));
+            sizes.sum::<usize>() <= BATCH_BYTES_MAX
+        };
         let appended = self
             .journal_room
             .take()
-            .zip(changed)
+            .zip(changed.filter(is_small))
             .and_then(|(room, keys)| {
                 let batch = batch_of(keys);
                 Some((room.checked_sub(batch.len())?, batch))
