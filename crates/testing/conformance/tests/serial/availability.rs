@@ -85,25 +85,13 @@ fn assert_passed(results: &Results) {
 }
 
 fn run_all(scenarios: Vec<(String, Scenario)>) -> Results {
-    let jobs = suite::number("QUORATE_JOBS", 3);
-    assert!(jobs > 0 && !scenarios.is_empty(), "nothing to run");
-
-    let queue = Mutex::new(scenarios.iter().enumerate());
-    let next = || queue.lock().expect("no panic").next();
-    let outcomes = concurrently(0..jobs, |_| {
-        let taken = std::iter::from_fn(next);
-        taken
-            .map(|(index, (name, scenario))| (index, run(name, scenario)))
-            .collect::<Vec<_>>()
-    });
-    let mut outcomes: Vec<_> = outcomes.into_iter().flatten().collect();
-    outcomes.sort_by_key(|(index, _)| *index);
+    let outcomes = in_parallel(scenarios, 3, |(name, scenario)| run(name, scenario));
 
     let mut results = Results::default();
-    for ((name, scenario), (_, outcome)) in scenarios.iter().zip(outcomes) {
+    for ((name, scenario), outcome) in outcomes {
         let problems = match outcome {
             Ok((first, problems)) => {
-                results.first_plays.push((*scenario, first));
+                results.first_plays.push((scenario, first));
                 Vec::from_iter(problems).join("; ")
             }
             Err(error) => error.to_string(),
@@ -195,6 +183,28 @@ fn judge(name: &str, scenario: &Scenario, comparison: &Comparison) -> BTreeSet<S
 }
 
 /// Calls `work` for each item on a thread of its own, and returns the results in order.
+/// Works on `QUORATE_JOBS` items at a time. Returns them in their order, each with its result.
+fn in_parallel<T: Send, R: Send>(
+    items: Vec<T>,
+    default_jobs: u64,
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<(T, R)> {
+    let jobs = suite::number("QUORATE_JOBS", default_jobs);
+    assert!(jobs > 0 && !items.is_empty(), "nothing to run");
+
+    let queue = Mutex::new(items.into_iter().enumerate());
+    let next = || queue.lock().expect("no panic").next();
+    let results = concurrently(0..jobs, |_| {
+        let taken = std::iter::from_fn(next);
+        let done = taken.map(|(index, item)| (index, work(&item), item));
+        done.collect::<Vec<_>>()
+    });
+    let mut results: Vec<_> = results.into_iter().flatten().collect();
+    results.sort_by_key(|(index, ..)| *index);
+    let in_order = results.into_iter();
+    in_order.map(|(_, result, item)| (item, result)).collect()
+}
+
 fn concurrently<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> R + Sync,

@@ -8,14 +8,13 @@ mod play;
 mod scenario;
 mod servers;
 
-use super::{Outcome, concurrently, table};
+use super::{Outcome, concurrently, in_parallel, table};
 use conformance::programs;
 use conformance::suite::{self, note};
 use consul::Consul;
 use judge::Verdict;
 use scenario::Scenario;
 use servers::{Members, Servers};
-use std::sync::Mutex;
 
 #[test]
 fn dns_stays_right_under_common_faults() {
@@ -71,27 +70,6 @@ fn run_all(mut scenarios: Vec<Scenario>) -> Vec<(Scenario, Outcome<Verdict>)> {
     in_parallel(scenarios, 16, |scenario| {
         run("quorate", &mut Members::start(scenario.store)?, scenario)
     })
-}
-
-fn in_parallel<T: Send>(
-    scenarios: Vec<Scenario>,
-    default_jobs: u64,
-    work: impl Fn(&Scenario) -> T + Sync,
-) -> Vec<(Scenario, T)> {
-    let jobs = suite::number("QUORATE_JOBS", default_jobs);
-    assert!(jobs > 0 && !scenarios.is_empty(), "nothing to run");
-
-    let queue = Mutex::new(scenarios.into_iter().enumerate());
-    let next = || queue.lock().expect("no panic").next();
-    let results = concurrently(0..jobs, |_| {
-        let taken = std::iter::from_fn(next);
-        let done = taken.map(|(index, scenario)| (index, work(&scenario), scenario));
-        done.collect::<Vec<_>>()
-    });
-    let mut results: Vec<_> = results.into_iter().flatten().collect();
-    results.sort_by_key(|(index, ..)| *index);
-    let in_order = results.into_iter();
-    in_order.map(|(_, result, one)| (one, result)).collect()
 }
 
 fn run(side: &str, servers: &mut dyn Servers, scenario: &Scenario) -> Outcome<Verdict> {
