@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::mirror::Mirror;
 
-/// The DNS response codes that are told apart, by their number. All others count as the last.
+/// The DNS response codes that have their own counter, by their number. All others count as the last.
 const RCODES: [&str; 7] = [
     "NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED", "other",
 ];

@@ -19,7 +19,7 @@ const PER_SERVICE: usize = 50;
 const RAMP: Duration = Duration::from_millis(7);
 const POLL: Duration = Duration::from_millis(50);
 
-/// What the hosts have seen.
+/// The hosts' observations.
 #[derive(Default)]
 pub struct Tally {
     /// As a follower of its own sees them, which is there from the start.
@@ -31,7 +31,7 @@ pub struct Tally {
     pub loads: AtomicUsize,
     /// By key.
     changes: Mutex<HashMap<Vec<u8>, Delivery>>,
-    /// Where the hosts begin to watch. So they need not read the catalog 5,000 times on one machine.
+    /// The start of each host's watch, which saves reading the catalog 5,000 times on one machine.
     position: OnceLock<Position>,
 }
 

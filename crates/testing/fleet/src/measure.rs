@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const MEMBERS: usize = 3;
 const AGENTS: usize = 3;
 const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time in which a lease that nobody renews ends, even after an election.
+/// Time in which a lease ends without renewals, even after an election.
 const EXPIRY: Duration = Duration::from_secs(15);
 /// Time in which the hosts return to their first members.
 const REBALANCE: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Where the directory differs from the cluster's keys: vanished instances in their grace period, and
+//! The directory's deviations from the cluster's keys: vanished instances in their grace period, and
 //! the results of this host's own checks.
 
 use std::collections::BTreeMap;

@@ -176,7 +176,7 @@ impl Source {
     }
 
     /// Gets a token if a user is named and has none. Calls replace one that has expired. Without a
-    /// quorum there is none, and reads go on without.
+    /// quorum there is none, and reads continue without one.
     pub(crate) async fn log_in(&self) -> Result<(), Error> {
         if self.channel.has_token() {
             return Ok(());

@@ -445,7 +445,7 @@ impl<'a> Follower<'a> {
         loop {
             sleep(std::mem::replace(&mut pause, HEARTBEAT)).await;
             round += 1;
-            // A member of etcd goes on serving with the alarm.
+            // An etcd member keeps serving despite the alarm.
             self.check_member().await?;
 
             let is_thorough = round.is_multiple_of(HEARTBEATS_PER_SEARCH);

@@ -10,7 +10,7 @@ use crate::follow::HEARTBEAT;
 pub(super) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
 /// The time for which a vanished instance is still served.
 pub(super) const GRACE_MS: u64 = 15_000;
-/// After a fault, leases go on expiring until their owners have reconnected too.
+/// After a fault, leases keep expiring until their owners have reconnected too.
 const SETTLE_MS: u64 = 3_000;
 
 /// Times are in milliseconds since the start of the process.

@@ -83,7 +83,7 @@ impl Mirror {
         spans.extend(has_skydns.then(|| Span::below(SKYDNS)));
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Mirror {
-            // From the time, so that the catalog's index goes on growing after a restart.
+            // From the time, so that the catalog's index keeps increasing after a restart.
             directory: Directory::new(
                 prefixes.clone(),
                 since_1970.as_micros() as u64,

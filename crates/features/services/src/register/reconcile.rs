@@ -54,7 +54,7 @@ pub(super) struct Written {
     pub lease: i64,
 }
 
-/// What a host remembers about the keys of one instance.
+/// A host's record of the keys of one instance.
 #[derive(Debug)]
 pub(super) struct Claim {
     preferred: Bytes,

@@ -118,7 +118,7 @@ async fn get<'a>(
     }
 }
 
-/// The header lets `service list` tell the age of a list that it has read without a quorum.
+/// The header lets `service list` report the age of a list that it has read without a quorum.
 fn version(member: &Member) -> Response<Body> {
     let mut response = with_type("application/json", member.versions(VERSION_ETCD));
     if let Some(lost_at) = member.raft.leader_lost_at() {

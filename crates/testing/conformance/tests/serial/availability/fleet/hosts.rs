@@ -19,7 +19,7 @@ pub fn address(instance: usize) -> String {
     format!("10.200.0.{}", instance + 1)
 }
 
-/// What the threads of a run share.
+/// The state that the threads of a run share.
 #[derive(Default)]
 pub struct Switches {
     pub fails: [AtomicBool; INSTANCES],

@@ -187,7 +187,7 @@ impl Pair<'_> {
         due_ms
     }
 
-    /// An agent that is in sync cannot tell a host that is cut off from a dead one.
+    /// An agent that is in sync cannot distinguish a host that is cut off from a dead one.
     fn may_have_expired(&self, sample: &Sample) -> bool {
         self.episodes.iter().any(|cut| {
             let Fault::Cut(hosts) = &cut.fault else {
