@@ -20,6 +20,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 
+use crate::agent::Identity;
 use crate::{DAY, Error, fingerprint, hex, random, secret, unhex};
 
 /// Version of the stored form; see `docs/formats/pki.md`.
@@ -220,8 +221,34 @@ impl Ca {
         now: u64,
         lifetime: u64,
     ) -> Result<String, Error> {
+        let params = params(subject.common_name, now, lifetime);
+        self.sign(params, subject, public_key)
+    }
+
+    /// The same for an agent, whose serial number is part of its identity.
+    pub fn issue_to_agent(
+        &self,
+        identity: Identity<'_>,
+        public_key: &str,
+        now: u64,
+        lifetime: u64,
+    ) -> Result<String, Error> {
+        let subject = Subject {
+            common_name: identity.user,
+            hosts: &[],
+        };
+        let mut params = params(identity.user, now, lifetime);
+        params.serial_number = Some(identity.serial().into());
+        self.sign(params, subject, public_key)
+    }
+
+    fn sign(
+        &self,
+        mut params: CertificateParams,
+        subject: Subject<'_>,
+        public_key: &str,
+    ) -> Result<String, Error> {
         let key = PublicKey::parse(public_key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
-        let mut params = params(subject.common_name, now, lifetime);
         params.subject_alt_names = CertificateParams::new(subject.hosts)?.subject_alt_names;
         for alias in subject.aliases() {
             params

@@ -2,12 +2,14 @@
 //!
 //! [`Authority`] has the CA keys. Each member keeps it in its [`Dir`] and renews its own
 //! certificates from it, so renewal needs no other member. The [`registry`] of join tokens and
-//! client certificates has no secrets, and is replicated. [`protocol`] has the messages.
+//! client certificates has no secrets, and is replicated. [`agent`] has the rules for application
+//! hosts, and [`protocol`] the messages.
 //!
 //! Times are seconds since 1970, and are passed in. Decision 0020 has the reasons.
 
 #![forbid(unsafe_code)]
 
+pub mod agent;
 mod authority;
 mod dir;
 pub mod protocol;
@@ -22,7 +24,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 
 pub use authority::{Authority, Ca, Departures, Issued, Key, Subject, Version};
 pub use dir::{Binding, ClientFiles, Dir, Holder, is_host, write_file};
-pub use token::{Token, TokenError};
+pub use token::{Token, TokenError, TokenKind};
 
 /// Seconds of a day.
 pub const DAY: u64 = 24 * 3600;

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::usage::Usage;
 use crate::{Authority, Departures, Version};
 
-/// On the peer port, without a certificate: `GET` returns [`Hello`], `POST` takes [`JoinRequest`].
+/// Needs no certificate. `GET` returns [`Hello`]. `POST` takes [`JoinRequest`] on the peer port, and
+/// [`AgentRequest`] on the client port.
 pub const JOIN_PATH: &str = "/join";
 /// On the client port, for root: `POST` takes [`Command`].
 pub const ADMIN_PATH: &str = "/quorate/pki";
@@ -17,7 +18,7 @@ pub const CERTIFICATE_DAYS_MAX: u64 = 3650;
 /// Public facts. The caller has not verified the server yet, and must not trust them.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The peer CAs. A token pins one of them.
+    /// The CAs of this port. A token pins one of them.
     pub trusted: Vec<String>,
     pub time: u64,
 }
@@ -68,6 +69,61 @@ pub struct Inherited {
     pub options: Vec<(String, String)>,
     /// Variables that the operator must copy, because their values may be secret.
     pub withheld: Vec<String>,
+    /// The port on which the member publishes services by DNS at its client address.
+    pub dns_port: Option<u16>,
+}
+
+/// An agent's enrollment, or its poll.
+#[derive(Serialize, Deserialize)]
+pub struct AgentRequest {
+    /// Of the host.
+    pub name: String,
+    /// Of the token. Without it, the connection's certificate counts.
+    pub secret: Option<String>,
+    /// For a new certificate. `None`: the caller is not the agent, and only tests the access.
+    pub public_key: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct AgentResponse {
+    /// A new certificate in PEM, if one is due.
+    pub chain: Option<String>,
+    /// The client CAs in PEM.
+    pub trusted: String,
+    /// The client URLs of the voters.
+    pub endpoints: Vec<String>,
+    /// The longest time until the next poll.
+    pub interval_ms: u64,
+    /// Flags of `quorate agent` that must match the members' options, and their values.
+    pub options: Vec<(String, String)>,
+}
+
+/// The access of a group of agents. Without names, a new group may register and look up all services.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scope {
+    /// It may register only these.
+    pub services: Vec<String>,
+    /// It may look up only these, and those that it registers.
+    pub lookups: Vec<String>,
+    /// Further key prefixes that it may read.
+    pub reads: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct AgentToken {
+    pub token: String,
+    /// The prefixes of the group's role.
+    pub writable: Vec<String>,
+    pub readable: Vec<String>,
+}
+
+/// The agents that a revocation denies.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Target {
+    Host(String),
+    Group(String),
 }
 
 /// A member of the cluster.
@@ -107,6 +163,16 @@ pub enum Command {
     /// Returns the token's text.
     TokenCreate {
         ttl: u64,
+    },
+    /// Creates the group if it is new. Returns [`AgentToken`].
+    AgentTokenCreate {
+        ttl: u64,
+        group: String,
+        scope: Scope,
+    },
+    /// Returns warnings.
+    AgentRevoke {
+        target: Target,
     },
     /// Returns [`crate::registry::TokenRow`]s.
     TokenList,

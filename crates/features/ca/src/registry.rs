@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::{JoinRequest, Listed, check_name};
+use crate::agent::USER_PREFIX;
+use crate::protocol::{JoinRequest, Listed, Target, check_name};
 use crate::usage::Pending;
 use crate::{Authority, DAY, fingerprint};
 
@@ -67,6 +68,32 @@ pub enum Fact {
     Revoked {
         key: String,
     },
+    /// See [`crate::agent`].
+    #[serde(rename = "agent-token")]
+    AgentToken {
+        hash: String,
+        user: String,
+        epoch: u32,
+    },
+    #[serde(rename = "agent-revoked")]
+    AgentRevoked {
+        target: Target,
+        epoch: u32,
+    },
+}
+
+impl Fact {
+    /// The hash of a token of either kind.
+    pub fn token(&self) -> Option<&String> {
+        match self {
+            Fact::Token { hash } | Fact::AgentToken { hash, .. } => Some(hash),
+            _ => None,
+        }
+    }
+
+    pub fn is_revocation(&self) -> bool {
+        matches!(self, Fact::Revoked { .. } | Fact::AgentRevoked { .. })
+    }
 }
 
 impl Record {
@@ -96,6 +123,9 @@ pub struct TokenRow {
     pub expires: u64,
     /// The name of the member.
     pub used_by: Option<String>,
+    /// The group, for an agents' token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -195,9 +225,10 @@ impl Registry {
         let mut records = self.0.clone();
         records.retain(|record| {
             record.expires >= now
-                && !matches!(record.fact, Fact::Token { .. } | Fact::Creator { .. })
+                && record.fact.token().is_none()
+                && !matches!(record.fact, Fact::Creator { .. })
         });
-        records.sort_by_key(|record| !matches!(record.fact, Fact::Revoked { .. }));
+        records.sort_by_key(|record| !record.fact.is_revocation());
         records.truncate(3 * RECORDS_MAX);
         records
     }
@@ -261,7 +292,7 @@ impl Registry {
         });
         let void: BTreeSet<_> = void.collect();
         self.0
-            .retain(|record| !matches!(&record.fact, Fact::Token { hash } if void.contains(hash)));
+            .retain(|record| record.fact.token().is_none_or(|hash| !void.contains(hash)));
     }
 
     fn facts(&self) -> impl Iterator<Item = &Fact> {
@@ -283,13 +314,16 @@ impl Registry {
 
     pub fn tokens(&self) -> Vec<TokenRow> {
         let row = |record: &Record| {
-            let Fact::Token { hash } = &record.fact else {
-                return None;
+            let hash = record.fact.token()?;
+            let agent = match &record.fact {
+                Fact::AgentToken { user, .. } => user.strip_prefix(USER_PREFIX),
+                _ => None,
             };
             let claim = self.claims().find(|[of, ..]| *of == hash);
             Some(TokenRow {
                 id: token_id(hash).to_owned(),
                 expires: record.expires,
+                agent: agent.map(str::to_owned),
                 used_by: claim.map(|[_, _, name, _]| name.clone()),
             })
         };

@@ -7,18 +7,27 @@ use bech32::{Bech32m, Hrp};
 use crate::{hex, unhex};
 
 const PREFIX: &str = "quorate";
-const FORMAT: u8 = 1;
 /// Bech32m has at most 1,023 characters.
 const ADDRESS_BYTES_MAX: usize = 560;
 const ADDRESSES_MAX: usize = 3;
 
-/// Lets one machine join a cluster. It has no `Debug`, so that the secret reaches no log.
+/// The token's first byte. The cluster goes by its own record instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenKind {
+    /// Adds one member, through the peer port.
+    Member = 1,
+    /// Enrolls any number of agents, through the client port.
+    Agent = 2,
+}
+
+/// Lets a machine join a cluster. It has no `Debug`, so that the secret reaches no log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// [`crate::fingerprint`] of the peer CA's certificate.
+    pub kind: TokenKind,
+    /// [`crate::fingerprint`] of the certificate of that port's CA.
     pub pin: String,
     pub secret: String,
-    /// `host:port` of some members' peer ports.
+    /// `host:port` of some members.
     pub addresses: Vec<String>,
 }
 
@@ -36,12 +45,13 @@ pub enum TokenError {
 
 impl Token {
     /// A token with a new secret, and with as many of the first addresses as fit.
-    pub fn new(pin: String, mut addresses: Vec<String>) -> Token {
+    pub fn new(kind: TokenKind, pin: String, mut addresses: Vec<String>) -> Token {
         addresses.truncate(ADDRESSES_MAX);
         while addresses.join(",").len() > ADDRESS_BYTES_MAX {
             addresses.pop();
         }
         Token {
+            kind,
             pin,
             secret: crate::secret(),
             addresses,
@@ -61,12 +71,16 @@ impl Token {
     }
 
     fn from_bytes(bytes: &[u8]) -> Option<Token> {
-        let (pin, rest) = bytes.strip_prefix(&[FORMAT])?.split_at_checked(32)?;
+        let (first, rest) = bytes.split_first()?;
+        let mut kinds = [TokenKind::Member, TokenKind::Agent].into_iter();
+        let kind = kinds.find(|kind| *kind as u8 == *first)?;
+        let (pin, rest) = rest.split_at_checked(32)?;
         let (secret, addresses) = rest.split_at_checked(16)?;
         let is_valid = addresses.iter().all(u8::is_ascii_graphic)
             && (1..=ADDRESS_BYTES_MAX).contains(&addresses.len());
         let addresses = str::from_utf8(addresses).ok().filter(|_| is_valid)?;
         Some(Token {
+            kind,
             pin: hex(pin),
             secret: hex(secret),
             addresses: addresses
@@ -82,7 +96,7 @@ impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses = self.addresses.join(",").into_bytes();
         let bytes = [
-            vec![FORMAT],
+            vec![self.kind as u8],
             unhex(&self.pin),
             unhex(&self.secret),
             addresses,
@@ -99,6 +113,7 @@ mod tests {
 
     fn token() -> Token {
         Token {
+            kind: TokenKind::Member,
             pin: crate::fingerprint("ca"),
             secret: "ab".repeat(16),
             addresses: vec!["10.0.0.1:2380".into(), "[::1]:2380".into()],
@@ -126,7 +141,11 @@ mod tests {
 
     #[test]
     fn the_longest_host_names_fit() {
-        let token = Token::new(token().pin, vec!["a".repeat(253) + ":65535"; 9]);
+        let token = Token::new(
+            TokenKind::Agent,
+            token().pin,
+            vec!["a".repeat(253) + ":65535"; 9],
+        );
         assert_eq!(Token::parse(&token.to_string()).unwrap().addresses.len(), 2);
     }
 

@@ -16,6 +16,18 @@ pub struct Usage {
     pub seen: BTreeMap<String, Sighting>,
     /// Serial numbers whose clients may not have reconnected since the member's recent start.
     pub unsettled: BTreeSet<String>,
+    /// `None` from earlier releases.
+    #[serde(default)]
+    pub agents: Option<AgentUsage>,
+}
+
+/// The polls of agents at one member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AgentUsage {
+    /// Whether every running agent has had time to poll since the member got its CAs.
+    pub is_settled: bool,
+    /// Some hosts that have recently polled with a certificate of an old CA.
+    pub outdated: Vec<String>,
 }
 
 /// The use of one certificate.

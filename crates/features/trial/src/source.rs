@@ -81,6 +81,7 @@ impl Source {
         let source = |endpoint| Source {
             options: Options {
                 endpoints: vec![endpoint],
+                endpoints_file: None,
                 ..options.clone()
             },
             timeout,

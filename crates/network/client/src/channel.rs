@@ -8,6 +8,7 @@
 
 mod spare;
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +33,7 @@ use transport::tls::ToolOptions;
 use crate::connection::{Connected, HEAD_START, dial, lock};
 use crate::cost::{Server, WatchPlan};
 use crate::endpoint::{Connections, Endpoint, first_open, shuffle};
+use crate::endpoints_file;
 use crate::error::Error;
 use crate::failover::Monitor;
 use crate::identify;
@@ -60,6 +62,8 @@ const LASTING_WAIT_MAX: Duration = Duration::from_secs(30);
 pub struct Options {
     /// The servers of one cluster; at least one.
     pub endpoints: Vec<Endpoint>,
+    /// The [file](endpoints_file) that they are from. A channel reads it again for each connection.
+    pub endpoints_file: Option<PathBuf>,
     /// Whether the endpoints are tried in random order, so that many clients load all servers.
     pub spreads: bool,
     /// Certificates and rules. `None`: TLS only where an endpoint asks for it.
@@ -101,12 +105,22 @@ impl Options {
     pub fn to(endpoints: Vec<Endpoint>) -> Self {
         Options {
             endpoints,
+            endpoints_file: None,
             spreads: false,
             tls: None,
             credentials: Credentials::None,
             dial_timeout: Duration::from_secs(2),
             keepalive: (Duration::from_secs(2), Duration::from_secs(6)),
             message_bytes_max: (2 << 20, i32::MAX as usize),
+        }
+    }
+
+    /// The same options for other servers.
+    pub fn with_endpoints(&self, endpoints: Vec<Endpoint>) -> Self {
+        Options {
+            endpoints,
+            endpoints_file: None,
+            ..self.clone()
         }
     }
 
@@ -125,6 +139,8 @@ impl Options {
 #[derive(Debug)]
 pub struct Channel {
     options: Options,
+    /// The current form of the endpoints in `options`. Never empty.
+    endpoints: std::sync::Mutex<Arc<[Endpoint]>>,
     connections: Connections,
     monitor: Arc<Monitor<Cluster>>,
     state: Mutex<State>,
@@ -201,6 +217,7 @@ impl Channel {
         };
         let channel = Channel {
             monitor: Cluster::monitor(&connections, &options),
+            endpoints: std::sync::Mutex::new(options.endpoints.clone().into()),
             options,
             connections,
             on_unreachable: None,
@@ -271,10 +288,32 @@ impl Channel {
 
     /// The endpoint of the present connection, or the one that is tried next.
     pub async fn endpoint(&self) -> Endpoint {
-        let endpoints = &self.options.endpoints;
         let mut state = self.state.lock().await;
         state.advance();
+        if let Some((_, link)) = &state.connected {
+            return link.endpoint.clone();
+        }
+        let endpoints = self.endpoints();
         endpoints[state.next % endpoints.len()].clone()
+    }
+
+    fn endpoints(&self) -> Arc<[Endpoint]> {
+        lock(&self.endpoints).clone()
+    }
+
+    /// The same after reading their file. If that is unusable, they stay as they are.
+    fn reload_endpoints(&self) -> Arc<[Endpoint]> {
+        let path = self.options.endpoints_file.as_deref();
+        let Some(Ok(listed)) = path.map(endpoints_file::read) else {
+            return self.endpoints();
+        };
+        let is_secure = self.connections.is_secure(&self.options.endpoints[0]);
+        let mut endpoints = lock(&self.endpoints);
+        *endpoints = endpoints_file::merged(&endpoints, listed, is_secure).into();
+        if !self.is_lasting {
+            *lock(&self.monitor.members.endpoints) = endpoints.to_vec();
+        }
+        endpoints.clone()
     }
 
     /// The number of connections that it has used so far.
@@ -353,9 +392,8 @@ impl Channel {
     /// As [`Channel::new`].
     pub async fn with_token_to(&self, endpoints: Vec<Endpoint>) -> Result<Self, String> {
         let channel = Channel::new(Options {
-            endpoints,
             credentials: Credentials::None,
-            ..self.options.clone()
+            ..self.options.with_endpoints(endpoints)
         })?;
         channel.set_token(self.token());
         Ok(channel)
@@ -607,7 +645,7 @@ impl Channel {
         let mut repeats = 0;
         let mut may_move = link::may_move(method) || self.is_lasting;
         let repeats_max = if self.is_lasting {
-            self.options.endpoints.len() as u32
+            self.endpoints().len() as u32
         } else {
             REPEATS_MAX
         };
@@ -622,7 +660,7 @@ impl Channel {
 
             // A learner has not carried the call out, so writes may go to a voter, too.
             let needs_voter = answer.as_ref().is_err_and(|why| {
-                why.is(&error::NOT_SUPPORTED_FOR_LEARNER) && self.options.endpoints.len() > 1
+                why.is(&error::NOT_SUPPORTED_FOR_LEARNER) && self.endpoints().len() > 1
             });
             match answer {
                 Err(why) if why.is_unavailable() || needs_voter => {
@@ -718,12 +756,13 @@ impl Channel {
                 HEAD_START
             };
             let open = |endpoint| dial(&self.connections, endpoint, &self.options, false);
-            match first_open(&self.options.endpoints, state.next, head_start, open).await {
+            let endpoints = self.reload_endpoints();
+            match first_open(&endpoints, state.next, head_start, open).await {
                 Ok((index, connected)) => {
                     state.next = index;
                     *lock(&self.unreachable) = None;
                     self.connection_count.fetch_add(1, Ordering::Relaxed);
-                    let link = Link::new(&self.monitor, self.options.endpoints[index].clone());
+                    let link = Link::new(&self.monitor, endpoints[index].clone());
                     Ok(state.connected.insert((connected, link)).clone())
                 }
                 Err(why) => {

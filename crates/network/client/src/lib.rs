@@ -16,6 +16,7 @@ pub mod concurrency;
 mod connection;
 pub mod cost;
 mod endpoint;
+pub mod endpoints_file;
 mod error;
 pub mod failover;
 pub mod http1;

@@ -96,7 +96,7 @@ impl Members for Cluster {
 #[derive(Debug)]
 pub(crate) struct Link {
     monitor: Arc<Monitor<Cluster>>,
-    endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     has_failed: AtomicBool,
     successor: SetOnce<Endpoint>,
     /// See [`crate::identify`].

@@ -130,6 +130,11 @@ pub trait Handler: 'static {
         None
     }
 
+    /// Serves a connection with [`tls::AGENT_PROTOCOL`]. The default closes it.
+    fn serve_agent(self: Rc<Self>, _: Stream, _: Remote) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Number of files that the store keeps open. Connections get the rest.
     fn store_files(&self) -> usize {
         0
@@ -309,7 +314,8 @@ async fn serve<H: Handler>(
 ) {
     let (options, handler, _open) = (&thread.options, thread.handler.clone(), connection.open);
     // On the heap, so that an open connection does not keep the memory of its handshake.
-    let opening = Box::pin(open(connection.accepted, options.header_timeout));
+    let agents = (connection.protocols != Protocols::Metrics).then(|| handler.clone());
+    let opening = Box::pin(open(connection.accepted, options.header_timeout, agents));
     let opened = tokio::select! {
         opened = opening => opened,
         _ = stopped.wait_for(|stop| *stop) => return,
@@ -398,14 +404,22 @@ async fn drain_when_rejected(
     std::future::pending().await
 }
 
-/// Waits for the handshake and for the first bytes. `None`: the client has gone or was too slow.
+/// Waits for the handshake and for the first bytes. `None`: the client has gone or was too slow, or it
+/// was an agent, which `agents` has served.
 async fn open(
     accepted: Accepted,
     timeout: Duration,
+    agents: Option<Rc<impl Handler>>,
 ) -> io::Result<Option<(SniffedStream<Stream>, Remote)>> {
-    let Some((stream, remote)) = accepted.open().await? else {
+    let Some((stream, remote)) = accepted.open_any().await? else {
         return Ok(None);
     };
+    if stream.is_agent() {
+        if let Some(handler) = agents {
+            handler.serve_agent(stream, remote).await;
+        }
+        return Ok(None);
+    }
     match tokio::time::timeout(timeout, SniffedStream::read(stream)).await {
         Ok(opening) => Ok(Some((opening?, remote))),
         Err(_) => Ok(None),

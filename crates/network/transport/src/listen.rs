@@ -25,7 +25,7 @@ use tokio_rustls::TlsStream;
 use crate::BoxFuture;
 use crate::client_id::Network;
 use crate::go_errors;
-use crate::tls::{Acceptor, Names, PendingHandshake, TIMEOUT};
+use crate::tls::{AGENT_PROTOCOL, Acceptor, Names, PendingHandshake, TIMEOUT};
 use crate::url::Url;
 
 /// Unsent bytes that the kernel keeps for a connection. By default it keeps 4 MiB for each client that
@@ -86,6 +86,8 @@ pub struct Accepted {
     socket: AcceptedSocket,
     pub(crate) from: Option<SocketAddr>,
     secured: Option<Secured>,
+    /// See [`Accepted::local`].
+    user: Option<&'static str>,
 }
 
 #[derive(Debug)]
@@ -245,6 +247,7 @@ impl Listener {
             socket,
             from,
             secured,
+            user: None,
         }))
     }
 
@@ -281,12 +284,14 @@ impl Accepted {
         Network::of(self.from.map(|from| from.ip()))
     }
 
-    /// A connection from this process: one end of a pair of sockets that do not block.
-    pub fn local(stream: std::os::unix::net::UnixStream) -> Self {
+    /// A connection from this process: one end of a pair of sockets that do not block. With a
+    /// `user`, it counts as having a certificate of that name.
+    pub fn local(stream: std::os::unix::net::UnixStream, user: Option<&'static str>) -> Self {
         Accepted {
             socket: AcceptedSocket::Unix(stream),
             from: None,
             secured: None,
+            user,
         }
     }
 
@@ -296,7 +301,19 @@ impl Accepted {
     /// `None`: the handshake failed, and this is already logged if necessary.
     pub fn open(self) -> BoxFuture<'static, io::Result<Option<(Stream, Remote)>>> {
         Box::pin(async move {
+            let opened = self.open_any().await?;
+            Ok(opened.filter(|(stream, _)| !stream.is_agent()))
+        })
+    }
+
+    /// The same, but also for [`AGENT_PROTOCOL`], whose callers may lack a required certificate.
+    pub(crate) fn open_any(self) -> BoxFuture<'static, io::Result<Option<(Stream, Remote)>>> {
+        Box::pin(async move {
             let address = self.from;
+            let certificate = self.user.map(|user| Names {
+                common_name: user.to_owned(),
+                ..Names::default()
+            });
             let opened = match (self.socket, self.secured) {
                 (AcceptedSocket::Tcp(stream), None) => {
                     Opened::Plain(Stream::Tcp(TcpStream::from_std(stream)?))
@@ -318,6 +335,7 @@ impl Accepted {
                     stream,
                     Remote {
                         address,
+                        certificate,
                         ..Remote::default()
                     },
                 )),
@@ -521,6 +539,15 @@ fn file_id(path: &Path) -> io::Result<(u64, u64)> {
 }
 
 impl Stream {
+    pub(crate) fn is_agent(&self) -> bool {
+        let protocol = match self {
+            Stream::Tls(stream) => stream.get_ref().1.alpn_protocol(),
+            Stream::TlsUnix(stream) => stream.get_ref().1.alpn_protocol(),
+            Stream::Tcp(_) | Stream::Unix(_) => None,
+        };
+        protocol == Some(AGENT_PROTOCOL)
+    }
+
     /// The underlying TCP connection, to set its options. `None` for a Unix socket.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {

@@ -84,7 +84,8 @@ pub(crate) fn local_session(config: &Config) -> Result<Session, CommandError> {
 }
 
 fn as_root(mut session: Session, config: &Config) -> Result<Session, CommandError> {
-    session.options.endpoints = vec![Endpoint::in_list(&crate::setup::local_url(config))];
+    let local = Endpoint::in_list(&crate::setup::local_url(config));
+    session.options = session.options.with_endpoints(vec![local]);
     session.options.tls = Some(root_tls(config).ok_or(NOT_MANAGED.to_owned())?);
     session.options.credentials = Credentials::None;
     Ok(session)
@@ -106,6 +107,22 @@ pub(crate) async fn send<T: DeserializeOwned>(
     command: &Command,
 ) -> Result<T, CommandError> {
     post(session, &PKI, command).await
+}
+
+/// The same for a command that earlier releases lack.
+pub(crate) async fn send_for_agents<T: DeserializeOwned>(
+    session: &Session,
+    command: &Command,
+) -> Result<T, CommandError> {
+    send(session, command).await.map_err(|why| {
+        // The protocol reports a refusal only as text.
+        match why.text.starts_with("unknown variant") {
+            true => "this member runs a release without agents' tokens; upgrade all members"
+                .to_owned()
+                .into(),
+            false => why,
+        }
+    })
 }
 
 /// Sends a command to the first endpoint that can serve it.

@@ -1,9 +1,15 @@
 //! `quorate agent`: DNS, the service catalog, health checks and the TCP gateway.
 
+pub(crate) mod enrollment;
+mod renewal;
+pub(crate) mod report;
+
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
+use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{Given as _, duration, list, switch, text};
 use ctl::Signals;
 use ctl::session::Session;
@@ -14,6 +20,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::table::{Action, Connection, Invocation, Row};
 use crate::{runtime, service};
+use enrollment::Enrollment;
+
+/// The default addresses.
+pub(crate) const DNS: &str = "127.0.0.1:8600";
+pub(crate) const CATALOG: &str = "127.0.0.1:8500";
+pub(crate) const GATEWAY: &str = "127.0.0.1:23790";
 
 pub(crate) const ROW: Row = Row {
     name: "agent",
@@ -21,7 +33,8 @@ pub(crate) const ROW: Row = Row {
     description: "\
 Serves DNS, the service catalog and the TCP gateway, and registers and checks the services of
 this host. It responds from a local copy of the services, even after a restart during a cluster
-outage. An empty address, as in `--listen-gateway=`, disables a listener.
+outage. An empty address, as in `--listen-gateway=`, disables a listener. For a cluster from
+`quorate init`, `quorate join` sets the agent up.
 
 Each file in `--services-dir` is either a Consul JSON service definition, or YAML with the flags
 of `quorate service register` as keys:
@@ -58,15 +71,15 @@ fn flags() -> Vec<Arg> {
             "address for Consul service definitions without one (default: that of the default \
              route)",
         ),
-        list("listen-dns", "addresses for DNS over UDP and TCP").default_value("127.0.0.1:8600"),
+        list("listen-dns", "addresses for DNS over UDP and TCP").default_value(DNS),
         text("listen-catalog", "address for the HTTP catalog")
-            .default_value("127.0.0.1:8500")
+            .default_value(CATALOG)
             .value_name("ADDR"),
         text(
             "listen-gateway",
             "address for the TCP gateway to the cluster",
         )
-        .default_value("127.0.0.1:23790")
+        .default_value(GATEWAY)
         .value_name("ADDR"),
         text("dns-domain", "DNS domain of the services").default_value("quorate"),
         duration("dns-ttl", "maximum TTL of DNS records").default_value("5s"),
@@ -97,7 +110,15 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     runtime::with_log(serve(call.given))
 }
 
-async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
+/// Checks flags without starting anything.
+pub(crate) fn check_options(words: &[&str]) -> Result<(), String> {
+    let table = ROW.command().args(ROW.connection_flags());
+    let words = Vec::from_iter(words.iter().map(OsString::from));
+    let given = CommandLine::read(table, Syntax::Cobra, &words).matches()?;
+    settings(&given).map(drop)
+}
+
+fn settings(given: &ArgMatches) -> Result<Settings, String> {
     let text = |name| given.text(name).to_owned();
     let list = |name| given.list(name).into_iter().map(str::to_owned).collect();
     let settings = Settings::new(&services::Given {
@@ -111,8 +132,20 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         datacenter: text("services-datacenter"),
         prefix: given.list("services-prefix").join(","),
     });
-    let settings = settings.map_err(|why| CommandError::bad_args(why.to_string()))?;
+    settings.map_err(|why| why.to_string())
+}
+
+async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
+    let text = |name| given.text(name).to_owned();
+    let settings = settings(given).map_err(CommandError::bad_args)?;
     let cluster = Session::new(given)?.options;
+    // The certificate may still be valid, so the agent starts anyway.
+    let enrollment = Enrollment::of(&cluster).unwrap_or_else(|error| {
+        tracing::warn!(error, "the certificate will not be renewed");
+        None
+    });
+    let enrollment = enrollment.filter(|own| own.is_in(given.text("data-dir").as_ref()));
+    let follows_members = cluster.endpoints_file.is_some();
     let mut signals = Signals::catch()?;
     // People send it after they have changed a file, which the agent notices by itself.
     let _hangups = signal(SignalKind::hangup()).map_err(|why| why.to_string())?;
@@ -143,9 +176,14 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         }),
     });
     let agent = agent.await?;
+    let renew = async {
+        let gateway = gateway.as_ref().filter(|_| follows_members);
+        Some(renewal::run(enrollment.as_ref()?, gateway).await)
+    };
     tokio::select! {
+        Some(never) = renew => match never {},
         () = signals.next() => Ok(()),
         Err(why) = agent.run() => Err(why.into()),
-        Some(never) = async { Some(gateway?.serve().await) } => match never {},
+        Some(never) = async { Some(gateway.as_ref()?.serve().await) } => match never {},
     }
 }

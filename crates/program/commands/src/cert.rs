@@ -2,10 +2,11 @@
 
 mod issue;
 
-use ca::protocol::Command;
+use ca::protocol::{Command, Target};
 use ca::registry::{CertRow, CertState};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say};
+pub(crate) use issue::warn_about_wildcards;
 
 use crate::admin::{self, dir_flag, send, show_time};
 use crate::runtime::block_on;
@@ -23,7 +24,7 @@ pub(crate) const ROW: Row = Row {
     usage: "COMMAND [flags]",
     description: "\
 Manages the client certificates and the CAs of a cluster that `quorate init` has created. The
-certificates of members, and root's on each member, renew themselves.",
+certificates of members and agents, and root's on each member, renew themselves.",
     action: Action::Subcommands(&[issue::ISSUE, LIST, issue::RENEW, REVOKE, ROTATE]),
     ..BASE
 };
@@ -44,12 +45,29 @@ is `renewed` only once its clients have moved to the new certificate.",
 const REVOKE: Row = Row {
     name: "revoke",
     summary: "Revoke client certificates",
-    usage: "NAME|SERIAL [flags]",
+    usage: "NAME|SERIAL | --host NAME | --group NAME [flags]",
     description: "\
 Revokes all certificates of a user, or one certificate and its renewals with the same key. Members
-close their open connections within two seconds. The user and its role remain.",
-    flags: || vec![flags::rest(), dir_flag()],
-    examples: &[("Lock a client out", "quorate cert revoke shop")],
+close their open connections within two seconds. The user and its role remain.
+
+A revoked agent cannot renew its certificate, and only a token that is created later admits its name
+again. Whoever has an unexpired token can enroll under another name, so revoke that too.",
+    flags: || {
+        vec![
+            flags::rest(),
+            dir_flag(),
+            flags::text("host", "revoke the agent of this host").value_name("NAME"),
+            flags::text("group", "revoke all agents of this group, and its tokens")
+                .value_name("NAME"),
+        ]
+    },
+    examples: &[
+        ("Lock a client out", "quorate cert revoke shop"),
+        (
+            "Lock an application host out",
+            "quorate cert revoke --host app7",
+        ),
+    ],
     action: Action::Run(|call| block_on(revoke(call))),
     ..BASE
 };
@@ -120,12 +138,37 @@ async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 async fn revoke(call: &Invocation<'_>) -> Result<(), CommandError> {
+    let name = |flag| Some(call.given.text(flag).trim().to_owned()).filter(|name| !name.is_empty());
+    match (name("host"), name("group"), call.args().len()) {
+        (None, None, _) => {}
+        (Some(host), None, 0) => return revoke_agents(call, Target::Host(host)).await,
+        (None, Some(group), 0) => return revoke_agents(call, Target::Group(group)).await,
+        _ => {
+            return Err(CommandError::bad_args(
+                "expected only one of NAME, --host and --group",
+            ));
+        }
+    }
     let target = admin::argument(call, "name or serial number")?;
     let serials: Vec<String> =
         send(&admin::session(call)?, &Command::CertRevoke { target }).await?;
     serials
         .iter()
         .for_each(|serial| say!("Revoked certificate {serial}."));
+    Ok(())
+}
+
+async fn revoke_agents(call: &Invocation<'_>, target: Target) -> Result<(), CommandError> {
+    let what = match &target {
+        Target::Host(name) => format!("the agent of {name}"),
+        Target::Group(name) => format!("the agents and tokens of the group {name}"),
+    };
+    let command = Command::AgentRevoke { target };
+    let warnings: Vec<String> = admin::send_for_agents(&admin::session(call)?, &command).await?;
+    say!("Revoked {what}.");
+    for warning in warnings {
+        eprintln!("warning: {}", cli::harmless(&warning));
+    }
     Ok(())
 }
 

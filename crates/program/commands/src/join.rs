@@ -1,12 +1,13 @@
 //! `quorate join`: adds this machine to a cluster that `quorate init` has created.
 
-mod contact;
+mod agent;
+pub(crate) mod contact;
 
 use std::io::{IsTerminal as _, Read as _};
 use std::time::{Duration, Instant};
 
 use ca::protocol::{JoinRequest, JoinResponse};
-use ca::{Token, fingerprint};
+use ca::{Token, TokenKind, fingerprint};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, Progress, harmless};
 use config::Config;
@@ -36,7 +37,11 @@ input, which keeps it out of the process list.
 
 The same command restarts the member or completes an interrupted run. Once `etcd.conf` is written,
 the token may be omitted. A member that has lost its data, but not its keys, rejoins by itself.
-With a new token, `--set-aside` also replaces keys that the cluster no longer accepts.",
+With a new token, `--set-aside` also replaces keys that the cluster no longer accepts.
+
+With a token from `quorate token create --agent`, this machine becomes no member. It gets a
+certificate that renews itself, and runs `quorate agent`. `--name` is then the name by which the host
+can be revoked, by default its host name, and `--set` takes the agent's flags.",
     flags: || {
         let own = vec![
             flags::rest(),
@@ -55,7 +60,7 @@ With a new token, `--set-aside` also replaces keys that the cluster no longer ac
     },
     usage_status: 2,
     examples: &[
-        ("Set up etcd.service", "quorate join TOKEN"),
+        ("Set up etcd.service, or the agent", "quorate join TOKEN"),
         ("Replace a lost machine", "quorate join TOKEN --replace m2"),
         (
             "Change this member's address",
@@ -74,6 +79,13 @@ With a new token, `--set-aside` also replaces keys that the cluster no longer ac
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let token = given_token(call)?;
+    match &token {
+        Some(token) if token.kind == TokenKind::Agent => {
+            return Ok(agent::run(call.given, Some(token))?);
+        }
+        None if agent::is_meant(call.given) => return Ok(agent::run(call.given, None)?),
+        _ => {}
+    }
     let is_change = call.given.is_on("move") || call.given.is_on("set-aside");
     if call.given.is_on("move") && (call.given.is_on("set-aside") || token.is_some()) {
         return Err(
@@ -141,6 +153,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         }
         (None, token) => {
             let token = token.map_or_else(read_stdin, Ok)?;
+            if token.kind == TokenKind::Agent {
+                drop(installation);
+                return Ok(agent::run(call.given, Some(&token))?);
+            }
             block_on(async { Ok(enroll(call, &installation, &token).await?) })?
         }
     };

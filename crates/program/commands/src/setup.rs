@@ -20,12 +20,14 @@ use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
 use config::Config;
 
-pub(crate) use address::{Address, is_local_address, local_url};
-pub(crate) use conf::Draft;
+pub(crate) use address::{Address, host, is_local_address, local_url};
+pub(crate) use conf::{Draft, line as conf_line};
 pub(crate) use installation::{
-    Installation, Stage, State, has_left, read_config, refuse_copy, retire,
+    Installation, Stage, State, has_begun, has_left, read_config, refuse_copy, retire,
 };
 pub(crate) use start::start;
+
+const DNS_PORT: u16 = 8600;
 
 pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
     (
@@ -45,13 +47,20 @@ pub(crate) fn flags() -> Vec<Arg> {
             "address",
             "IP address or host name at which others reach this machine (default: detected)",
         ),
-        flags::text("name", "name of the member (default: its address)"),
+        flags::text(
+            "name",
+            "name of the member (default: its address), or of an agent's host",
+        ),
         flags::text(
             "dir",
             "keep everything in this directory and run in the foreground, without systemd",
         ),
         flags::unsigned("client-port", "port for clients").default_value("2379"),
         flags::unsigned("peer-port", "port for other members").default_value("2380"),
+        flags::switch(
+            "dns",
+            "let any client look up services by DNS at port 8600 of the members",
+        ),
         flags::repeated(
             "set",
             "add a line to the new etcd.conf, such as ETCD_BACKUP_URL=s3://bucket/etcd",
@@ -80,7 +89,10 @@ pub(crate) fn draft(
         name => name.to_owned(),
     };
     ca::protocol::check_name(&name).map_err(|why| format!("--name: {why}"))?;
-    let draft = Draft::new(name, address, &given.repeated("set"))?;
+    let mut draft = Draft::new(name, address, &given.repeated("set"))?;
+    if given.is_on("dns") {
+        draft.publish_services(DNS_PORT);
+    }
     draft.config(installation)?;
     draft.address.check_ports()?;
     Ok(draft)
@@ -117,6 +129,12 @@ pub(crate) fn check_unchanged(
                 wanted.0
             );
         }
+    }
+    if given.is_on("dns") && config.services.listen_dns.is_empty() {
+        eprintln!(
+            "warning: ignoring --dns, which applies only to a new member; set ETCD_LISTEN_DNS and \
+             ETCD_SERVICES_PUBLISH"
+        );
     }
     eprintln!("Using the options in {conf}; edit that file to change them.");
     Ok(())

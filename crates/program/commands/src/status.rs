@@ -1,6 +1,7 @@
 //! `quorate status`: [`probe`] queries the members, the crate `health` draws the conclusions, and
 //! [`render`] formats them.
 
+mod agent;
 mod local;
 mod probe;
 mod render;
@@ -38,7 +39,9 @@ expiry of a Quorate or etcd cluster, and a remedy for each problem. One endpoint
 works without a quorum. Unless --command-timeout is set, it finishes within 3 seconds.
 
 FILE is a member's configuration file or static pod manifest. It replaces the endpoints, and
-supplies the default certificates.",
+supplies the default certificates.
+
+On a host with an agent but no member, it reports on that agent.",
     flags: || {
         vec![
             crate::admin::dir_flag(),
@@ -78,6 +81,9 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
+    if let Some(conf) = agent::in_use(call)? {
+        return agent::report(call, &conf);
+    }
     let mut session = crate::admin::session(call)?;
     let mut flags = connection_flags(call);
     let conf = match (&call.args()[..], call.given.get_one::<String>("dir")) {

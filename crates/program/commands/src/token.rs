@@ -1,9 +1,10 @@
 //! `quorate token`: creates, lists and revokes join tokens.
 
 use ca::Token;
-use ca::protocol::Command;
+use ca::protocol::{AgentToken, Command, Scope};
 use ca::registry::{TokenRow, token_id};
-use cli::{CommandError, flags, say};
+use cli::flags::{self, Given as _};
+use cli::{CommandError, harmless, say};
 
 use crate::admin::{self, dir_flag, send, show_time};
 use crate::runtime::block_on;
@@ -23,8 +24,9 @@ pub(crate) const ROW: Row = Row {
     summary: "Create, list and revoke join tokens",
     usage: "COMMAND [flags]",
     description: "\
-A token lets one machine join the cluster, which gives it all data and the CA keys. Treat it like
-root's password. The cluster stores only its hash.",
+A member's token lets one machine join the cluster, which gives it all data and the CA keys. Treat
+it like root's password. An agents' token gives any number of hosts only the access of its group.
+The cluster stores only a token's hash.",
     action: Action::Subcommands(&[CREATE, LIST, REVOKE]),
     ..BASE
 };
@@ -32,17 +34,41 @@ root's password. The cluster stores only its hash.",
 const CREATE: Row = Row {
     name: "create",
     summary: "Print a new join token",
-    description: "Prints a token for `quorate join`, and nothing else, on standard output.",
+    description: "\
+Prints a token for `quorate join`, and nothing else, on standard output.
+
+With `--agent`, the token enrolls application hosts until it expires. They share the user and role
+`agent/GROUP`. A new group may register and look up all services, unless `--service` or `--lookup`
+limits it. An existing group keeps its permissions, and gains the given ones.",
     flags: || {
         vec![
             dir_flag(),
             flags::text("ttl", "validity, at most 30d").default_value("1h"),
+            flags::text(
+                "agent",
+                "enroll agents into this group, instead of a member",
+            )
+            .value_name("GROUP"),
+            flags::repeated("service", "let the group register only this service")
+                .value_name("NAME"),
+            flags::repeated(
+                "lookup",
+                "let it look up only this service, and register only those of --service",
+            )
+            .value_name("NAME"),
+            flags::repeated("read", "let it read the keys with this prefix").value_name("PREFIX"),
         ]
     },
-    examples: &[(
-        "Add another machine",
-        "quorate token create | ssh two sudo quorate join -",
-    )],
+    examples: &[
+        (
+            "Add another machine",
+            "quorate token create | ssh two sudo quorate join -",
+        ),
+        (
+            "Enroll web servers for a week",
+            "quorate token create --agent web --service web --read /config/web/ --ttl 7d",
+        ),
+    ],
     action: Action::Run(|call| block_on(create(call))),
     ..BASE
 };
@@ -62,7 +88,7 @@ const REVOKE: Row = Row {
     name: "revoke",
     summary: "Revoke a join token",
     usage: "ID|TOKEN [flags]",
-    description: "Deletes a token. A member that has already joined with it is not affected.",
+    description: "Deletes a token. A member or agent that has already joined with it is not affected.",
     flags: || vec![flags::rest(), dir_flag()],
     examples: &[("Revoke a token", "quorate token revoke 5f2c9a1be07d4c36")],
     action: Action::Run(|call| block_on(revoke(call))),
@@ -71,6 +97,30 @@ const REVOKE: Row = Row {
 
 async fn create(call: &Invocation<'_>) -> Result<(), CommandError> {
     let ttl = admin::seconds(call.given, "ttl")?;
+    let names = |flag| {
+        let all = call
+            .given
+            .repeated(flag)
+            .into_iter()
+            .flat_map(|text| text.split(','));
+        Vec::from_iter(all.map(|name| name.trim().to_owned()))
+    };
+    let scope = Scope {
+        services: names("service"),
+        lookups: names("lookup"),
+        reads: Vec::from_iter(call.given.repeated("read").into_iter().map(str::to_owned)),
+    };
+    // An unset shell variable must not turn the token into a member's.
+    if let Some(group) = call.line.values("agent").last() {
+        let group = group.to_string_lossy().trim().to_owned();
+        return create_for_agents(call, ttl, group, scope).await;
+    }
+    if !(scope.services.is_empty() && scope.lookups.is_empty() && scope.reads.is_empty()) {
+        return Err(CommandError::bad_args(
+            "--service, --lookup and --read need --agent GROUP; a member has all data",
+        ));
+    }
+
     let token: String = send(&admin::session(call)?, &Command::TokenCreate { ttl }).await?;
     say!("{token}");
     eprintln!(
@@ -80,14 +130,51 @@ async fn create(call: &Invocation<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
+async fn create_for_agents(
+    call: &Invocation<'_>,
+    ttl: u64,
+    group: String,
+    scope: Scope,
+) -> Result<(), CommandError> {
+    let checked = ca::protocol::check_name(&group);
+    checked.map_err(|why| CommandError::bad_args(format!("--agent: {why}")))?;
+    for prefix in &scope.reads {
+        crate::cert::warn_about_wildcards("read", prefix);
+    }
+    let command = Command::AgentTokenCreate {
+        ttl,
+        group: group.clone(),
+        scope,
+    };
+    let created: AgentToken = admin::send_for_agents(&admin::session(call)?, &command).await?;
+    say!("{}", created.token);
+    eprintln!(
+        "Pass this token to `quorate join`. It works on any number of hosts, until {}.",
+        show_time(ca::now() + ttl)
+    );
+    for (verb, prefixes) in [
+        ("read and write", created.writable),
+        ("read", created.readable),
+    ] {
+        if !prefixes.is_empty() {
+            eprintln!(
+                "The group {group} may {verb}: {}",
+                harmless(&prefixes.join(" "))
+            );
+        }
+    }
+    Ok(())
+}
+
 async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
     let session = admin::session(call)?;
     let rows: Vec<TokenRow> = send(&session, &Command::TokenList).await?;
     admin::print(&session, &rows, ["ID", "EXPIRES", "STATE"], |row| {
-        let state = match &row.used_by {
-            Some(name) => format!("used by {name}"),
-            None if row.expires < ca::now() => "expired".to_owned(),
-            None => "unused".to_owned(),
+        let state = match (&row.used_by, &row.agent) {
+            (Some(name), _) => format!("used by {name}"),
+            _ if row.expires < ca::now() => "expired".to_owned(),
+            (None, Some(group)) => format!("enrolls agents into {group}"),
+            (None, None) => "unused".to_owned(),
         };
         [row.id.clone(), show_time(row.expires), state]
     });

@@ -20,11 +20,16 @@ pub(crate) struct Unit(String);
 impl Unit {
     /// The service, if systemd runs.
     pub(crate) fn find() -> Option<Unit> {
+        Unit::named("etcd.service")
+    }
+
+    /// The same for another service.
+    pub(crate) fn named(name: &str) -> Option<Unit> {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
         // All settings: systemd 219 fails when it is asked for one that it does not know.
-        output("systemctl", &["show", "etcd.service"]).map(Unit)
+        output("systemctl", &["show", name]).map(Unit)
     }
 
     /// Whether the service reads the file `path`.
@@ -113,14 +118,23 @@ impl Unit {
 
 /// Runs `systemctl ARGS etcd.service`.
 pub(crate) fn systemctl(args: &[&str]) -> Result<(), String> {
+    systemctl_of("etcd.service", args)
+}
+
+/// The same for another service.
+pub(crate) fn systemctl_of(unit: &str, args: &[&str]) -> Result<(), String> {
     let why = match std::process::Command::new("systemctl")
         .args(args)
-        .arg("etcd.service")
+        .arg(unit)
         .output()
     {
         Ok(done) if done.status.success() => return Ok(()),
         Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
         Err(why) => why.to_string(),
     };
-    Err(format!("`systemctl {} etcd` failed: {why}", args.join(" ")))
+    let name = unit.trim_end_matches(".service");
+    Err(format!(
+        "`systemctl {} {name}` failed: {why}",
+        args.join(" ")
+    ))
 }

@@ -1,4 +1,5 @@
-//! Defaults for `etcdctl` from files: the machine's, and above it the user's.
+//! Defaults for `etcdctl` from files: the machine's, and above it the user's. Without endpoints in
+//! either, an application host has those of its agent.
 //!
 //! The files have the names of `etcdctl`'s variables. A default becomes a flag of the line, unless a flag
 //! or a variable says something about the same matter. Start with [`Defaults::read`].
@@ -10,14 +11,16 @@ use std::path::{Path, PathBuf};
 use cli::command_line::CommandLine;
 use cli::flags::Kind;
 use cli::path_error;
+use client::endpoints_file;
 
+use crate::agent_conf::{self, AgentConf};
 use crate::online::{self, variables::name_of};
 
 const OF_MACHINE: &str = "/etc/etcd/etcdctl.conf";
 /// Below `$XDG_CONFIG_HOME`, or `~/.config`.
 const OF_USER: &str = "etcd/etcdctl.conf";
 /// Names one file to read instead of both. If it is empty, none is read.
-const ONLY_FILE: &str = "QUORATE_ETCDCTL_CONF";
+pub(crate) const ONLY_FILE: &str = "QUORATE_ETCDCTL_CONF";
 
 const API: &str = "ETCDCTL_API";
 /// Flags of the v2 API that have a variable.
@@ -40,6 +43,10 @@ const SAME: [(&str, &str); 5] = [
     ("endpoint", "endpoints"),
     ("peers", "endpoints"),
 ];
+/// Flags that say where the cluster is.
+const LOCATIONS: [&str; 5] = ["endpoints", "endpoint", "peers", "discovery-srv", "dir"];
+/// Only an agent's file has this flag.
+const SERVICES_PREFIX: &str = "services-prefix";
 const PATHS: [&str; 3] = ["cacert", "cert", "key"];
 /// A flag, and others that make its default void. Without this a default would win over them, or
 /// one user's password would be sent for another one.
@@ -69,7 +76,9 @@ impl Defaults {
         let home = variable("HOME");
         let mut defaults = Defaults::default();
         if let Some(path) = std::env::var_os(ONLY_FILE).map(PathBuf::from) {
-            if !path.as_os_str().is_empty() {
+            if path.ends_with(agent_conf::NAME) {
+                defaults = Defaults::of_agent(&AgentConf::read(&path)?);
+            } else if !path.as_os_str().is_empty() {
                 let bytes = bytes_of(&path).map_err(|why| path_error("open", &path, &why))?;
                 defaults.add(&path, &bytes, home.as_deref())?;
             }
@@ -96,6 +105,18 @@ impl Defaults {
         Ok(defaults)
     }
 
+    fn of_agent(conf: &AgentConf) -> Defaults {
+        let flags = online::session::flags();
+        let names = flags.iter().map(|flag| flag.get_id().as_str());
+        let setting = |flag: &str| {
+            Some(Setting {
+                flag: flag.to_owned(),
+                value: conf.flag(flag)?.to_owned(),
+            })
+        };
+        Defaults(names.chain([SERVICES_PREFIX]).filter_map(setting).collect())
+    }
+
     /// The value of `ETCDCTL_API`, from the variable or else from a file.
     pub(crate) fn api(&self) -> String {
         match std::env::var_os(API) {
@@ -106,6 +127,33 @@ impl Defaults {
 
     /// Adds flags to a line of either API. An empty variable switches its default off.
     pub(crate) fn apply(&self, line: &mut CommandLine) {
+        self.apply_own(line);
+
+        // The agent's credentials must reach only the agent's endpoints.
+        let is_given = |flag: &&str| {
+            !line.values(flag).is_empty() || std::env::var_os(name_of(flag)).is_some()
+        };
+        if !LOCATIONS.iter().any(is_given)
+            && let Some(path) = AgentConf::locate()
+        {
+            match AgentConf::read(&path) {
+                Ok(conf) => Defaults::of_agent(&conf).apply_own(line),
+                Err(why) => eprintln!("warning: {why}; the agent's connection is not used"),
+            }
+        }
+    }
+
+    fn apply_own(&self, line: &mut CommandLine) {
+        let mut own = line.command().get_arguments();
+        let has_prefix = own.any(|flag| flag.get_id() == SERVICES_PREFIX);
+        drop(own);
+        if let Some(prefix) = self.value(SERVICES_PREFIX)
+            && has_prefix
+            && line.values(SERVICES_PREFIX).is_empty()
+        {
+            line.set(SERVICES_PREFIX.to_owned(), prefix.into());
+        }
+
         let flags = line.inherited_flags().filter_map(clap::Arg::get_long);
         let flags: Vec<String> = flags.map(str::to_owned).collect();
         let is_v2 = flags.iter().any(|flag| flag == "no-sync");
@@ -132,6 +180,11 @@ impl Defaults {
             if name == "user" && given.contains(&"password") {
                 value = value.split_once(':').map_or(value, |(user, _)| user);
             }
+            // The v2 commands are short, and know no such file.
+            let file = value.strip_prefix(endpoints_file::SCHEME).filter(|_| is_v2);
+            let listed = file.and_then(|path| endpoints_file::read(path.as_ref()).ok());
+            let listed = listed.map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
+            let value = listed.map_or(value.to_owned(), |all| all.join(","));
             line.set(flag.to_owned(), value.into());
         }
     }
@@ -195,7 +248,7 @@ impl Defaults {
 }
 
 /// Refuses a file by which any user could send commands and passwords to a server of their own.
-fn bytes_of(path: &Path) -> std::io::Result<Vec<u8>> {
+pub(crate) fn bytes_of(path: &Path) -> std::io::Result<Vec<u8>> {
     let found = path.metadata()?;
     if found.is_file() && found.permissions().mode() & 0o002 != 0 {
         let why = "the file is world-writable; run chmod o-w on it";

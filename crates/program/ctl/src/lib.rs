@@ -8,6 +8,7 @@
 //! running member uses, and never connects. The other exports are the parts that Quorate's own
 //! commands share with these tools, above all the connection flags in [`session`].
 
+pub mod agent_conf;
 mod defaults;
 pub mod etcdctl;
 mod offline;

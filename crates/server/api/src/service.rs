@@ -1,5 +1,6 @@
 //! Handles requests on the client port: gRPC goes to `grpc`, everything else to `http`.
 
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,7 +9,9 @@ use ::http::request::Parts;
 use member::Member;
 use member::calls::hubs::Hubs;
 use member::calls::{self, watching};
+use member::peer::joining::Agents;
 use transport::grpc::refusals::is_grpc;
+use transport::listen::{Remote, Stream};
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport};
 
 use crate::admission::{Budgets, Limits};
@@ -59,7 +62,7 @@ impl Api {
         Transport::start(options, move |number| {
             let shard = self.shard(number, deliveries[number].clone());
             let beside = shard.clone().run(answers[number].clone());
-            (Rc::new(Service(shard)), beside)
+            (Rc::new(Service(shard, Agents::default())), beside)
         })
     }
 
@@ -82,7 +85,7 @@ impl Api {
 }
 
 /// Handles all requests on the connections of one thread.
-struct Service(Rc<Shard>);
+struct Service(Rc<Shard>, Agents);
 
 impl Handler for Service {
     fn handle(
@@ -130,10 +133,10 @@ impl Handler for Service {
         self.0.member.settings().memory.is_tight()
     }
 
-    fn is_denied(&self, remote: &transport::listen::Remote) -> bool {
+    fn is_denied(&self, remote: &Remote) -> bool {
         let member = &self.0.member;
         match (&member.settings().managed, &remote.certificate) {
-            (Some(managed), Some(names)) => managed.is_revoked(&names.serial),
+            (Some(managed), Some(names)) => managed.denies(names),
             (None, Some(_)) => false,
             // Without authentication, nothing would ask this client for a password.
             (_, None) => {
@@ -144,9 +147,17 @@ impl Handler for Service {
         }
     }
 
-    fn connected(&self, remote: &transport::listen::Remote) -> Option<Box<dyn std::any::Any>> {
+    fn connected(&self, remote: &Remote) -> Option<Box<dyn std::any::Any>> {
         let managed = self.0.member.settings().managed.as_ref()?;
         Some(Box::new(managed.connected(remote.certificate.as_ref()?)?))
+    }
+
+    fn serve_agent(
+        self: Rc<Self>,
+        stream: Stream,
+        remote: Remote,
+    ) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(async move { self.1.serve(&self.0.member, stream, &remote).await })
     }
 
     fn store_files(&self) -> usize {

@@ -281,6 +281,8 @@ pub struct Auth {
     /// The user of DNS and the catalog. It may have the password behind a colon.
     pub services_user: String,
     pub services_password: String,
+    /// Whether they need no user.
+    pub services_publish: bool,
 }
 
 impl std::fmt::Debug for Auth {
@@ -775,6 +777,7 @@ fn auth(given: &Given, notes: &mut Vec<LogRecord>) -> Auth {
         root_password_file: path(given, "root-password-file"),
         services_user: given.text("services-user"),
         services_password: given.text("services-password"),
+        services_publish: given.flag("services-publish"),
     }
 }
 

@@ -206,12 +206,15 @@ pub(super) async fn accept_marked(
 /// Accepts in-process connections until all senders are dropped.
 pub(super) async fn accept_local(
     local: &mut mpsc::Receiver<UnixStream>,
+    user: Option<&'static str>,
     protocols: Protocols,
     transport: &Transport,
 ) {
     while let Some(stream) = local.recv().await {
         // On an error, the client sees its connection close.
-        let _ = transport.accept(Accepted::local(stream), protocols).await;
+        let _ = transport
+            .accept(Accepted::local(stream, user), protocols)
+            .await;
     }
 }
 

@@ -213,7 +213,7 @@ impl Running {
             ready();
             tokio::join!(accept_all(&clients, transport), async {
                 if let Some(mut local) = local {
-                    accept_local(&mut local, Protocols::Grpc, transport).await;
+                    accept_local(&mut local, None, Protocols::Grpc, transport).await;
                 }
             });
         };

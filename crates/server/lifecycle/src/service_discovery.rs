@@ -16,12 +16,16 @@ use transport::{Protocols, Transport};
 use super::listeners::accept_local;
 
 const REFUSED: &str = "DNS and the catalog may read no services; set --services-user on this \
-    member, and grant that user read access";
+    member and grant that user read access, or, with --client-cert-auth, set --services-publish";
 
 /// The checked options. `None`: both are disabled.
 pub(super) fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let settings = Settings::new(&config.services)?;
     credentials(config)?;
+    if config.auth.services_publish && settings.listens() && !config.client_tls.client_cert_auth {
+        let why = "requires --client-cert-auth; set --services-user instead";
+        return Err(OptionError("services-publish", why.to_owned()));
+    }
     Ok(settings.listens().then_some(settings))
 }
 
@@ -54,6 +58,8 @@ fn credentials(config: &Config) -> Result<Credentials, OptionError> {
 pub(super) struct ServiceDiscovery {
     server: Server,
     connections: Mutex<mpsc::Receiver<UnixStream>>,
+    /// The user of those connections, if it needs no login.
+    user: Option<&'static str>,
 }
 
 impl ServiceDiscovery {
@@ -96,6 +102,9 @@ impl ServiceDiscovery {
         Ok(ServiceDiscovery {
             server: Server::start(settings, ports, source, host)?,
             connections: connections.into(),
+            // The server only reads, and only the prefixes of services.
+            user: (config.auth.services_publish && config.auth.services_user.is_empty())
+                .then_some(state::auth::ROOT),
         })
     }
 
@@ -104,7 +113,7 @@ impl ServiceDiscovery {
     pub(super) async fn serve(&self, member: &Member, transport: &Transport) {
         let mut connections = self.connections.lock().await;
         tokio::select! {
-            () = accept_local(&mut connections, Protocols::Both, transport) => {}
+            () = accept_local(&mut connections, self.user, Protocols::Both, transport) => {}
             _ = self.server.accept() => {}
         }
         member.notices().report(

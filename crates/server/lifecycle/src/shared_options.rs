@@ -1,6 +1,7 @@
 //! Selects what other members may learn about the options that should be equal on all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use archive::{Location, Recipient};
 use ca::protocol::Inherited;
@@ -49,6 +50,14 @@ pub(super) fn inherited(config: &Config) -> Inherited {
             (_, Some(value)) => inherited.options.push((option.variable, value)),
             (_, None) => inherited.withheld.push(option.variable),
         }
+    }
+
+    if config.auth.services_publish && config.auth.services_user.is_empty() {
+        let own = config.urls.listen_client.first().map(|url| url.hostname());
+        let listeners = config.services.listen_dns.iter();
+        let mut listeners = listeners.flat_map(|text| text.parse::<SocketAddr>());
+        let found = listeners.find(|address| Some(&*address.ip().to_string()) == own);
+        inherited.dns_port = found.map(|address| address.port());
     }
 
     if let Ok(Location::Bucket { .. }) = Location::parse(&config.backups.url) {

@@ -2,6 +2,7 @@
 //!
 //! Methods that write files block. `cluster::managed` decides when they run.
 
+mod polls;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -9,12 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use ca::agent::{self, Access};
 use ca::registry::{self, CertRow, CertState, Record, Registry};
 use ca::{Authority, Binding, DAY, Departures, Dir, Holder};
 use config::Config;
 use state::ReadView;
 use state::auth::Caller;
 use tokio::sync::{Notify, watch};
+use transport::tls::Names;
 use transport::url::Url;
 
 /// Time for which a revocation outlasts its certificate, in case the clock is corrected.
@@ -34,8 +37,10 @@ pub struct Managed {
     revoked: ArcSwap<BTreeMap<String, u64>>,
     /// See [`Registry::lasting`].
     kept: ArcSwap<Vec<Record>>,
-    /// The auth revision from which `revoked` and `kept` were last updated. Locked during an
-    /// update.
+    agents: ArcSwap<Access>,
+    polls: Mutex<polls::Polls>,
+    /// The auth revision from which `revoked`, `kept` and `agents` were last updated. Locked during
+    /// an update.
     learned: Mutex<Option<u64>>,
     tables: Mutex<usage::Tables>,
     /// Signals a new view with other users, records or removed members.
@@ -93,12 +98,15 @@ impl Managed {
             .client_hosts
             .extend(names.filter(|name| ca::is_host(name)).map(str::to_owned));
 
+        let (authority, kept) = (dir.load()?, dir.load_records()?);
         Ok(Some(Arc::new(Managed {
-            kept: ArcSwap::from_pointee(dir.load_records()?),
+            agents: ArcSwap::from_pointee(Access::of(&Registry::of(&authority, kept.clone()))),
+            polls: Mutex::default(),
+            kept: ArcSwap::from_pointee(kept),
             learned: Mutex::default(),
             tables: Mutex::default(),
             access_changed: watch::Sender::new(()),
-            authority: ArcSwap::from_pointee(dir.load()?),
+            authority: ArcSwap::from_pointee(authority),
             revoked: ArcSwap::from_pointee(dir.load_revoked()?),
             dir,
             has_files: AtomicBool::new(false),
@@ -158,6 +166,7 @@ impl Managed {
             "the CAs have changed"
         );
         self.authority.store(offered.into());
+        self.restart_polls();
         Ok(())
     }
 
@@ -170,7 +179,7 @@ impl Managed {
             return false;
         }
 
-        let registry = self.completed(view).0;
+        let mut registry = self.completed(view).0;
         let now = ca::now();
         self.kept.store(registry.lasting(now).into());
 
@@ -184,7 +193,26 @@ impl Managed {
 
         *learned = Some(revision);
         let revoked = Arc::new(revoked);
-        self.revoked.swap(revoked.clone()) != revoked
+        let has_changed = self.revoked.swap(revoked.clone()) != revoked;
+
+        self.drop_void_tokens(&mut registry, view);
+        let agents = Arc::new(Access::of(&registry));
+        !self.agents.swap(agents.clone()).denies_like(&agents) || has_changed
+    }
+
+    /// Whether a client with this verified certificate has lost its access.
+    pub fn denies(&self, names: &Names) -> bool {
+        let is_revoked_agent = || {
+            let identity = agent::Identity::of(&names.common_name, &names.serial);
+            identity.is_none_or(|identity| self.agents.load().is_revoked(&identity))
+        };
+        self.is_revoked(&names.serial)
+            || agent::is_user(&names.common_name) && names.is_managed() && is_revoked_agent()
+    }
+
+    /// The tokens and revocations of agents, as of the last [`Managed::learn`].
+    pub(crate) fn agents(&self) -> Arc<Access> {
+        self.agents.load_full()
     }
 
     pub fn is_revoked(&self, serial: &str) -> bool {
@@ -207,13 +235,17 @@ impl Managed {
     /// The records that this member knows, without the tokens that no longer work.
     pub(crate) fn registry(&self, view: &ReadView) -> Registry {
         let mut registry = self.completed(view).0;
+        self.drop_void_tokens(&mut registry, view);
+        registry
+    }
+
+    fn drop_void_tokens(&self, registry: &mut Registry, view: &ReadView) {
         registry.drop_void_tokens(|user, serial| {
             view.auth()
                 .may_administer(Caller { user, revision: 0 })
                 .is_ok()
                 && !serial.is_some_and(|serial| self.is_revoked(serial))
         });
-        registry
     }
 
     /// The certificates that were issued to clients.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use logging::{Level, LogConfig, LogRecord, Logger};
 use machine::service_manager;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use transport::dial::{connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
@@ -92,7 +93,7 @@ async fn serve(options: Options) -> Result<Infallible, String> {
 /// A gateway whose port is bound.
 pub struct Gateway {
     listener: Listener,
-    servers: Arc<Servers>,
+    servers: watch::Sender<Arc<Servers>>,
 }
 
 impl Gateway {
@@ -129,7 +130,7 @@ impl Gateway {
             .iter()
             .map(|server| server.address.clone())
             .collect();
-        let servers = Arc::new(Servers::new(servers, retry_delay));
+        let servers = watch::Sender::new(Arc::new(Servers::new(servers, retry_delay)));
         logging::note(
             &LogRecord::new(Level::Info, "ready to proxy client requests")
                 .with("endpoints", addresses),
@@ -137,10 +138,20 @@ impl Gateway {
         Ok(Gateway { listener, servers })
     }
 
+    /// Replaces the servers of later connections, unless none is an address.
+    pub fn set_servers(&self, servers: &[String]) {
+        let records = servers.iter().flat_map(|server| record_of(server));
+        let servers: Vec<_> = records.map(Server::new).collect();
+        if !servers.is_empty() {
+            (self.servers).send_replace(Arc::new(Servers::new(servers, RETRY_DELAY)));
+        }
+    }
+
     /// Carries connections for ever.
-    pub async fn serve(self) -> Infallible {
+    pub async fn serve(&self) -> Infallible {
         loop {
-            let (accepted, servers) = (self.listener.next().await, self.servers.clone());
+            let accepted = self.listener.next().await;
+            let servers = self.servers.borrow().clone();
             tokio::spawn(async move {
                 if let Ok(Some((client, _))) = accepted.open().await {
                     carry(client, &servers).await;

@@ -220,6 +220,7 @@ impl Catalog {
             "health": problem.is_none().to_string(),
             "reason": problem.unwrap_or_default(),
             "age_ms": self.mirror.age_ms(),
+            "unreadable": *self.mirror.unreadable.borrow(),
         });
         respond(status, "application/json", body.to_string().into())
     }

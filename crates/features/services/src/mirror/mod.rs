@@ -37,6 +37,8 @@ const CACHE_TRUST_MS: u64 = 5 * 60_000;
 
 const REFUSED: &str = "this user cannot read any services, so none are served; check its password and \
     permissions, or set another with --services-user for a member, or --user for an agent";
+const PARTIAL: &str = "this user cannot read all keys with these prefixes, so some services may be \
+    missing; grant it read access to both spellings of a prefix";
 const FULL: &str = "some services are not served for lack of memory; raise the memory limit";
 const WRONG: &str =
     "this member's data may be corrupt or outdated; ask another member, and see `quorate status`";
@@ -57,6 +59,8 @@ pub(crate) struct Mirror {
     revision: Cell<i64>,
     /// Whether the cluster lets the user read no service.
     is_refused: Cell<bool>,
+    /// The prefixes that the user may not read, or only in part.
+    pub unreadable: RefCell<Vec<String>>,
     /// Of the load in progress: the directory's overflow before it, and whether it gives grace.
     load: Cell<(u64, bool)>,
     has_deleted: Cell<bool>,
@@ -97,6 +101,7 @@ impl Mirror {
             is_known: Cell::default(),
             revision: Cell::new(0),
             is_refused: Cell::new(false),
+            unreadable: RefCell::default(),
             load: Cell::default(),
             has_deleted: Cell::new(false),
             loads: Cell::new(0),
@@ -244,6 +249,18 @@ impl Mirror {
         }
     }
 
+    fn note_unreadable(&self, readable: &[Span]) {
+        let is_covered = |wanted: &Span| {
+            (readable.iter()).any(|span| span.start <= wanted.start && wanted.end <= span.end)
+        };
+        let missing = self.spans.iter().filter(|wanted| !is_covered(wanted));
+        let missing = missing.map(|span| String::from_utf8_lossy(&span.start).into_owned());
+        let missing = Vec::from_iter(missing);
+        if self.unreadable.replace(missing.clone()) != missing && !missing.is_empty() {
+            tracing::warn!(prefixes = missing.join(", "), "{PARTIAL}");
+        }
+    }
+
     fn begin_load(&self) {
         let now_ms = self.now_ms();
         let was_off = self.loads.get() == 0
@@ -371,6 +388,7 @@ impl Subscriber for Mirror {
     fn take(&self, update: Update<'_>) {
         match update {
             Update::Readable(spans) => {
+                self.note_unreadable(spans);
                 let is_readable = |key: &[u8]| spans.iter().any(|span| span.contains(key));
                 self.change(|directory| directory.retain(Api::V3, None, is_readable));
             }

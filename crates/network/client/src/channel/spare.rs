@@ -20,7 +20,7 @@ use transport::grpc::frame;
 use super::Channel;
 use crate::connection::{Connected, dial, lock};
 use crate::link::Link;
-use crate::{Error, Request, Stream};
+use crate::{Endpoint, Error, Request, Stream};
 
 /// The time for a TCP handshake, and the shortest time between two attempts.
 const CONNECT: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_millis(400));
@@ -68,11 +68,12 @@ impl Channel {
     /// random, so this spreads many clients again after a failover. Returns whether the channel was
     /// there already.
     pub async fn return_to_first<Q: Request>(&self, probe: &Q) -> bool {
-        if self.endpoint().await == self.options.endpoints[0] {
+        let endpoints = self.reload_endpoints();
+        if self.endpoint().await == endpoints[0] {
             return true;
         }
         if let Ok(_only_one) = self.spare.try_lock() {
-            let attempt = self.attempt(0, Q::METHOD, frame::encode(probe));
+            let attempt = self.attempt(&endpoints, 0, Q::METHOD, frame::encode(probe));
             let mut respond = RESPOND;
             if let Ok(Ok(spare)) = timeout(respond.pause(), attempt).await {
                 self.switch_to(&spare);
@@ -117,12 +118,14 @@ impl Channel {
             let mut connect = CONNECT;
             let mut respond = RESPOND;
             loop {
-                index = (index + 1) % self.options.endpoints.len();
+                let endpoints = self.reload_endpoints();
+                index = (index + 1) % endpoints.len();
                 let began = Instant::now();
                 let mut next_respond = respond;
                 let deadline = began + next_respond.pause();
 
-                match timeout_at(deadline, self.attempt(index, method, framed.clone())).await {
+                let attempt = self.attempt(&endpoints, index, method, framed.clone());
+                match timeout_at(deadline, attempt).await {
                     Ok(Ok(spare)) if spare.response.is_ok() => return spare,
                     // A member without a quorum can deny a token too, so the other one gets more time.
                     Ok(Ok(spare)) => {
@@ -139,8 +142,14 @@ impl Channel {
         })
     }
 
-    async fn attempt(&self, index: usize, method: Method, framed: Bytes) -> Result<Spare, Failure> {
-        let endpoint = &self.options.endpoints[index];
+    async fn attempt(
+        &self,
+        endpoints: &[Endpoint],
+        index: usize,
+        method: Method,
+        framed: Bytes,
+    ) -> Result<Spare, Failure> {
+        let endpoint = &endpoints[index];
         let mut connect = CONNECT;
         let connections = self.connections.with_connect_timeout(connect.pause());
         let connected = dial(&connections, endpoint.clone(), &self.options, false).await;
@@ -178,7 +187,7 @@ impl Channel {
         };
         let new = (spare.connected.clone(), spare.link.clone());
         if let Some((_, link)) = state.connected.replace(new) {
-            link.replace_with(self.options.endpoints[spare.index].clone());
+            link.replace_with(spare.link.endpoint.clone());
         }
         state.next = spare.index;
         *lock(&self.unreachable) = None;

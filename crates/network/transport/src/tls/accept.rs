@@ -19,11 +19,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
+use super::Review;
 use super::hosts::Names;
 use super::identity::TlsIdentity;
 use super::limiter::{Bounds, HandshakeLimiter, PendingHandshake};
 use super::verify::with_refusal;
-use super::{JOIN_PROTOCOL, Review};
 use crate::go_errors;
 use crate::http2::linger;
 use crate::listen::Remote;
@@ -163,7 +163,7 @@ impl Acceptor {
                 let begun = Box::pin(LazyConfigAcceptor::new(Default::default(), socket)).await;
                 let begun = begun?;
                 let is_joining = (begun.client_hello().alpn())
-                    .is_some_and(|offered| offered.eq([JOIN_PROTOCOL]));
+                    .is_some_and(|offered| offered.eq(&joining.alpn_protocols));
                 begun.into_stream(if is_joining { joining } else { config })
             }
         };

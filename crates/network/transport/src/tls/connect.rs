@@ -25,7 +25,7 @@ use super::loaded::{Loaded, TlsSettings};
 use super::review::{Review, Reviewed};
 use super::suites::CryptoPolicy;
 use super::verify::with_refusal;
-use super::{Anonymous, JOIN_PROTOCOL, Role};
+use super::{Anonymous, Role};
 use crate::dial::Stream;
 use crate::url::Url;
 
@@ -145,6 +145,7 @@ impl ToolOptions {
             crypto: CryptoPolicy::new(&[], (None, None))?,
             demands_certificate: false,
             anonymous: Anonymous::Nobody,
+            admits_agents: false,
             common_names: Vec::new(),
             hosts: Vec::new(),
             is_self_signed: self.skips_verification,
@@ -189,14 +190,14 @@ impl Connector {
         Connector::with_contents(options, &options.files().read()?)
     }
 
-    /// For [`JOIN_PROTOCOL`]. Without a `trusted` CA in PEM, it accepts any server.
+    /// For a caller without a certificate, with this ALPN protocol. Without a `trusted` CA in PEM, it accepts any server.
     ///
     /// # Errors
     /// `trusted` is not a certificate.
-    pub fn for_joining(trusted: Option<&str>) -> Result<Self, String> {
+    pub fn for_joining(protocol: &[u8], trusted: Option<&str>) -> Result<Self, String> {
         let options = ToolOptions {
             skips_verification: trusted.is_none(),
-            protocols: vec![JOIN_PROTOCOL.to_vec()],
+            protocols: vec![protocol.to_vec()],
             ..ToolOptions::default()
         };
         let trusted = trusted.map(|pem| (Kind::Authorities, pem.as_bytes()));

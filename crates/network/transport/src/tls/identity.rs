@@ -120,6 +120,7 @@ impl TlsIdentity {
             crypto: CryptoPolicy::new(&setup.cipher_suites, setup.versions)?,
             demands_certificate: tls.client_cert_auth || tls.trusted_ca_file.is_some(),
             anonymous: tls.anonymous,
+            admits_agents: tls.is_managed && role == Role::Clients,
             common_names: tls.allowed_cns.clone(),
             hosts: tls.allowed_hostnames.clone(),
             is_self_signed,

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use super::files::{Contents, Kind, Pair};
 use super::suites::CryptoPolicy;
 use super::verify::{ClientVerifier, Revoked, Rules, ServerVerifier, Trust, of_this_system};
-use super::{Anonymous, JOIN_PROTOCOL, Role};
+use super::{AGENT_PROTOCOL, Anonymous, JOIN_PROTOCOL, Role};
 use pki::x509::{Certificate, Roots};
 
 /// TLS settings that are fixed while the member runs, unlike the reloadable files.
@@ -24,6 +24,8 @@ pub struct TlsSettings {
     /// Whether a client must present a certificate.
     pub demands_certificate: bool,
     pub anonymous: Anonymous,
+    /// Whether [`AGENT_PROTOCOL`] is offered.
+    pub admits_agents: bool,
     pub common_names: Vec<String>,
     pub hosts: Vec<String>,
     /// Whether the certificate was generated. Then those of the other members were too, and there
@@ -37,7 +39,7 @@ pub struct TlsSettings {
 pub struct Loaded {
     /// Settings for incoming connections. `None` if there is no certificate to serve with.
     pub server: Option<Arc<ServerConfig>>,
-    /// The same for [`Anonymous::Joining`].
+    /// The same for callers that offer only its ALPN protocol. They need no certificate.
     pub joining: Option<Arc<ServerConfig>>,
     /// Settings for outgoing connections.
     pub client: Arc<ClientConfig>,
@@ -89,12 +91,20 @@ impl Loaded {
             revoked,
         });
         let roots = authorities.clone().map(roots).transpose()?;
-        let joining = own
-            .as_ref()
-            .filter(|_| settings.anonymous == Anonymous::Joining);
-        let joining = joining.map(|own| for_joining(settings, own)).transpose()?;
+        let joining = match &own {
+            Some(own) if settings.anonymous == Anonymous::Joining => {
+                Some(with_protocol(server(settings, own, None)?, JOIN_PROTOCOL))
+            }
+            Some(own) if settings.admits_agents && roots.is_some() => {
+                let optional = client_verifier(settings, &roots, &rules, false)?;
+                let config = server(settings, own, Some(optional))?;
+                Some(with_protocol(config, AGENT_PROTOCOL))
+            }
+            _ => None,
+        };
+        let is_mandatory = settings.anonymous != Anonymous::Anybody;
         let client_verifier = (own.is_some() && settings.demands_certificate)
-            .then(|| client_verifier(settings, &roots, &rules))
+            .then(|| client_verifier(settings, &roots, &rules, is_mandatory))
             .transpose()?;
         let server = match &own {
             Some(own) => Some(server(settings, own, client_verifier.clone())?),
@@ -126,6 +136,7 @@ fn client_verifier(
     settings: &TlsSettings,
     roots: &Option<Arc<Roots>>,
     rules: &Arc<Rules>,
+    is_mandatory: bool,
 ) -> Result<Arc<ClientVerifier>, String> {
     Ok(Arc::new(ClientVerifier {
         roots: match roots {
@@ -133,7 +144,7 @@ fn client_verifier(
             None => Arc::new(of_this_system()?),
         },
         rules: rules.clone(),
-        is_mandatory: settings.anonymous != Anonymous::Anybody,
+        is_mandatory,
         provider: settings.crypto.provider.clone(),
     }))
 }
@@ -179,13 +190,9 @@ fn server(
     Ok(Arc::new(config))
 }
 
-fn for_joining(
-    settings: &TlsSettings,
-    own: &Arc<CertifiedKey>,
-) -> Result<Arc<ServerConfig>, String> {
-    let mut config = server(settings, own, None)?;
-    Arc::make_mut(&mut config).alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
-    Ok(config)
+fn with_protocol(mut config: Arc<ServerConfig>, protocol: &[u8]) -> Arc<ServerConfig> {
+    Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
+    config
 }
 
 fn client(

@@ -40,7 +40,9 @@ pub use connect::{Connector, ToolOptions};
 pub use hosts::Names;
 pub use identity::{Counts, TlsIdentity};
 pub use limiter::PendingHandshake;
-pub use options::{Anonymous, Generated, JOIN_PROTOCOL, Options, Setup, TlsVersion};
+pub use options::{
+    AGENT_PROTOCOL, Anonymous, Generated, JOIN_PROTOCOL, Options, Setup, TlsVersion,
+};
 pub use review::{GRACE, Review};
 pub use suites::{CIPHER_SUITES, not_offered};
 

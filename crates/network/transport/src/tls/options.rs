@@ -72,6 +72,9 @@ pub enum Anonymous {
 
 /// HTTP/1.1 for a machine that has no certificate yet.
 pub const JOIN_PROTOCOL: &[u8] = b"quorate-join/1";
+/// HTTP/1.1 for an agent, with or without a certificate, on a client port with managed certificates.
+/// Only [`crate::Handler::serve_agent`] gets such a connection.
+pub const AGENT_PROTOCOL: &[u8] = b"quorate-agent/1";
 
 /// A TLS version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

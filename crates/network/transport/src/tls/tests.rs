@@ -519,6 +519,7 @@ fn corrupt_files_are_refused_and_never_a_panic() {
         crypto: CryptoPolicy::new(&[], (None, None)).expect("all"),
         demands_certificate: true,
         anonymous: Anonymous::Nobody,
+        admits_agents: false,
         common_names: vec!["a".into()],
         hosts: Vec::new(),
         is_self_signed: false,

@@ -257,9 +257,11 @@ async fn issue(call: &Invocation<'_>) -> Result<(), CommandError> {
     match (is_user, permissions.is_empty()) {
         (true, _) => eprintln!("The user {} exists, and keeps its permissions.", order.name),
         (false, true) if roles.is_empty() => {
-            return Err(CommandError::bad_args(
-                "a new user needs --read, --readwrite or --role",
-            ));
+            eprintln!(
+                "The user {} may read no keys, which suffices for monitoring. For more, pass --read, \
+                 --readwrite or --role.",
+                order.name
+            );
         }
         (false, false) if exists(&order.name) => {
             return Err(format!(
@@ -315,12 +317,7 @@ fn permissions(given: &ArgMatches) -> Result<Vec<authpb::Permission>, CommandErr
                     "--{flag} needs a prefix; --role root allows all keys"
                 )));
             }
-            if prefix.contains(['*', '?', ',', '"', '\'']) || prefix.contains(char::is_whitespace) {
-                eprintln!(
-                    "warning: --{flag} allows only the keys that begin with exactly {prefix:?}. A \
-                     prefix has no wildcards; for several prefixes, repeat the flag"
-                );
-            }
+            warn_about_wildcards(flag, prefix);
             all.push(authpb::Permission {
                 perm_type: kind as i32,
                 key: prefix.to_owned().into(),
@@ -329,6 +326,15 @@ fn permissions(given: &ArgMatches) -> Result<Vec<authpb::Permission>, CommandErr
         }
     }
     Ok(all)
+}
+
+pub(crate) fn warn_about_wildcards(flag: &str, prefix: &str) {
+    if prefix.contains(['*', '?', ',', '"', '\'']) || prefix.contains(char::is_whitespace) {
+        eprintln!(
+            "warning: --{flag} allows only the keys that begin with exactly {prefix:?}. A prefix has \
+             no wildcards; for several prefixes, repeat the flag"
+        );
+    }
 }
 
 /// Each step may have been taken by an earlier run.

@@ -1,4 +1,5 @@
-//! Requests to a cluster's peer ports from a machine that has only a token.
+//! Requests from a machine that has only a token: to the peer ports for a member, and to the
+//! client ports for an agent.
 //!
 //! The first request is not verified and carries nothing: it fetches the CA certificate. A
 //! [`Contact`] exists only if that matches the token's pin, and it trusts only that CA.
@@ -7,14 +8,14 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ca::Token;
-use ca::protocol::{Hello, JOIN_PATH, JoinRequest, JoinResponse, Listed};
+use ca::protocol::{Hello, JOIN_PATH, Listed};
+use ca::{Token, TokenKind};
 use http::{Request, StatusCode};
 use serde::de::DeserializeOwned;
 use transport::dial::{Dialer, connect_any};
 use transport::dns;
 use transport::http_client::{Client, Limits};
-use transport::tls::Connector;
+use transport::tls::{AGENT_PROTOCOL, Connector, JOIN_PROTOCOL};
 use transport::url::Url;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,77 +26,103 @@ const LIMITS: Limits = Limits {
 /// Largest accepted difference between the clocks, in seconds.
 const SKEW_MAX: u64 = 600;
 
-pub(super) enum Failure {
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("{0}")]
     Unreachable(String),
     /// The same request may succeed soon.
+    #[error("{0}")]
     Busy(String),
+    #[error("{0}")]
     Refused(String),
 }
 
 pub(super) struct Contact {
-    /// The peer URL of the member that has responded.
+    /// The URL of the member that has responded.
     pub(super) url: String,
     client: Client,
 }
 
 impl Contact {
     pub(super) async fn verify(token: &Token) -> Result<Contact, String> {
-        let mut errors = Vec::new();
-        for address in &token.addresses {
-            match Contact::verify_at(format!("https://{address}"), &token.pin).await {
-                Ok(contact) => return Ok(contact),
-                Err(why) => errors.push(format!("  {address}: {}", cli::harmless(&why))),
-            }
-        }
-        Err(format!(
-            "cannot join; the token was not sent to any of its members:\n{}",
-            errors.join("\n")
-        ))
+        Contact::find(token).await.map_err(|why| why.to_string())
     }
 
-    async fn verify_at(url: String, pin: &str) -> Result<Contact, String> {
-        let request = Request::get(JOIN_PATH).body(Bytes::new()).expect("a path");
-        let hello: Hello = fetch(&client(None)?, &url, request).await.map_err(|why| match why {
-            Failure::Busy(why) => why,
-            Failure::Unreachable(why) | Failure::Refused(why) => format!(
-                "{why}. Check that a member created by `quorate init` or `quorate join` runs there, \
-                 and that the firewall allows its peer port"
-            ),
-        })?;
+    /// Agents try the members in random order, which spreads a fleet, and lets a second attempt avoid
+    /// a member without a quorum.
+    pub(super) async fn find(token: &Token) -> Result<Contact, Failure> {
+        let mut addresses = Vec::from_iter(&token.addresses);
+        if token.kind == TokenKind::Agent {
+            addresses.sort_by_cached_key(|_| ca::secret());
+        }
+        let (mut errors, mut is_busy) = (Vec::new(), false);
+        for address in addresses {
+            match Contact::verify_at(format!("https://{address}"), token).await {
+                Ok(contact) => return Ok(contact),
+                Err(why) => {
+                    is_busy |= matches!(why, Failure::Busy(_));
+                    errors.push(format!("  {address}: {}", cli::harmless(&why.to_string())));
+                }
+            }
+        }
+        let text = format!(
+            "cannot join; the token was not sent to any of its members:\n{}",
+            errors.join("\n")
+        );
+        Err(match is_busy {
+            true => Failure::Busy(text),
+            false => Failure::Unreachable(text),
+        })
+    }
 
-        let pinned = hello.trusted.iter().find(|pem| ca::fingerprint(pem) == pin);
-        let pinned = pinned.ok_or(
-            "the server has another CA than the token pins. The token belongs to another cluster or \
-             predates a CA rotation, or the connection is intercepted",
-        )?;
+    async fn verify_at(url: String, token: &Token) -> Result<Contact, Failure> {
+        let (protocol, port) = match token.kind {
+            TokenKind::Member => (JOIN_PROTOCOL, "peer"),
+            TokenKind::Agent => (AGENT_PROTOCOL, "client"),
+        };
+        let trusting = |trusted| {
+            let connector = Connector::for_joining(protocol, trusted);
+            connector.map(client).map_err(Failure::Refused)
+        };
+        let request = Request::get(JOIN_PATH).body(Bytes::new()).expect("a path");
+        let hello: Hello = match fetch(&trusting(None)?, &url, request).await {
+            Err(Failure::Unreachable(why) | Failure::Refused(why)) => {
+                return Err(Failure::Unreachable(format!(
+                    "{why}. Check that a member created by `quorate init` or `quorate join` runs \
+                     there, and that the firewall allows its {port} port"
+                )));
+            }
+            hello => hello?,
+        };
+
+        let mut trusted = hello.trusted.iter();
+        let Some(pinned) = trusted.find(|pem| ca::fingerprint(pem) == token.pin) else {
+            let why = "the server has another CA than the token pins. The token belongs to another \
+                       cluster or predates a CA rotation, or the connection is intercepted";
+            return Err(Failure::Refused(why.to_owned()));
+        };
 
         let skew = hello.time.abs_diff(ca::now());
         if skew > SKEW_MAX {
             let skew = go::show_elapsed(Duration::from_secs(skew));
-            return Err(format!(
+            return Err(Failure::Refused(format!(
                 "its clock and this machine's differ by {skew}, so certificates would be rejected. \
                  Synchronize the clocks"
-            ));
+            )));
         }
 
         Ok(Contact {
             url,
-            client: client(Some(pinned))?,
+            client: trusting(Some(pinned))?,
         })
     }
 
-    pub(super) async fn send(
+    pub(super) async fn send<T: DeserializeOwned>(
         &self,
         url: &str,
-        request: &JoinRequest,
-    ) -> Result<JoinResponse, Failure> {
-        let body = serde_json::to_vec(request).expect("texts");
-        fetch(
-            &self.client,
-            url,
-            Request::post(JOIN_PATH).body(body.into()).expect("a path"),
-        )
-        .await
+        request: &impl serde::Serialize,
+    ) -> Result<T, Failure> {
+        post(&self.client, url, request).await
     }
 
     /// The address from which this machine reaches the member. No packet is sent.
@@ -136,12 +163,18 @@ pub(super) async fn check_client_ports(members: &[Listed]) -> Result<(), String>
     ))
 }
 
-fn client(trusted: Option<&str>) -> Result<Client, String> {
-    Ok(Client::new(Dialer::new(
-        DIAL_TIMEOUT,
-        None,
-        Connector::for_joining(trusted)?,
-    )))
+pub(crate) fn client(connector: Connector) -> Client {
+    Client::new(Dialer::new(DIAL_TIMEOUT, None, connector))
+}
+
+pub(crate) async fn post<T: DeserializeOwned>(
+    client: &Client,
+    url: &str,
+    request: &impl serde::Serialize,
+) -> Result<T, Failure> {
+    let body = serde_json::to_vec(request).expect("texts");
+    let request = Request::post(JOIN_PATH).body(body.into()).expect("a path");
+    fetch(client, url, request).await
 }
 
 async fn fetch<T: DeserializeOwned>(
@@ -150,8 +183,7 @@ async fn fetch<T: DeserializeOwned>(
     request: Request<Bytes>,
 ) -> Result<T, Failure> {
     let url = Url::parse(url).ok().filter(Url::is_tls);
-    let url =
-        url.ok_or_else(|| Failure::Refused("the peer URL is not a valid https URL".into()))?;
+    let url = url.ok_or_else(|| Failure::Refused("the URL is not a valid https URL".into()))?;
     let response = client.fetch(&url, request, LIMITS).await;
     let response = response.map_err(|why| Failure::Unreachable(why.to_string()))?;
 

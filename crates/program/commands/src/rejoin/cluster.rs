@@ -125,7 +125,7 @@ impl Cluster {
         let mut session = arguments.session.clone();
         let options = &mut session.options;
         let endpoints = endpoints.iter().map(|text| Endpoint::parse(text));
-        options.endpoints = endpoints.collect::<Result<_, _>>()?;
+        *options = options.with_endpoints(endpoints.collect::<Result<_, _>>()?);
         options.tls = match (options.tls.take(), tls) {
             (Some(given), Some(own)) => Some(TlsOptions {
                 certificate: given.certificate.or(own.certificate),

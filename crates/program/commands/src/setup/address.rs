@@ -123,7 +123,7 @@ impl Address {
 }
 
 /// The canonical form of `--address`, which may be empty.
-pub(super) fn host(text: &str) -> Result<String, String> {
+pub(crate) fn host(text: &str) -> Result<String, String> {
     let host = text
         .trim()
         .trim_matches(['[', ']'])

@@ -58,6 +58,18 @@ impl Draft {
         self.extra.insert("ETCD_READ_REPLICA".into(), "true".into());
     }
 
+    /// Serves DNS at the addresses for clients, unless `--set` says otherwise.
+    pub(super) fn publish_services(&mut self, port: u16) {
+        let listeners = self.address.clients.iter();
+        let listeners = listeners.map(|at| std::net::SocketAddr::new(at.ip(), port).to_string());
+        for (name, value) in [
+            ("ETCD_LISTEN_DNS", Vec::from_iter(listeners).join(",")),
+            ("ETCD_SERVICES_PUBLISH", "true".to_owned()),
+        ] {
+            self.extra.entry(name.to_owned()).or_insert(value);
+        }
+    }
+
     /// The configuration that the member would read.
     pub(crate) fn config(&self, installation: &Installation) -> Result<Config, String> {
         let mut generated = self
@@ -179,7 +191,7 @@ pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
 }
 
 /// An assignment that systemd and a shell read alike.
-fn line(name: &str, value: &str) -> String {
+pub(crate) fn line(name: &str, value: &str) -> String {
     let escaped = value
         .chars()
         .flat_map(|c| "\\\"$`".contains(c).then_some('\\').into_iter().chain([c]));

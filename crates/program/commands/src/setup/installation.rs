@@ -330,6 +330,11 @@ pub(crate) fn read_config(path: &Path, env: &Env<'_>) -> Result<Config, String> 
     }
 }
 
+/// Whether `init` or `join` has set up a member in `dir`, or else as the service.
+pub(crate) fn has_begun(dir: Option<&Path>) -> bool {
+    dir.unwrap_or(SERVICE_DIR.as_ref()).join(STATE).exists()
+}
+
 /// Whether [`retire`] has begun for this member.
 pub(crate) fn has_left(config: &Config) -> bool {
     let state = config

@@ -206,6 +206,10 @@ fn summary(
         "Each further member needs a new token:\n  quorate token create{}\n",
         installation.flag()
     );
+    text += &format!(
+        "Application hosts share one token:\n  quorate token create --agent apps{}\n",
+        installation.flag()
+    );
     text += "To use the cluster:\n";
     if let Some(path) = installation.defaults_to_name() {
         text += &format!(

@@ -31,7 +31,9 @@ pub(super) fn connect(session: &mut Session, file: &Path) -> Result<String, Stri
     let config = read_config(file, &Env::without_variables())?;
     let url = crate::setup::local_url(&config);
     let mut flags = format!(" --endpoints={}", shell_quote(&url));
-    session.options.endpoints = vec![Endpoint::in_list(&url)];
+    session.options = session
+        .options
+        .with_endpoints(vec![Endpoint::in_list(&url)]);
     if !config.urls.listen_client.iter().any(|url| url.is_tls()) {
         return Ok(flags);
     }

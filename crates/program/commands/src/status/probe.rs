@@ -322,9 +322,12 @@ impl<'a> Target<'a> {
     /// Makes a single attempt, so that a refused connection is reported immediately.
     async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, CallError> {
         let channel = Channel::new(Options {
-            endpoints: vec![self.endpoint.clone()],
             credentials: self.token().map_or(Credentials::None, Credentials::Token),
-            ..self.round.prober.options.clone()
+            ..self
+                .round
+                .prober
+                .options
+                .with_endpoints(vec![self.endpoint.clone()])
         });
         let channel = channel.map_err(|why| CallError::Status(Status::internal(why)))?;
         channel.connect_once().await.map_err(CallError::Dial)?;

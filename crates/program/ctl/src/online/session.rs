@@ -1,7 +1,7 @@
 //! What all commands of the v3 API share: flags, and calls with a time limit.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::parser::ValueSource;
@@ -10,7 +10,7 @@ use cli::command_line::CommandLine;
 use cli::flags::{self, Given as _, Kind};
 use cli::{CommandError, EXIT_BAD_CONNECTION, terminal};
 use client::http1::Http;
-use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions};
+use client::{Channel, Credentials, Endpoint, Error, Options, TlsOptions, endpoints_file};
 use tokio::time::Instant;
 
 use super::variables;
@@ -131,9 +131,16 @@ impl Session {
             given.text("discovery-srv-name"),
         );
         let mut endpoints = discovered(domain, name, given.is_on("insecure-discovery"))?;
+        let mut endpoints_file = None;
         if endpoints.is_empty() {
-            let given = given.list("endpoints").into_iter();
-            endpoints = given.map(Endpoint::in_list).collect();
+            let listed = given.list("endpoints");
+            if let [only] = listed[..] {
+                endpoints_file = only.strip_prefix(endpoints_file::SCHEME).map(PathBuf::from);
+            }
+            endpoints = match &endpoints_file {
+                Some(path) => endpoints_in(path)?,
+                None => listed.into_iter().map(Endpoint::in_list).collect(),
+            };
         }
         if given.is_on("debug") {
             print_settings(given);
@@ -158,6 +165,7 @@ impl Session {
         let defaults = Options::to(Vec::new());
         let options = Options {
             endpoints,
+            endpoints_file,
             spreads: true,
             tls: tls(given, "")?,
             credentials: credentials(given, "")?,
@@ -203,15 +211,15 @@ impl Session {
             // No waiting helps.
             return Err(mistakes.join("; ").into());
         }
-        self.channel_to(self.options.endpoints.clone()).await
+        self.connect(self.options.clone()).await
     }
 
     /// The same, to some endpoints.
     pub async fn channel_to(&self, endpoints: Vec<Endpoint>) -> Result<Channel, CommandError> {
-        let options = Options {
-            endpoints,
-            ..self.options.clone()
-        };
+        self.connect(self.options.with_endpoints(endpoints)).await
+    }
+
+    async fn connect(&self, options: Options) -> Result<Channel, CommandError> {
         let channel = Channel::new(options).map_err(CommandError::bad_args)?;
         let channel = channel.on_unreachable(self.on_unreachable);
         let logged_in = channel.log_in().await;
@@ -221,10 +229,7 @@ impl Session {
 
     /// A channel to one endpoint, for a user who has not logged in yet.
     pub fn channel_of(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
-        let channel = Channel::new(Options {
-            endpoints: vec![endpoint.clone()],
-            ..self.options.clone()
-        });
+        let channel = Channel::new(self.options.with_endpoints(vec![endpoint.clone()]));
         channel.map_err(Error::of_options)
     }
 
@@ -283,6 +288,18 @@ impl Session {
         let channel = self.channel().await?;
         Ok(channel.call_until(request, self.long_deadline()).await?)
     }
+}
+
+fn endpoints_in(path: &Path) -> Result<Vec<Endpoint>, String> {
+    endpoints_file::read(path).map_err(|why| {
+        let text = cli::path_error("open", path, &why);
+        match why.kind() {
+            std::io::ErrorKind::PermissionDenied => format!(
+                "{text}. The agent's connection is only for root; use sudo, or pass --endpoints"
+            ),
+            _ => text,
+        }
+    })
 }
 
 /// Prints the flags of every command as variables, without secrets.

@@ -51,6 +51,8 @@ pub(super) async fn respond(
 
     let cost = match command {
         Command::TokenCreate { .. } | Command::CertIssue { .. } => Cost::Tables(RECORD_BYTES),
+        // Each name is granted in two spellings, and each permission has two ends.
+        Command::AgentTokenCreate { .. } => Cost::Tables(2 * RECORD_BYTES + 16 * body.len() as u64),
         _ => Cost::LongCall,
     };
     let member = call.member().clone();

@@ -212,6 +212,8 @@ pub(super) const SERVICES: &[Row] = &[
         "Datacenter name in Consul-style DNS names and the Consul catalog API.").shared(Equal),
     Row::new("services-prefix", List, "services", "", Works,
         "Comma-separated key prefixes of services: PREFIX/NAME/ID.").shared(Equal),
+    Row::new("services-publish", Bool, "false", "", Works,
+        "Let DNS and the catalog publish all services without --services-user. Needs --client-cert-auth.").shared(Equal),
     Row::new("services-user", Text, "", "", Works,
         "User whose read permissions apply to DNS and the catalog when authentication is enabled: NAME or NAME:PASSWORD.").secret(),
     Row::new("services-password", Text, "", "", Works,

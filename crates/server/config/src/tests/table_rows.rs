@@ -75,6 +75,7 @@ const OURS: &[&str] = &[
     "enable-consul-catalog",
     "services-datacenter",
     "services-prefix",
+    "services-publish",
     "services-user",
     "services-password",
     "root-password",

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ca::protocol::Exchange;
 use ca::registry::{CertRow, CertState, RECORDS_MAX};
-use ca::usage::{self, Sighting, Usage};
+use ca::usage::{self, AgentUsage, Sighting, Usage};
 use futures_util::future::join_all;
 use state::ReadView;
 use state::membership::Member as ClusterMember;
@@ -59,6 +59,8 @@ pub(crate) struct Clients {
     /// Certificates with connections but without a record: the members' own, such as root's in
     /// `admin/`.
     borrowed: Vec<Sighting>,
+    /// Of each member. `None`: it has not responded, or runs an earlier release.
+    pub(crate) agents: Vec<Option<AgentUsage>>,
 }
 
 impl Clients {
@@ -94,9 +96,10 @@ impl Clients {
 }
 
 impl Managed {
-    /// Counts a client's connection. `None`: its certificate is not managed, or the table is full.
+    /// Counts a client's connection. `None`: its certificate is not managed or is an agent's, or the
+    /// table is full.
     pub fn connected(self: &Arc<Self>, names: &Names) -> Option<Connection> {
-        if !names.is_managed() {
+        if !names.is_managed() || ca::agent::is_user(&names.common_name) {
             return None;
         }
 
@@ -121,6 +124,7 @@ impl Managed {
     pub(crate) fn observe_clients(&self, view: &ReadView) {
         let known = self.certificates(view).into_iter().map(|row| row.serial);
         self.tables().start = Some((Instant::now(), known.collect()));
+        self.restart_polls();
     }
 
     /// The time in which a running client is expected to reconnect. Shorter for short-lived
@@ -135,7 +139,10 @@ impl Managed {
         let now = Instant::now();
         let (since, known) = tables.start.as_ref()?;
 
-        let mut usage = Usage::default();
+        let mut usage = Usage {
+            agents: Some(self.agent_usage()),
+            ..Usage::default()
+        };
         if now - *since < self.settle_time() {
             usage.unsettled = known.clone();
         }
@@ -233,7 +240,12 @@ impl Managed {
             .into_values()
             .filter(|seen| seen.connections > 0)
             .collect();
-        Clients { issued, borrowed }
+        let agents = members.into_iter().map(|usage| usage?.agents).collect();
+        Clients {
+            issued,
+            borrowed,
+            agents,
+        }
     }
 
     /// The first expiry of an issued certificate that is neither revoked nor replaced.

@@ -17,6 +17,7 @@ pub(crate) mod codec;
 pub mod dial;
 mod handlers;
 mod history;
+pub mod joining;
 pub mod metrics;
 pub(crate) mod queues;
 mod rafthttp;

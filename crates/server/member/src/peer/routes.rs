@@ -1,4 +1,4 @@
-//! The routes of the peer port, and who may use each. `server::joining` serves the only route that
+//! The routes of the peer port, and who may use each. `joining` serves the only route that
 //! needs no managed certificate.
 //!
 //! The `peer_access` suite includes this file to try every route, so it must import nothing.

@@ -29,6 +29,7 @@ use transport::url::Url;
 use super::client::{PeerClient, UNKNOWN_SENDER, proof};
 use super::handlers;
 use super::history;
+use super::joining::Joining;
 use super::rafthttp::{self, Body};
 use super::repair::protocol::{CLUSTER_ID, RepairRequest, SERVER_FROM};
 use super::repair::serve as repair;
@@ -37,7 +38,6 @@ use super::routes::{self, Route};
 use crate::Member;
 
 mod binding;
-mod joining;
 mod starting;
 mod waiting;
 
@@ -107,7 +107,7 @@ struct Port {
     raft: rafthttp::Handlers,
     write_timeout: Duration,
     connections: Semaphore,
-    joining: joining::Joining,
+    joining: Joining,
 }
 
 /// Accepts connections for ever.
@@ -124,7 +124,7 @@ pub(crate) async fn accept_for_ever(
         raft,
         write_timeout,
         connections: Semaphore::new(CONNECTIONS_MAX),
-        joining: joining::Joining::new(),
+        joining: Joining::for_members(),
     });
     loop {
         match listener.accept().await {

@@ -88,6 +88,9 @@ impl Draft {
             self.extra.insert(name.clone(), value.clone());
             copied.push(name.as_str());
         }
+        if let Some(port) = inherited.dns_port {
+            self.publish_services(port);
+        }
         if !copied.is_empty() {
             eprintln!("Copied from the cluster: {}.", copied.join(", "));
         }

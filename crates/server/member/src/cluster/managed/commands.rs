@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use ca::protocol::{CERTIFICATE_DAYS_MAX, Command, Signed, TOKEN_DAYS_MAX, check_name, check_ttl};
 use ca::registry::{CertState, Fact, PROXY, RECORDS_MAX, Record, token_id};
-use ca::{Issued, Subject, Token, fingerprint};
+use ca::{Issued, Subject, Token, TokenKind, fingerprint};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::{Failure, records, rotation, update_files};
+use super::{Failure, agents, records, rotation, update_files};
 use crate::Member;
 use crate::cluster::administrator::Administrator;
 use crate::managed::Managed;
@@ -30,10 +30,16 @@ pub async fn run(
 
     let grants_access = matches!(
         command,
-        Command::TokenCreate { .. } | Command::CertIssue { .. }
+        Command::TokenCreate { .. } | Command::AgentTokenCreate { .. } | Command::CertIssue { .. }
     );
     let response = match command {
         Command::TokenCreate { ttl } => json!(create_token(member, managed, by, ttl).await?),
+        Command::AgentTokenCreate { ttl, group, scope } => {
+            json!(agents::create_token(member, managed, by, ttl, &group, &scope).await?)
+        }
+        Command::AgentRevoke { target } => {
+            json!(agents::revoke(member, managed, by, target).await?)
+        }
         Command::TokenList => json!(managed.registry(&member.view.load()).tokens()),
         Command::TokenRevoke { id } => match revoke_tokens(member, managed, by, Some(&id)).await? {
             0 => {
@@ -84,7 +90,7 @@ pub async fn run(
     Ok(response)
 }
 
-fn record(managed: &Managed, expires: u64, fact: Fact) -> Record {
+pub(super) fn record(managed: &Managed, expires: u64, fact: Fact) -> Record {
     let authority = managed.authority().id.clone();
     Record {
         authority,
@@ -108,19 +114,34 @@ async fn create_token(
         .iter()
         .filter_map(|voter| voter.peer_urls().first()?.strip_prefix("https://"));
     let pin = fingerprint(&managed.authority().peer.certificate);
-    let token = Token::new(pin, addresses.map(str::to_owned).collect());
-
+    let token = Token::new(
+        TokenKind::Member,
+        pin,
+        addresses.map(str::to_owned).collect(),
+    );
     let hash = fingerprint(&token.secret);
+    store_token(member, managed, by, ttl, Fact::Token { hash }).await?;
+    Ok(token.to_string())
+}
+
+/// Records a token of either kind, after its creator.
+pub(super) async fn store_token(
+    member: &Member,
+    managed: &Managed,
+    by: &Administrator,
+    ttl: u64,
+    token: Fact,
+) -> Result<(), Failure> {
     let creator = Fact::Creator {
-        hash: hash.clone(),
+        hash: token.token().expect("the fact is a token").clone(),
         user: by.user.clone(),
         serial: by.serial.clone(),
     };
     let expires = ca::now() + ttl;
-    for fact in [creator, Fact::Token { hash }] {
+    for fact in [creator, token] {
         records::add(member, by, &record(managed, expires, fact)).await?;
     }
-    Ok(token.to_string())
+    Ok(())
 }
 
 /// Revokes the token with this ID, or all tokens. Returns their number.
@@ -140,7 +161,7 @@ async fn revoke_tokens(
     let mut creators = Vec::new();
     for old in all {
         match &old.fact {
-            Fact::Token { hash } if is_meant(hash) => {
+            Fact::Token { hash } | Fact::AgentToken { hash, .. } if is_meant(hash) => {
                 // A restore may bring the token back.
                 if has_room && old.expires >= ca::now() {
                     revocations.push(record(
@@ -248,7 +269,8 @@ async fn revoke(
         }
     }
     if serials.is_empty() {
-        let why = "no issued certificate has this name or serial number; see `quorate cert list`";
+        let why = "no issued certificate has this name or serial number; see `quorate cert list`. \
+                   For agents, pass --host NAME or --group NAME";
         return Err(Failure::rejected(why));
     }
 

@@ -1,6 +1,8 @@
 //! Managed certificates in a running cluster. [`run`] keeps this member's files current,
-//! [`commands`] serves `quorate token` and `quorate cert`, and `join` admits new members.
+//! [`commands`] serves `quorate token` and `quorate cert`, `join` admits new members, and `agents`
+//! enrolls application hosts.
 
+pub(crate) mod agents;
 pub mod commands;
 pub(crate) mod join;
 mod records;

@@ -88,10 +88,15 @@ pub(super) async fn add(
         count -= 1;
     }
 
-    // Each certificate has at most one revocation, so these are bounded too.
-    if count >= RECORDS_MAX && !matches!(record.fact, Fact::Revoked { .. }) {
+    let limit = match record.fact {
+        // Each certificate has at most one revocation, so these are bounded too.
+        Fact::Revoked { .. } => usize::MAX,
+        Fact::AgentRevoked { .. } => 2 * RECORDS_MAX,
+        _ => RECORDS_MAX,
+    };
+    if count >= limit {
         return Err(Failure::Rejected(format!(
-            "the cluster has {RECORDS_MAX} records of unexpired tokens and certificates, which is \
+            "the cluster has {limit} records of unexpired tokens and certificates, which is \
              the limit; revoke unused tokens, or wait until some expire"
         )));
     }
@@ -138,7 +143,7 @@ pub(super) async fn delete(
     .await
 }
 
-async fn propose(
+pub(super) async fn propose(
     member: &Member,
     by: &Administrator,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
@@ -149,7 +154,11 @@ async fn propose(
     let (id, data) = member.proposal(request, by.caller(member));
 
     // Another member may have made the same change.
-    let done = [error::ROLE_ALREADY_EXIST, error::PERMISSION_NOT_GRANTED];
+    let done = [
+        error::ROLE_ALREADY_EXIST,
+        error::USER_ALREADY_EXIST,
+        error::PERMISSION_NOT_GRANTED,
+    ];
     if let Reply::Applied(applied) = core_async(member.ask(Request::Propose { id, data })).await?
         && let Err(rejected) = applied.outcome
         && !done.contains(rejected.0)

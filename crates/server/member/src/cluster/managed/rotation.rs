@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ca::Version;
 use ca::protocol::Exchange;
 
-use super::{Failure, on_disk};
+use super::{Failure, agents, on_disk};
 use crate::Member;
 use crate::cluster::administrator::Administrator;
 use crate::managed::{Managed, departures};
@@ -121,7 +121,7 @@ fn check_clients(member: &Member, managed: &Managed) -> Result<(), Failure> {
         .map(|(name, reason)| format!("{name} ({})", reason.unwrap_or("not renewed")))
         .collect();
     if old.is_empty() {
-        return Ok(());
+        return agents::check_rotated(member, managed, &clients.agents);
     }
     Err(Failure::Rejected(format!(
         "these clients still have a certificate of the old CA: {}. For each, run `quorate cert \

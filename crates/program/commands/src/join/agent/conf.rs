@@ -1,0 +1,173 @@
+//! The text of an enrolled agent's `agent.conf`.
+
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+use cli::flags::{self, Given as _};
+use client::endpoints_file::SCHEME;
+use ctl::agent_conf::{AgentConf, OPTIONS};
+
+use crate::agent::enrollment::{CA, CERTIFICATE, ENDPOINTS};
+use crate::agent::{CATALOG, DNS, GATEWAY};
+use crate::setup::conf_line;
+
+const LISTENERS: [(&str, &str); 3] = [
+    ("listen-dns", DNS),
+    ("listen-catalog", CATALOG),
+    ("listen-gateway", GATEWAY),
+];
+/// The flags that the enrollment replaces.
+const CONNECTION: [&str; 8] = [
+    "endpoints",
+    "discovery-srv",
+    "cacert",
+    "cert",
+    "key",
+    "user",
+    "password",
+    "auth-jwt-token",
+];
+
+/// The options of an agent that is not enrolled yet.
+pub(super) struct Draft {
+    /// Has only [`OPTIONS`].
+    conf: AgentConf,
+    former: Option<AgentConf>,
+    dir: PathBuf,
+}
+
+impl Draft {
+    /// Keeps the options of the file at `path`, and adds those of the command line.
+    pub(super) fn new(given: &ArgMatches, path: &Path, dir: &Path) -> Result<Draft, String> {
+        let former = path.exists().then(|| AgentConf::read(path)).transpose()?;
+        let kept = former.as_ref().map(|former| former.options().join(" "));
+        let mut draft = Draft {
+            conf: AgentConf {
+                path: path.to_owned(),
+                variables: vec![(OPTIONS.to_owned(), kept.unwrap_or_default())],
+            },
+            former,
+            dir: dir.to_owned(),
+        };
+        if let Some(flag) = CONNECTION
+            .iter()
+            .find(|flag| draft.conf.flag(flag).is_some())
+        {
+            return Err(format!(
+                "{OPTIONS} in {} has --{flag}, which would override the token. Remove it",
+                path.display()
+            ));
+        }
+
+        let address = crate::setup::host(given.text("address"))?;
+        if !address.is_empty() {
+            draft.set("advertise-address", &address)?;
+        }
+        // Several agents on one machine differ in their loopback address, as members do.
+        if let Some(own) = address.parse().ok().filter(IpAddr::is_loopback) {
+            for (flag, usual) in LISTENERS {
+                let port = usual.parse::<SocketAddr>().expect("a constant").port();
+                draft.set(flag, &SocketAddr::new(own, port).to_string())?;
+            }
+        }
+        for text in given.repeated("set") {
+            let (name, value) = text.split_once('=').ok_or("--set expects OPTION=VALUE")?;
+            let flag = name.trim().to_lowercase().replace('_', "-");
+            let flag = flag.trim_start_matches('-').trim_start_matches("etcd-");
+            let known = (crate::agent::ROW.flags)();
+            let known = known.iter().find(|known| known.get_id() == flag);
+            let known = known.filter(|_| !["data-dir", "services-dir"].contains(&flag));
+            let known = known.ok_or(format!(
+                "--set: {name:?} is not an option of an agent; see `quorate help agent`"
+            ))?;
+            let checked = flags::Kind::of(known).check(value.trim());
+            checked.map_err(|why| format!("--set: invalid value for {name}: {why}"))?;
+            draft.set(flag, value.trim())?;
+        }
+        crate::agent::check_options(&draft.conf.options())?;
+        Ok(draft)
+    }
+
+    fn set(&mut self, flag: &str, value: &str) -> Result<(), String> {
+        if value.contains(|c: char| !c.is_ascii_graphic() || "\"'\\$`".contains(c)) {
+            return Err(format!(
+                "the value of {flag} has a space, a quote or another special character"
+            ));
+        }
+        let prefix = format!("--{flag}=");
+        let mut words = self.conf.options();
+        words.retain(|word| !word.starts_with(&prefix));
+        let word = prefix.clone() + value;
+        words.push(&word);
+        self.conf.variables[0].1 = words.join(" ");
+        Ok(())
+    }
+
+    /// Adds the members' options that are not set here.
+    pub(super) fn inherit(&mut self, options: &[(String, String)]) {
+        let known = (crate::agent::ROW.flags)();
+        for (flag, value) in options {
+            if known.iter().any(|known| known.get_id() == flag)
+                && self.conf.flag(flag).is_none()
+                && let Err(why) = self.set(flag, value)
+            {
+                eprintln!("warning: a member's option is not copied: {why}");
+            }
+        }
+    }
+
+    pub(super) fn check_ports(&self) -> Result<(), String> {
+        for (flag, usual) in LISTENERS {
+            let addresses = self.conf.flag(flag).unwrap_or(usual).split(',');
+            for address in addresses.flat_map(str::parse::<SocketAddr>) {
+                let mut bound = TcpListener::bind(address).map(drop);
+                if flag == "listen-dns" {
+                    bound = bound.and_then(|()| UdpSocket::bind(address).map(drop));
+                }
+                bound.map_err(|why| {
+                    format!(
+                        "cannot listen on {address}: {why}. Stop the program that listens there, or \
+                         choose another address with --set {flag}=ADDRESS"
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the file. One that was written by hand, or has other variables, is kept beside it.
+    pub(super) fn write(&self) -> Result<(), String> {
+        let path = &self.conf.path;
+        let file = |name| self.dir.join(name).display().to_string();
+        let variables = [
+            ("ETCDCTL_ENDPOINTS", format!("{SCHEME}{}", file(ENDPOINTS))),
+            ("ETCDCTL_CACERT", file(CA)),
+            ("ETCDCTL_CERT", file(CERTIFICATE)),
+            ("ETCDCTL_KEY", file(CERTIFICATE)),
+            ("QUORATE_ETCDCTL_CONF", String::new()),
+        ];
+        let mut text =
+            "# The connection of this host. The agent keeps these files up to date.\n".to_owned();
+        text.extend(variables.iter().map(|(name, value)| conf_line(name, value)));
+        text += "\n# Flags of \"quorate agent\". Restart the agent after a change.\n";
+        text += &conf_line(OPTIONS, &self.conf.variables[0].1);
+
+        let is_lost = |(name, value): &(String, String)| {
+            name != OPTIONS && !variables.contains(&(name, value.clone()))
+        };
+        if (self.former.iter()).any(|former| former.variables.iter().any(is_lost)) {
+            let mut names = (1..).map(|number| path.with_extension(format!("conf.old{number}")));
+            let aside = names.find(|aside| !aside.exists());
+            let aside = aside.expect("the numbers do not end");
+            std::fs::hard_link(path, &aside)
+                .map_err(|why| cli::path_error("link", &aside, &why))?;
+            eprintln!("Kept the previous configuration as {}.", aside.display());
+        }
+        ca::write_file(path, text, 0o644)?;
+        // It has no secret, and lets other users' commands say that they need root.
+        let opened = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o644));
+        opened.map_err(|why| cli::path_error("chmod", path, &why))
+    }
+}
