@@ -37,6 +37,11 @@ const OPEN: [&str; 14] = [
     "GET /members/proof/OTHER/00000000000000000000000000000000",
 ];
 
+/// The path of each row of the server's table.
+pub fn peer_paths() -> impl Iterator<Item = &'static str> {
+    routes::ROUTES.iter().map(|(path, ..)| *path)
+}
+
 /// Requests for every other row of the server's table, whatever access the row claims, and for a
 /// route of a later release. `SELF` is the id of the member that is asked.
 fn for_members_only() -> Vec<String> {

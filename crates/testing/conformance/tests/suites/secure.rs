@@ -1,6 +1,7 @@
 //! Clusters that `quorate init` and `quorate join` create, with their tokens and certificates.
 
 mod access;
+mod agents;
 mod certificates;
 mod clients;
 mod conversion;

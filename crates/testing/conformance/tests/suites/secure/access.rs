@@ -6,7 +6,7 @@ use rustls::pki_types::pem::PemObject as _;
 use super::identity::JOIN_PROTOCOL;
 use super::*;
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

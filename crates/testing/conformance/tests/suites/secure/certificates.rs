@@ -31,7 +31,6 @@ fn a_certificate_has_its_permissions_until_it_is_revoked_on_all_members() {
     ));
     for (line, cause) in [
         ("issue shop --role root", "already exists"),
-        ("issue new", "needs --read"),
         ("issue new --readwrite=", "needs a prefix"),
         ("issue new --role missing", "does not exist"),
         ("issue new --read /a --ttl soon", "expected a duration"),

@@ -91,3 +91,13 @@ fn a_deleted_users_name_is_not_reused_before_its_certificates_are_revoked() {
     one.identity("second").put(&one, "a").unwrap();
     assert!(one.identity("bob").is_locked_out(&one));
 }
+
+#[test]
+fn a_user_without_permissions_reads_metrics_but_no_keys() {
+    let [one] = cluster("");
+    one.ok("cert issue monitor --dir m");
+    let monitor = one.identity("monitor");
+    assert_eq!(monitor.status(one.socket(), "GET /metrics"), Some(200));
+    let read = format!("etcdctl get a {}", one.client_flags("monitor"));
+    one.fails(&read, "permission denied");
+}
