@@ -60,6 +60,15 @@ fn without_comments(commands: &str) -> String {
 }
 
 impl Step {
+    /// The step after a reader has replaced a placeholder in its commands.
+    pub fn with(&self, placeholder: &str, value: &str) -> Step {
+        assert!(self.commands.contains(placeholder), "{}", self.commands);
+        Step {
+            commands: self.commands.replace(placeholder, value),
+            output: self.output.clone(),
+        }
+    }
+
     /// Runs the commands once. All must succeed, and print what the page shows.
     pub fn run(&self, machine: &Machine) {
         if let Err(difference) = self.attempt(machine, 0) {
