@@ -16,6 +16,18 @@ prepare_service() {
     [ -d /etc/etcd/services.d ] || install -d -m 0755 /etc/etcd/services.d
 }
 
+# Whether no member has run on this host.
+is_new_member() {
+    [ ! -e /var/lib/quorate/replaces-etcd ] && [ ! -f /etc/systemd/system/etcd.service ] &&
+        [ -z "$(find /var/lib/etcd/ -mindepth 1 -maxdepth 1 ! -name lost+found)" ]
+}
+
+# Turns compaction off in a default etcd.conf, because the clients of an existing member may rely on its history.
+keep_all_history() {
+    line='^ETCD_AUTO_COMPACTION_RETENTION="1h"$'
+    ! grep -qs "$line" "$1" || sed -i "s/$line/#ETCD_AUTO_COMPACTION_RETENTION=\"0\"/" "$1"
+}
+
 # Restarts the agent only if it is running.
 restart_agent() { systemctl try-restart quorate-agent.service || true; }
 

@@ -48,7 +48,7 @@ run man "$share/man/man1"
 echo '.so man1/quorate.1' >"$share/man/man1/etcd.1"
 gzip --best --no-name "$share"/man/man1/*
 mkdir "$share/quorate"
-cp packaging/{service.sh,etcd.service,drop-ins/*} "$share/quorate"
+cp packaging/{service.sh,etcd.service,etcd.conf,drop-ins/*} "$share/quorate"
 mkdir -p "$share/doc/quorate"
 cp CHANGELOG.md ${QUORATE_LEGAL:+"$QUORATE_LEGAL"/*} "$share/doc/quorate"
 # Messages cite these pages.

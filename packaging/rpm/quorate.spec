@@ -30,7 +30,7 @@ mkdir -p %{buildroot}/usr
 cp -a bin share %{buildroot}/usr
 cd %{buildroot}
 mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions
-rm usr/share/quorate/etcd.service usr/share/quorate/00-etcd-debian.conf usr/share/doc/quorate/changelog.Debian.gz
+rm usr/share/quorate/etcd.service usr/share/quorate/etcd.conf usr/share/quorate/00-etcd-debian.conf usr/share/doc/quorate/changelog.Debian.gz
 install -D -m 0644 %{stage}/etcd.service usr/lib/systemd/system/etcd.service
 install -D -m 0644 %{stage}/quorate-agent.service usr/lib/systemd/system/quorate-agent.service
 install -D -m 0644 %{stage}/etcd.conf etc/etcd/etcd.conf
@@ -58,12 +58,15 @@ found=/var/lib/quorate
 rm -rf $found
 mkdir -p $found
 if [ "$1" = 1 ]; then
-    [ ! -e /usr/lib/systemd/system/etcd.service ] || touch $found/replaces-etcd
+    # The unit may also come from "quorate install".
+    unit=/usr/lib/systemd/system/etcd.service
+    [ ! -e $unit ] || grep -q '^Description=Quorate' $unit || touch $found/replaces-etcd
     [ -e /etc/etcd/etcd.conf ] || touch $found/had-no-options
     if systemctl --quiet is-enabled etcd.service 2>/dev/null; then
         touch $found/was-enabled
     fi
 fi
+grep -qs '^ETCD_AUTO_COMPACTION_RETENTION=' /etc/etcd/etcd.conf || touch $found/had-no-retention
 case $(systemctl is-active etcd.service 2>/dev/null) in
     active | activating | reloading) touch $found/was-running ;;
 esac
@@ -72,6 +75,10 @@ esac
 . /usr/share/quorate/service.sh
 found=/var/lib/quorate
 prepare_service
+# rpm has replaced an unedited or missing file with the one for new members.
+if [ -e $found/had-no-retention ] && ! { [ -e $found/had-no-options ] && is_new_member; }; then
+    keep_all_history /etc/etcd/etcd.conf
+fi
 # An earlier removal saved the member's configuration as .rpmsave, and its data is still there.
 if [ -e $found/had-no-options ] && [ -f /etc/etcd/etcd.conf.rpmsave ]; then
     mv /etc/etcd/etcd.conf /etc/etcd/etcd.conf.rpmnew

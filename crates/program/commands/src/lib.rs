@@ -20,6 +20,7 @@ mod gateway;
 mod grpc_proxy;
 mod help;
 mod init;
+mod install;
 mod join;
 mod keys;
 mod leave;

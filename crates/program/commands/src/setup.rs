@@ -23,7 +23,7 @@ use config::Config;
 pub(crate) use address::{Address, host, is_local_address, local_url};
 pub(crate) use conf::{Draft, line as conf_line};
 pub(crate) use installation::{
-    Installation, Stage, State, has_begun, has_left, read_config, refuse_copy, retire,
+    Installation, SERVICE_CONF, Stage, State, has_begun, has_left, read_config, refuse_copy, retire,
 };
 pub(crate) use start::start;
 

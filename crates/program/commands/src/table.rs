@@ -48,6 +48,8 @@ crate::clean::ROW,
 
 /// Commands about the program itself. They share one line of `quorate help`.
 pub(crate) const OTHERS: &[Row] = &[
+    crate::install::INSTALL,
+    crate::install::UNINSTALL,
     crate::help::ROW,
     crate::version::ROW,
     crate::completion::ROW,

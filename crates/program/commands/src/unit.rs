@@ -25,7 +25,7 @@ impl Unit {
 
     /// The same for another service.
     pub(crate) fn named(name: &str) -> Option<Unit> {
-        if !Path::new("/run/systemd/system").is_dir() {
+        if !has_systemd() {
             return None;
         }
         // All settings: systemd 219 fails when it is asked for one that it does not know.
@@ -114,6 +114,11 @@ impl Unit {
             .filter_map(move |line| line.strip_prefix(setting)?.strip_prefix('='));
         values.flat_map(str::split_whitespace)
     }
+}
+
+/// Whether systemd is running, and not merely installed.
+pub(crate) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
 }
 
 /// Runs `systemctl ARGS etcd.service`.

@@ -11,13 +11,13 @@ use lifecycle::registration::Registration;
 use machine::user::User;
 use serde::{Deserialize, Serialize};
 
+use crate::install::contents::default_conf;
 use crate::rejoin::local::{as_user, make_directories};
 use crate::unit::Unit;
 
 const SERVICE_DIR: &str = "/var/lib/etcd";
 pub(crate) const SERVICE_CONF: &str = "/etc/etcd/etcd.conf";
 const SERVICE_DEFAULTS: &str = "/etc/etcd/etcdctl.conf";
-const PACKAGED_CONF: &str = include_str!("../../../../../packaging/etcd.conf");
 const STATE: &str = "setup.json";
 const DEFAULTS: &str = "etcdctl.conf";
 const USE_DIR: &str = "or pass --dir DIR to run the member in the foreground";
@@ -161,7 +161,8 @@ impl Installation {
         let (conf, state) = (self.conf.display(), self.state()?);
         let has_keys = self.dir.file(Dir::AUTHORITY).exists();
         let is_unset = |bytes: &Vec<u8>| {
-            self.is_service() && variables(bytes) == variables(PACKAGED_CONF.as_bytes())
+            let defaults = [true, false].map(|is_new| variables(default_conf(is_new).as_bytes()));
+            self.is_service() && defaults.contains(&variables(bytes))
         };
         if read(&self.conf)?.is_none_or(|bytes| is_unset(&bytes)) {
             return match state.map(|state| state.stage) {
@@ -296,7 +297,7 @@ fn service() -> Result<Unit, String> {
     }
     if !unit.reads(SERVICE_CONF) {
         return Err(format!(
-            "etcd.service is missing or does not read {SERVICE_CONF}. Install the quorate package \
+            "etcd.service is missing or does not read {SERVICE_CONF}. Run `quorate install` \
              and check `systemctl cat etcd`, {USE_DIR}"
         ));
     }

@@ -29,6 +29,7 @@ fn apt_replaces_etcd_server_whose_purge_then_takes_nothing_and_there_is_a_way_ba
     let before = identity_and_keys(&machine, "etcdctl");
     machine.insist(&switch);
     is_the_same_member(&machine, &before, "quorate");
+    machine.insist("grep '^#ETCD_AUTO_COMPACTION_RETENTION=' /etc/etcd/etcd.conf");
     let said = machine.insist("quorate check-config");
     assert!(said.ends_with("/etc/default/etcd: a member would start with it\n"));
     let said = machine
