@@ -71,6 +71,29 @@ impl Machine {
         Ok(machines)
     }
 
+    /// Like [`Machine::connected`], with only the binary. It is `./quorate` for every command.
+    pub fn with_binary<const COUNT: usize>(
+        shared: Option<&Path>,
+    ) -> Result<[Machine; COUNT], String> {
+        let (binary, machines) = (programs::quorate()?, Machine::connected(shared)?);
+        for machine in &machines {
+            machine.bring(&binary.path, "/quorate");
+            machine.edit_service("test", LOG);
+        }
+        Ok(machines)
+    }
+
+    /// Like [`Machine::with_binary`], after `./quorate install`.
+    pub fn self_installed<const COUNT: usize>(
+        shared: Option<&Path>,
+    ) -> Result<[Machine; COUNT], String> {
+        let machines = Machine::with_binary(shared)?;
+        for machine in &machines {
+            machine.insist("./quorate install");
+        }
+        Ok(machines)
+    }
+
     /// The output of a `quorate` command that must succeed in time.
     pub fn quorate(&self, line: &str) -> String {
         self.insist(&format!("timeout 90 quorate {line} 2>&1"))

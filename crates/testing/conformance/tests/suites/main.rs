@@ -27,6 +27,7 @@ mod grpc_proxy;
 mod guarantees;
 mod history_id;
 mod hosts;
+mod install;
 mod keep_alive;
 mod key_files;
 mod machine;
