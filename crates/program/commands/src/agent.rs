@@ -7,6 +7,7 @@ pub(crate) mod report;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::command_line::{CommandLine, Syntax};
@@ -139,6 +140,15 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     let text = |name| given.text(name).to_owned();
     let settings = settings(given).map_err(CommandError::bad_args)?;
     let cluster = Session::new(given)?.options;
+    let is_for_root = |why: std::io::Error| why.kind() == std::io::ErrorKind::PermissionDenied;
+    if given.value_source("endpoints") == Some(ValueSource::DefaultValue)
+        && std::fs::File::open(ctl::agent_conf::DEFAULTS).is_err_and(is_for_root)
+    {
+        tracing::warn!(
+            "the agent has no endpoints or certificate of its own. For a cluster from `quorate \
+             init`, run `quorate token create --agent GROUP` on a member, and `quorate join` here"
+        );
+    }
     // The certificate may still be valid, so the agent starts anyway.
     let enrollment = Enrollment::of(&cluster).unwrap_or_else(|error| {
         tracing::warn!(error, "the certificate will not be renewed");

@@ -6,8 +6,10 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::defaults::ONLY_FILE;
+use crate::defaults::{OF_MACHINE, ONLY_FILE};
 
+/// The defaults of a member's host, which take precedence.
+pub const DEFAULTS: &str = OF_MACHINE;
 pub const NAME: &str = "agent.conf";
 pub const OF_SERVICE: &str = "/etc/etcd/agent.conf";
 /// The variable with the flags of `quorate agent`, separated by spaces.
@@ -29,6 +31,14 @@ impl AgentConf {
         Ok(AgentConf {
             path: path.to_owned(),
             variables: config::variables_of(&path.to_string_lossy()),
+        })
+    }
+
+    /// The flags in this process's [`OPTIONS`], if a unit has loaded the service's file.
+    pub(crate) fn of_process() -> Option<AgentConf> {
+        Some(AgentConf {
+            path: OF_SERVICE.into(),
+            variables: vec![(OPTIONS.to_owned(), std::env::var(OPTIONS).ok()?)],
         })
     }
 

@@ -16,7 +16,7 @@ use client::endpoints_file;
 use crate::agent_conf::{self, AgentConf};
 use crate::online::{self, variables::name_of};
 
-const OF_MACHINE: &str = "/etc/etcd/etcdctl.conf";
+pub(crate) const OF_MACHINE: &str = "/etc/etcd/etcdctl.conf";
 /// Below `$XDG_CONFIG_HOME`, or `~/.config`.
 const OF_USER: &str = "etcd/etcdctl.conf";
 /// Names one file to read instead of both. If it is empty, none is read.
@@ -127,6 +127,10 @@ impl Defaults {
 
     /// Adds flags to a line of either API. An empty variable switches its default off.
     pub(crate) fn apply(&self, line: &mut CommandLine) {
+        // A unit that shares the agent's variables also gets its flags.
+        if let Some(conf) = AgentConf::of_process() {
+            Defaults::of_agent(&conf).apply_own(line);
+        }
         self.apply_own(line);
 
         // The agent's credentials must reach only the agent's endpoints.

@@ -45,6 +45,10 @@ impl Enrollment {
         }
     }
 
+    pub(crate) fn exists(dir: &Path) -> bool {
+        dir.join(STATE).exists()
+    }
+
     /// `None`: no agent is enrolled in `dir`.
     pub(crate) fn load(dir: &Path) -> Result<Option<Enrollment>, String> {
         let path = dir.join(STATE);

@@ -62,10 +62,7 @@ struct Place {
 /// Whether a `join` without a token means the agent: there is one, and no member.
 pub(super) fn is_meant(given: &ArgMatches) -> bool {
     let dir = given.get_one::<String>("dir").map(Path::new);
-    let conf = dir.map_or(agent_conf::OF_SERVICE.into(), |dir| {
-        dir.join(agent_conf::NAME)
-    });
-    conf.exists() && !crate::setup::has_begun(dir)
+    Enrollment::exists(dir.unwrap_or(SERVICE_DIR.as_ref())) && !crate::setup::has_begun(dir)
 }
 
 /// With `--dir`, it returns only on an error.
@@ -110,6 +107,13 @@ pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), Strin
     if place.unit.is_none() {
         say!("{}", summary(&place, &conf, &enrollment, "starts")?);
         return Err(execute(&place, &conf));
+    }
+    if AgentConf::locate().is_some() && Path::new(agent_conf::DEFAULTS).exists() {
+        eprintln!(
+            "warning: commands on this host use {} instead of the agent's connection. If it is \
+             left from a former member, delete it",
+            agent_conf::DEFAULTS
+        );
     }
     unit::systemctl_of(UNIT, &["enable", "--quiet"])?;
     unit::systemctl_of(UNIT, &["start"])?;

@@ -2,6 +2,7 @@
 //! [`crate::switch`] does the same for `migration.md`.
 
 mod disaster_recovery;
+mod quickstart;
 mod root_password;
 mod shell;
 mod tutorial;

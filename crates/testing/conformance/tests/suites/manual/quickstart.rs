@@ -18,13 +18,24 @@ fn printed_token(machine: &Machine) -> String {
 fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     let steps = in_both_languages("docs/quickstart").into_iter().flatten();
     let steps: [Step; 8] = Vec::from_iter(steps).try_into().expect("the whole page");
-    let [init, join, create, enroll, register, look_up, status, revoke] = steps;
+    let [
+        init,
+        join,
+        create,
+        enroll,
+        register,
+        look_up,
+        status,
+        revoke,
+    ] = steps;
     need!(SUITE, programs::peer("dns-tools", "bin/dig"));
     let [one, two, app] = need!(SUITE, Machine::with_binary(None));
     app.bring_peer("dns-tools");
     app.insist("ln -sf /opt/dns-tools/bin/dig /usr/bin/dig");
     for address in &ADDRESSES[..2] {
-        app.insist(&format!("ip rule add to {address} ipproto tcp dport 2380 prohibit"));
+        app.insist(&format!(
+            "ip rule add to {address} ipproto tcp dport 2380 prohibit"
+        ));
     }
 
     init.run(&one);
@@ -56,7 +67,10 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
 
     app.insist("systemctl stop quorate-agent");
     let said = app.insist("quorate status --command-timeout 30s; test $? = 2");
-    assert!(said.contains("systemctl enable --now quorate-agent"), "{said}");
+    assert!(
+        said.contains("systemctl enable --now quorate-agent"),
+        "{said}"
+    );
     assert!(!said.contains("etcd"), "{said}");
     app.quorate("join");
 

@@ -49,9 +49,12 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
     machine.insist("systemd-run -p Type=notify /target/release/quorate");
 
     for step in steps {
-        step.run(&machine);
+        match step.commands.ends_with("service list") {
+            true => step.poll(&machine),
+            false => step.run(&machine),
+        }
     }
-    machine.insist("target/release/quorate service list | grep passing");
+    machine.insist("target/release/quorate service list | grep '^api .*passing'");
 }
 
 fn follow_page(growth: Growth) {
