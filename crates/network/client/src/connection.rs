@@ -227,7 +227,7 @@ pub(crate) fn broken(why: &hyper::Error) -> Status {
 }
 
 /// An answer of a server that does not speak gRPC. Source: grpc-go, `http_util.go`.
-fn not_grpc(status: StatusCode) -> Status {
+pub(crate) fn not_grpc(status: StatusCode) -> Status {
     let code = match status.as_u16() {
         400 => Code::Internal,
         401 => Code::Unauthenticated,

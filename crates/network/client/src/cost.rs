@@ -15,7 +15,8 @@
 //! - **A page** is built in memory and then encoded, and only its number of keys can be limited.
 //!   Before etcd 3.7, `keys_only` loads the values too. To fill in `count`, each page walks the
 //!   index to the end of the range, so small pages take quadratic time. [`etcd_page_keys`] balances
-//!   the two. Source: `server/storage/mvcc/kvstore_txn.go`, `rangeKeys`.
+//!   the two, and [`PageSize::BOUNDED`] shortens the walk with a nearer end of the range. Source:
+//!   `server/storage/mvcc/kvstore_txn.go`, `rangeKeys`.
 //! - **A range that sorts, or filters by revision,** is read completely, whatever its limit. Only
 //!   the queue of a lock is read that way. Source: `server/etcdserver/txn/range.go`, `rangeLimit`.
 //! - **A hash** reads every revision in the database. Only a user requests one. Source:
@@ -223,6 +224,8 @@ pub struct PageSize {
     pub(crate) growth: i64,
     /// Target size. Large values lower the number of keys.
     pub(crate) bytes: usize,
+    /// No order of values makes a page of etcd exceed [`ETCD_PAGE_BYTES_MAX`].
+    pub(crate) is_bounded: bool,
 }
 
 impl PageSize {
@@ -232,6 +235,13 @@ impl PageSize {
         keys_max: 2_000,
         growth: 4,
         bytes: 4 << 20,
+        is_bounded: false,
+    };
+
+    /// For values of any size. A large etcd gets more round trips than with [`PageSize::BULK`].
+    pub const BOUNDED: PageSize = PageSize {
+        is_bounded: true,
+        ..PageSize::BULK
     };
 
     /// For service records. DNS queries wait while a page is added to the directory.
@@ -249,12 +259,17 @@ impl PageSize {
             keys_max: 1_000,
             growth: 1_000,
             bytes,
+            is_bounded: false,
         }
     }
 }
 
 /// A page of this many keys is always allowed: 24 MiB at etcd's default limit for a request.
 pub(crate) const ETCD_PAGE_KEYS_MIN: i64 = 16;
+/// That size. If the unread part of the database is smaller, no page can exceed it either.
+pub(crate) const ETCD_PAGE_BYTES_MAX: u64 = 24 << 20;
+/// After a bounded page whose `count` exceeds this, the next one gets a nearer end of the range.
+pub(crate) const ETCD_WALK_KEYS: i64 = 1_024;
 /// The limit for a page whose keys may be far larger than the average.
 const ETCD_PAGE_KEYS: i64 = 128;
 /// A page may also have this fraction of the remaining keys. All pages together then walk the index

@@ -23,14 +23,15 @@ impl Error {
         matches!(self, Error::Status(status) if status.message == error.text)
     }
 
-    /// Whether the request is above a limit of etcd, or of gRPC.
+    /// Whether the request is above a limit of etcd, of gRPC, or of an HTTP proxy.
     pub fn is_too_large(&self) -> bool {
         let is_of_grpc = |status: &Status| {
             status.code == Code::ResourceExhausted && status.message.contains("larger than max")
         };
+        let of_http = crate::connection::not_grpc(http::StatusCode::PAYLOAD_TOO_LARGE);
         self.is(&error::TOO_MANY_OPS)
             || self.is(&error::REQUEST_TOO_LARGE)
-            || matches!(self, Error::Status(status) if is_of_grpc(status))
+            || matches!(self, Error::Status(status) if is_of_grpc(status) || *status == of_http)
     }
 
     /// Whether the channel ended the call because it has already moved to a better member.

@@ -1,11 +1,13 @@
 //! Reads a long range of keys page by page.
 
+use bytes::Bytes;
 use prost::Message;
 use proto::error::Code;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest};
 
+use crate::concurrency::end_of_prefix;
 pub use crate::cost::PageSize;
-use crate::cost::{self, ETCD_PAGE_KEYS_MIN, Server};
+use crate::cost::{self, ETCD_PAGE_BYTES_MAX, ETCD_PAGE_KEYS_MIN, ETCD_WALK_KEYS, Server};
 use crate::{Client, Error};
 
 /// A position in a range. At revision 0 each page shows the latest data; see [`Pages::pin`].
@@ -21,6 +23,8 @@ pub struct Pages {
     /// The status of etcd has been requested. A user may lack the permission for it.
     has_asked_size: bool,
     database_bytes: Option<u64>,
+    /// A bounded page of etcd covers the keys that share this many bytes with the position.
+    shared_bytes: usize,
 }
 
 impl Pages {
@@ -34,15 +38,72 @@ impl Pages {
             bytes_read: 0,
             has_asked_size: false,
             database_bytes: None,
+            shared_bytes: 0,
         }
     }
 
     /// Reads the next page. Call it only while `has_more` is set.
     pub async fn next(&mut self, client: &impl Client) -> Result<RangeResponse, Error> {
+        let has_begun = self.remaining_keys.is_some();
+        if self.size.is_bounded && has_begun && client.server().await == Server::Etcd {
+            return self.next_bounded(client).await;
+        }
+
         self.fit(client).await;
         let page = read_page(client, &mut self.request).await?;
         self.advance(&page);
         Ok(page)
+    }
+
+    /// Reads a few keys from a window of the range. The window narrows while etcd counts many keys
+    /// in it, and widens when it is exhausted. The page's `count` and `more` refer to the window.
+    async fn next_bounded(&mut self, client: &impl Client) -> Result<RangeResponse, Error> {
+        loop {
+            let mut request = self.request.clone();
+            let unread_bytes = self.unread_bytes(client).await;
+            if unread_bytes.is_none_or(|bytes| bytes > ETCD_PAGE_BYTES_MAX) {
+                request.limit = request.limit.min(ETCD_PAGE_KEYS_MIN);
+            }
+            let window_end = self.window_end();
+            if let Some(end) = &window_end {
+                request.range_end = end.clone();
+            }
+
+            let page = read_page(client, &mut request).await?;
+            self.advance(&page);
+            if let Some(end) = window_end.filter(|_| !self.has_more) {
+                self.shared_bytes = end.len() - 1;
+                self.request.key = end;
+                self.has_more = true;
+            } else if page.count > ETCD_WALK_KEYS.max(2 * request.limit) {
+                self.shared_bytes = self.request.key.len().min(self.shared_bytes + 1);
+            }
+
+            if !page.kvs.is_empty() || !self.has_more {
+                return Ok(page);
+            }
+        }
+    }
+
+    /// `None` if the window reaches the end of the range.
+    fn window_end(&self) -> Option<Bytes> {
+        const LAST: &[u8] = &[0];
+        let RangeRequest { key, range_end, .. } = &self.request;
+        let end = end_of_prefix(key.get(..self.shared_bytes)?);
+        let is_inside = end != LAST && (range_end == LAST || end[..] < range_end[..]);
+        is_inside.then(|| end.into())
+    }
+
+    /// The size of etcd's database, if known, minus the pages so far.
+    async fn unread_bytes(&mut self, client: &impl Client) -> Option<u64> {
+        if !self.has_asked_size {
+            self.has_asked_size = true;
+            let status = client.call(&StatusRequest {}).await.ok();
+            let bytes = status.as_ref().map(cost::bytes_in_use);
+            self.database_bytes = bytes.filter(|bytes| *bytes > 0);
+        }
+        // Pages beyond the database's size show that it has grown since.
+        self.database_bytes?.checked_sub(self.bytes_read)
     }
 
     /// Lowers the limit of `request` to what the server can afford. [`Pages::next`] includes this.
@@ -55,15 +116,7 @@ impl Pages {
             return;
         };
 
-        if !self.has_asked_size {
-            self.has_asked_size = true;
-            let status = client.call(&StatusRequest {}).await.ok();
-            let bytes = status.as_ref().map(cost::bytes_in_use);
-            self.database_bytes = bytes.filter(|bytes| *bytes > 0);
-        }
-        // Pages beyond the database's size show that it has grown since.
-        let unread = |bytes: u64| bytes.checked_sub(self.bytes_read);
-        let keys_max = cost::etcd_page_keys(remaining_keys, self.database_bytes.and_then(unread));
+        let keys_max = cost::etcd_page_keys(remaining_keys, self.unread_bytes(client).await);
         self.request.limit = self.request.limit.min(keys_max);
     }
 
@@ -243,6 +296,78 @@ mod tests {
                 }
                 assert_eq!(count, 3_300);
             }
+        }
+    }
+
+    /// An etcd without a status, which adds up the keys that it counts.
+    struct Index {
+        keys: Vec<Vec<u8>>,
+        walked: std::cell::Cell<usize>,
+    }
+
+    impl Client for Index {
+        async fn call<Q: crate::Request>(&self, request: &Q) -> Result<Q::Response, Error> {
+            if Q::METHOD == proto::methods::Method::Status {
+                return Err(Status::from(&proto::error::PERMISSION_DENIED).into());
+            }
+
+            let request = RangeRequest::decode(&*request.encode_to_vec()).unwrap();
+            let at = |bound: &[u8]| self.keys.partition_point(|key| key[..] < *bound);
+            let rest = match &request.range_end[..] {
+                [0] => &self.keys[at(&request.key)..],
+                end => &self.keys[at(&request.key)..at(end)],
+            };
+            self.walked.set(self.walked.get() + rest.len());
+
+            let pair = |key: &Vec<u8>| KeyValue {
+                key: key.clone().into(),
+                ..Default::default()
+            };
+            let page = RangeResponse {
+                kvs: rest.iter().take(request.limit as usize).map(pair).collect(),
+                more: rest.len() > request.limit as usize,
+                count: rest.len() as i64,
+                header: None,
+            };
+            Ok(Message::decode(&*page.encode_to_vec()).unwrap())
+        }
+    }
+
+    #[tokio::test]
+    async fn bounded_pages_of_etcd_have_few_keys_miss_none_and_take_linear_time() {
+        const COUNT: u32 = 50_000;
+        let shapes: [fn(u32) -> Vec<u8>; 4] = [
+            |n| format!("/app/settings/{n}").into(),
+            |n| format!("/app/{}/{n:08}", n % 7).into(),
+            |n| [&b"/app/"[..], &n.wrapping_mul(2_654_435_761).to_be_bytes()].concat(),
+            |n| [&b"/app/\xff"[..], &(!n).to_be_bytes()].concat(),
+        ];
+        for (shape, range_end) in shapes.into_iter().zip(["/app0", "\0", "/app0", "/app0"]) {
+            let mut keys = Vec::from_iter((0..COUNT).map(shape));
+            keys.sort();
+            let wanted = keys.clone();
+            if range_end != "\0" {
+                keys.push(range_end.into());
+            }
+            let walked = Default::default();
+            let etcd = Index { keys, walked };
+
+            let range = RangeRequest {
+                key: "/app/".into(),
+                range_end: range_end.into(),
+                ..RangeRequest::default()
+            };
+            let mut pages = Pages::new(range, PageSize::BOUNDED);
+            let mut found = Vec::new();
+            while pages.has_more {
+                let page = pages.next(&etcd).await.unwrap();
+                assert!(page.kvs.len() <= 16);
+                found.extend(page.kvs.into_iter().map(|pair| pair.key));
+            }
+            assert!(found == wanted);
+            // Without windows, it would be 1,560 steps for each key.
+            let steps_per_key = etcd.walked.get() / COUNT as usize;
+            assert!(steps_per_key < 200, "{steps_per_key}");
         }
     }
 
