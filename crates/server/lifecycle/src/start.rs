@@ -138,6 +138,8 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let dialer = dial::to_members(&config, tls.members.clone());
     let peer_client = PeerClient::new(dialer.clone()).advertising(&config.urls.advertise_peer);
     let memory = Arc::new(Memory::new(config.memory_limit));
+    // The periodic measurements begin a second later, and reports would show 0 until then.
+    memory.look();
     let notices = Arc::new(Notices::default());
     let roster = checked.roster.map(Arc::new);
     let Opened {
