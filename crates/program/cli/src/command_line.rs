@@ -154,7 +154,8 @@ impl CommandLine {
         }
         words.push(word.into());
         let error = self.table.try_get_matches_from_mut(words).err();
-        Err(why + &error.as_ref().and_then(nearest).unwrap_or_default())
+        let suggestion = error.and_then(|error| nearest(&error, word));
+        Err(why + &suggestion.unwrap_or_default())
     }
 
     /// The commands or long flags that are one typo away from `word`. clap's similarity measure
@@ -447,13 +448,27 @@ fn reason(error: &clap::Error) -> String {
     first.trim_start_matches("error: ").to_owned()
 }
 
+/// clap also finds `history` similar to `list`, and a command similar to its opposite.
+fn is_misspelling(word: &str, command: &str) -> bool {
+    let word = word.to_lowercase();
+    let is_opposite = matches!(word.strip_suffix(command), Some("de" | "un"));
+    let is_near = strsim::osa_distance(&word, command) <= 2
+        || command.contains(&word)
+        || word.starts_with(command);
+    is_near && !is_opposite
+}
+
 /// The nearest name to an unknown one, as a line of its own.
-fn nearest(error: &clap::Error) -> Option<String> {
+fn nearest(error: &clap::Error, word: &str) -> Option<String> {
     let kinds = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg];
-    let names = match kinds.into_iter().find_map(|kind| error.get(kind))? {
-        ContextValue::String(name) => name.clone(),
-        ContextValue::Strings(names) => names.join(" or "),
+    let mut names = match kinds.into_iter().find_map(|kind| error.get(kind))? {
+        ContextValue::String(name) => vec![name.clone()],
+        ContextValue::Strings(names) => names.clone(),
         _ => return None,
     };
+    names.retain(|name| name.starts_with('-') || is_misspelling(word, name));
+    let names = names
+        .into_iter()
+        .reduce(|all, name| format!("{all} or {name}"))?;
     Some(format!("\nDid you mean {names}?"))
 }

@@ -3,11 +3,31 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, Command};
-use cli::command_line::{self, CommandLine};
+use cli::command_line::{self, CommandLine, UsageError};
 use cli::{CommandError, flags, usage};
 
 use crate::help::Page;
 use crate::table::{Connection, Row, Syntax};
+
+/// Subcommands that users expect in a group, each with the way to do that task.
+const EXPECTED: [(&str, &[&str], &str); 3] = [
+    (
+        "keys",
+        &["list", "ls"],
+        "To list keys, run 'quorate etcdctl get --prefix PREFIX --keys-only'.",
+    ),
+    (
+        "keys",
+        &["get", "put", "set", "del", "delete", "rm", "watch"],
+        "To read, write, delete or watch keys, see 'quorate etcdctl --help'.",
+    ),
+    (
+        "service",
+        &["deregister", "unregister", "remove", "delete"],
+        "An instance is deregistered when its 'service register' process stops.\n\
+         To keep traffic away while it runs, use 'quorate service drain'.",
+    ),
+];
 
 #[derive(Debug)]
 pub(crate) enum Parsed {
@@ -92,12 +112,26 @@ impl Parser {
         };
         let mut given = given.map_err(|why| match self.imitates_etcd {
             true => usage::complain(&self.line, &[], why.lines().next().unwrap_or_default()),
-            false => usage::with_pointer_to_help(&self.line, &why),
+            false => usage::with_pointer_to_help(&self.line, &self.with_hint(why)),
         })?;
         while let Some((_, inner)) = given.remove_subcommand() {
             given = inner;
         }
         Ok(Parsed::Run(given))
+    }
+
+    /// Replaces the suggestion for an unknown subcommand that is in [`EXPECTED`].
+    fn with_hint(&self, why: String) -> String {
+        let Some(UsageError::UnknownCommand(word)) = &self.line.usage_error else {
+            return why;
+        };
+        let found = EXPECTED
+            .iter()
+            .find(|(group, words, _)| *group == self.row.name && words.contains(&word.as_str()));
+        match found {
+            Some((_, _, hint)) => format!("{}\n{hint}", why.lines().next().unwrap_or_default()),
+            None => why,
+        }
     }
 
     fn strict_matches(&self) -> Result<ArgMatches, String> {

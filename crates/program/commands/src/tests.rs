@@ -158,6 +158,10 @@ fn a_usage_error_has_its_cause_and_the_status_of_its_command() {
     #[rustfmt::skip]
     let cases = [
         ("quorate backup restoer", 1, "Did you mean restore?"),
+        ("quorate keys list", 2, "\"quorate keys\"\nTo list keys, run"),
+        ("quorate keys histroi", 2, "Did you mean history?"),
+        ("quorate service deregister", 1, "\"quorate service\"\nAn instance is deregistered when"),
+        ("quorate backup unverify", 1, "\"quorate backup\"\nRun"),
         ("quorate backup list --form x", 1, "Did you mean --from?"),
         ("quorate migrate help x", 2, "unknown command"),
         ("quorate migrate", 2, "requires a subcommand"),
