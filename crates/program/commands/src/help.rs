@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use cli::{CommandError, flags, show};
 
 pub(crate) use self::page::Page;
-pub(crate) use self::render::wrap;
+pub(crate) use self::render::wrap_within;
 use crate::dispatch::unknown_command;
 use crate::parse::{Parsed, Parser};
 use crate::table::{self, Action, GROUPS, OTHERS, Row};

@@ -43,6 +43,7 @@ mod token;
 mod top;
 mod trial;
 mod unit;
+mod units;
 mod verify;
 mod version;
 mod witness;

@@ -127,7 +127,13 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 /// Output to a pipe or a file has every column and full names.
 fn layout(sort: &str) -> Layout<'_> {
-    screen::size().map_or(Layout::UNLIMITED, |(_, width)| Layout { width, sort })
+    let width = terminal_width();
+    Layout { width, sort }
+}
+
+/// The columns of standard output, which are unlimited in a pipe or a file.
+pub(crate) fn terminal_width() -> usize {
+    screen::size().map_or(usize::MAX, |(_, width)| width)
 }
 
 /// Redraws until the user quits. After a failure, the last report stays on the screen.

@@ -63,10 +63,15 @@ impl Page {
 
 /// Fills lines that start at column `indent`. The first line has `label` in its margin.
 pub(crate) fn wrap(label: &str, indent: usize, text: &str) -> String {
+    wrap_within(COLUMNS, label, indent, text)
+}
+
+/// The same for a terminal, which may be narrower.
+pub(crate) fn wrap_within(columns: usize, label: &str, indent: usize, text: &str) -> String {
     let (mut out, mut column) = (format!("{label:indent$}"), indent);
     for word in text.split_whitespace() {
         let width = word.chars().count();
-        if column > indent && column + 1 + width > COLUMNS {
+        if column > indent && column + 1 + width > columns.min(COLUMNS) {
             out += &format!("\n{:indent$}", "");
             column = indent;
         } else if column > indent {

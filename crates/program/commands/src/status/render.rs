@@ -5,7 +5,9 @@ use std::time::Duration;
 use cli::harmless;
 use health::{Assessed, Diagnosis, Finding, Health, Member, Remedy, Report, Severity};
 
-use crate::help::wrap;
+use crate::help::wrap_within;
+use crate::top::terminal_width;
+use crate::units::size;
 
 // SGR parameters.
 const PLAIN: &str = "";
@@ -20,6 +22,9 @@ const CYAN: &str = "36";
 const MARGIN: usize = 10;
 /// Longer table cells are truncated.
 const CELL_CHARS_MAX: usize = 64;
+const GAP: usize = 2;
+/// The columns after the name, for a terminal that needs several tables: health, then resources.
+const NARROW_TABLES: [&[usize]; 2] = [&[1, 7, 2, 4], &[3, 5, 6]];
 
 pub(super) fn text(diagnosis: &Diagnosis, has_color: bool) -> String {
     let page = Page { has_color };
@@ -48,7 +53,8 @@ impl Page {
     }
 
     fn paragraph(&self, style: &str, label: &str, text: &str) -> String {
-        self.paint(style, label) + &wrap("", MARGIN, &harmless(text))[label.len()..]
+        self.paint(style, label)
+            + &wrap_within(terminal_width(), "", MARGIN, &harmless(text))[label.len()..]
     }
 
     fn headline(&self, Diagnosis { cluster, state, .. }: &Diagnosis) -> String {
@@ -89,6 +95,9 @@ impl Page {
             Some(1) => line += " Tolerates 1 member failure.",
             Some(count) => line += &format!(" Tolerates {count} member failures."),
         }
+        if width(&line) > terminal_width() {
+            line = line.replace(" Losing", "\nLosing");
+        }
         line + "\n"
     }
 
@@ -115,20 +124,23 @@ impl Page {
                 .map(|member| row(member, state)),
         );
 
-        let mut table = String::new();
-        for row in &rows {
-            let cells = row.iter().enumerate().map(|(column, (style, text))| {
-                let widest = rows
-                    .iter()
-                    .map(|row| width(&row[column].1))
-                    .max()
-                    .unwrap_or(0);
-                self.paint(style, text) + &" ".repeat(widest - width(text) + 2)
-            });
-            table += cells.collect::<String>().trim_end();
-            table.push('\n');
-        }
-        table
+        let widths: [usize; 8] = std::array::from_fn(|column| {
+            let cells = rows.iter().map(|row| width(&row[column].1));
+            cells.max().unwrap_or(0)
+        });
+        let tables = divide(widths, terminal_width()).into_iter().map(|columns| {
+            let mut table = String::new();
+            for row in &rows {
+                let cells = columns.iter().map(|column| {
+                    let (style, text) = &row[*column];
+                    self.paint(style, text) + &" ".repeat(widths[*column] - width(text) + GAP)
+                });
+                table += cells.collect::<String>().trim_end();
+                table.push('\n');
+            }
+            table
+        });
+        Vec::from_iter(tables).join("\n")
     }
 
     fn facts(&self, Diagnosis { cluster, state, .. }: &Diagnosis) -> String {
@@ -228,6 +240,32 @@ impl Page {
     }
 }
 
+/// The columns of each table that fits into `room`. Every table begins with the member's name.
+fn divide(widths: [usize; 8], room: usize) -> Vec<Vec<usize>> {
+    let fits = |columns: &[usize]| {
+        let total: usize = columns.iter().map(|column| widths[*column] + GAP).sum();
+        total - GAP <= room
+    };
+    let all = Vec::from_iter(0..widths.len());
+    if fits(&all) {
+        return vec![all];
+    }
+
+    let mut tables: Vec<Vec<usize>> = Vec::new();
+    for group in NARROW_TABLES {
+        let mut table = vec![0];
+        for column in group {
+            table.push(*column);
+            if table.len() > 2 && !fits(&table) {
+                table.pop();
+                tables.push(std::mem::replace(&mut table, vec![0, *column]));
+            }
+        }
+        tables.push(table);
+    }
+    tables
+}
+
 /// The style and text of each cell.
 fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 8] {
     let (style, role) = match &member.report {
@@ -285,15 +323,6 @@ fn row(member: &Member, state: &Assessed) -> [(&'static str, String); 8] {
 /// Approximate terminal columns: CJK characters and emoji take two.
 fn width(text: &str) -> usize {
     text.chars().map(|c| 1 + usize::from(c >= '\u{2e80}')).sum()
-}
-
-/// Uses binary units, like the console and the default quota.
-fn size(bytes: u64) -> String {
-    let power = (bytes.max(1).ilog2() / 10).min(4);
-    let value = bytes as f64 / 1024_u64.pow(power) as f64;
-    let number = format!("{value:.*}", usize::from(value < 10.0));
-    let unit = ["B", "KiB", "MiB", "GiB", "TiB"][power as usize];
-    format!("{} {unit}", number.trim_end_matches(".0"))
 }
 
 fn usage(used: Option<u64>, limit: Option<u64>) -> String {

@@ -1,10 +1,10 @@
 //! Formats the tables of `quorate top`. All text from servers is escaped.
 
 use cli::harmless;
-use storage::human::size;
 use top::{ClientName, Counts, Coverage, Report, Space};
 
 use super::layout::Layout;
+use crate::units::size;
 
 const TRAFFIC_COLUMNS: [&str; 8] = [
     "REQUESTS", "READS", "WRITES", "IN", "OUT", "REJECTED", "WATCHERS", "EVENTS",
@@ -33,7 +33,7 @@ pub(super) fn text(report: &Report, rows_max: usize, layout: Layout<'_>) -> Stri
     let space = match &report.space {
         Some(space) => {
             layout.wrap(&space_headline(report, space))
-                + &fitted_space_table(space, rows_max, layout)
+                + &fitted_space_table(space, rows_max, layout, size)
         }
         None => "Space: the measurement is still running.\n".to_owned(),
     };
@@ -112,12 +112,17 @@ fn space_headline(report: &Report, space: &Space) -> String {
     )
 }
 
-/// The largest prefixes, as a header and at most `rows_max` lines.
+/// The largest prefixes, as a header and at most `rows_max` lines, in etcd's decimal units.
 pub(crate) fn space_table(space: &Space, rows_max: usize) -> String {
-    fitted_space_table(space, rows_max, Layout::UNLIMITED)
+    fitted_space_table(space, rows_max, Layout::UNLIMITED, storage::human::size)
 }
 
-fn fitted_space_table(space: &Space, rows_max: usize, layout: Layout<'_>) -> String {
+fn fitted_space_table(
+    space: &Space,
+    rows_max: usize,
+    layout: Layout<'_>,
+    size: fn(u64) -> String,
+) -> String {
     let header = [
         "SIZE", "SHARE", "LIVE", "HISTORY", "KEYS", "DELETED", "VERSIONS", "PREFIX",
     ];
