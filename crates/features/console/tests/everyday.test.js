@@ -122,6 +122,21 @@ test('a folder rolls back like its command, and spares a concurrent change', asy
   assert.deepEqual(await member.all('/undo/'), wanted);
 });
 
+test('a file with full names is imported in place, and a drain outlasts it', async (t) => {
+  const marker = ['/pool/web/a@drained', '{"Drained":{"Reason":"upgrade"}}'];
+  await member.putMany([['/pool/web/a', '10.0.0.1:80'], ['/pool/web/b', '10.0.0.2:80'], marker]);
+  const { page, sees, press, confirm, closed } = await open(t, at('keys?path=/pool/'));
+  await page.getByLabel('Select web/').waitFor();
+  await press('Import');
+  await page.getByLabel('Delete keys that are not imported').check();
+  await page.getByLabel('File').setInputFiles({ name: 'full.json', mimeType: 'application/json', buffer: Buffer.from('{"/pool/web/a":"10.0.0.1:81"}') });
+  await confirm('Preview');
+  await sees('marks a drained instance');
+  await confirm('Import');
+  await closed();
+  assert.deepEqual(await member.all('/pool/'), Object.fromEntries([['/pool/web/a', '10.0.0.1:81'], marker]));
+});
+
 test('an export equals that of its command, and staging imports into production', async (t) => {
   await member.putMany([['/staging/', 'root'], ['/staging/db', '{"port":'], ['/staging/logo', Buffer.from([0, 255])], ['/staging/base64:a', 'é\r\n'], ['/staging/owner', 'file']]);
   await member.put('/staging/lock', '', await grant());
@@ -256,6 +271,11 @@ test('the backups name the time and user of a compacted change, and its command 
   for (const text of ['User alice', 'No user recorded', '-   "max": 20']) await sees(text);
   assert.ok(Math.abs(Date.now() - Date.parse(await page.locator('time').first().getAttribute('datetime'))) < 600_000);
   const [undo] = await commands();
+  const newest = page.locator('.history > li').first();
+  assert.deepEqual(await newest.locator('.head button').allTextContents(), ['Roll back to before this']);
+  await press('Roll back to before this');
+  await page.locator('dialog').getByText('+   "max": 20').waitFor();
+  await confirm('Cancel');
   await go('keys?path=/app/&tab=history');
   await sees('expired or was revoked');
   await review('backup-history');

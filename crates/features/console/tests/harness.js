@@ -152,6 +152,10 @@ export async function open(test, url, options = {}) {
         const serious = violations.filter(({ impact }) => ['serious', 'critical'].includes(impact));
         assert.deepEqual(serious.map(({ id, nodes }) => `${name}${look}: ${id}: ${nodes[0].html}`), []);
         assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name}${look} is too wide`);
+        if (look) {
+          const cut = await page.locator('td button, td .wrapped').evaluateAll((all) => all.filter((one) => one.closest('tbody') && one.getBoundingClientRect().right > innerWidth).map((one) => one.textContent));
+          assert.deepEqual(cut, [], `${name}${look} has actions or reasons off the screen`);
+        }
         if (process.env.QUORATE_SHOTS) await page.screenshot({ path: `${process.env.QUORATE_SHOTS}/${name}${look}.png`, fullPage: true });
       }
     },

@@ -237,6 +237,12 @@ export async function rollBack(store, entries, suggested) {
 /** @param {string} command @param {string} prefix @param {string} file */
 const keysCommand = (command, prefix, file) => quorate(`keys ${command}${prefix.endsWith('/') ? '' : ' --exact-prefix'}`, prefix, file);
 
+/** A drain belongs to the running service, not to its configuration. @param {Pair} pair */
+const isDrainMarker = ({ key, value }) => key.endsWith('@drained') && /^\s*\{\s*"Drained"\s*:/.test(value);
+
+/** @param {Pair[]} pairs */
+const drainMarkers = (pairs) => untouched(t('{0} key is skipped because it marks a drained instance.|{0} keys are skipped because they mark drained instances.', pairs.length), pairs);
+
 /** @param {Store} store @param {Entry[]} entries @param {string} prefix of the folder that contains them */
 export async function exportKeys(store, entries, prefix) {
   const counts = await Promise.all(entries.map(async ({ key, isFolder }) => (isFolder ? (await store.count(key)).count : 1)));
@@ -254,17 +260,20 @@ export async function exportKeys(store, entries, prefix) {
 
   /** @type {Pair[]} */
   let omitted = [];
+  /** @type {Pair[]} */
+  let markers = [];
   const act = async (/** @type {AbortSignal} */ signal) => {
     let pairs = await read(store, entries, progress, signal);
     if (kind.value === 'json') {
       omitted = pairs.filter(expires);
-      pairs = pairs.filter((pair) => !expires(pair)).map((pair) => ({ ...pair, key: pair.key.slice(prefix.length) }));
+      markers = pairs.filter(isDrainMarker);
+      pairs = pairs.filter((pair) => !expires(pair) && !isDrainMarker(pair)).map((pair) => ({ ...pair, key: pair.key.slice(prefix.length) }));
     }
     download(kind.value === 'csv' ? 'keys.csv' : 'keys.json', WRITERS[kind.value](pairs));
   };
   const title = t('Export {0} key|Export {0} keys', counts.reduce((sum, count) => sum + count, 0));
   await ask({ title, content: [field(t('Format'), kind), command, progress], action: t('Export'), act });
-  if (omitted.length) await ask({ title: t('Some keys were skipped'), content: [leasedKeys(omitted), note(t('The other formats include such keys.'))] });
+  if (omitted.length || markers.length) await ask({ title: t('Some keys were skipped'), content: [leasedKeys(omitted), drainMarkers(markers), note(t('The other formats include such keys.'))] });
   return false;
 }
 
@@ -288,10 +297,12 @@ async function planImport(store, items, prefix, prunes, progress, signal) {
   }
 
   const names = new Set(wanted.map(({ key }) => key));
-  const others = (await read(store, [{ key: prefix, isFolder: true }], progress, signal)).filter(({ key }) => !names.has(key));
+  const lacking = (await read(store, [{ key: prefix, isFolder: true }], progress, signal)).filter(({ key }) => !names.has(key));
+  const markers = lacking.filter(isDrainMarker);
+  const others = lacking.filter((pair) => !isDrainMarker(pair));
   const surplus = others.filter((pair) => !expires(pair));
   if (surplus.length && !changes.some(({ before }) => before)) throw new Error(t('The file has none of the keys under this prefix, so all of them would be deleted. Check the file and the prefixes.'));
-  return { changes: [...changes, ...surplus.map(deletion)], notes: [leasedKeys([...leased, ...others.filter(expires)])] };
+  return { changes: [...changes, ...surplus.map(deletion)], notes: [leasedKeys([...leased, ...others.filter(expires)]), drainMarkers(markers)] };
 }
 
 /** @param {Store} store @param {string} folder */
@@ -312,8 +323,10 @@ export async function importKeys(store, folder) {
     // Full names return to where they came from, unless the user has entered a prefix.
     if (target.value === target.defaultValue && removed.value === removed.defaultValue) {
       const isInFolder = parsed.items.every(({ key }) => key.startsWith(folder));
+      // Other tools write full names into a flat object too.
+      const isFull = parsed.hasFullNames || folder.startsWith('/');
       target.value = target.defaultValue = parsed.hasFullNames && !isInFolder ? '' : show(folder);
-      removed.value = removed.defaultValue = parsed.hasFullNames && isInFolder ? show(folder) : '';
+      removed.value = removed.defaultValue = isFull && isInFolder ? show(folder) : '';
     }
     return parsed;
   };

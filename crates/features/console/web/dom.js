@@ -84,7 +84,13 @@ export const row = (...cells) => h('tr', {}, cells.map((cell) => h('td', {}, cel
 export function table(label, heads, rows) {
   const head = h('tr', {}, heads.map((text) => h(text ? 'th' : 'td', {}, text)));
   const body = Array.isArray(rows) ? h('tbody', {}, rows) : rows;
-  return h('div', { class: 'scroll', tabindex: 0, role: 'group', 'aria-label': label }, h('table', {}, h('thead', {}, head), body));
+
+  // A last column without a heading has actions. A phone keeps them in view by stacking the cells.
+  const stacks = heads.at(-1) === '';
+  if (stacks) {
+    for (const { cells } of body.rows) [...cells].forEach((cell, at) => (cell.dataset.label = head.cells[at]?.textContent ?? ''));
+  }
+  return h('div', { class: stacks ? 'scroll stacks' : 'scroll', tabindex: 0, role: 'group', 'aria-label': label }, h('table', {}, h('thead', {}, head), body));
 }
 
 /** @param {Child} title @param {Child[]} actions @param {...(Child | Child[])} content */

@@ -358,6 +358,7 @@ export default {
   'Run this on a member. Unless that is an installed service, backups in a bucket also need --from URL and credentials.': '请在成员上运行。如果该成员不是已安装的服务，存储桶中的备份还需要 --from URL 和凭据。',
   'Keep keys that were created later': '保留此后创建的键',
   'Roll back': '回滚',
+  '{0} key is skipped because it marks a drained instance.|{0} keys are skipped because they mark drained instances.': '已跳过 {0} 个键，因为它们是实例的摘流标记。',
   '{0} key is skipped because its lease has ended.|{0} keys are skipped because their leases have ended.': '{0} 个键的租约已结束，已跳过。',
   'JSON (readable, with names relative to this folder)': 'JSON（可读，名称相对于此目录）',
   'JSON of etcdctl (base64, with full names)': 'etcdctl 的 JSON（base64，完整名称）',

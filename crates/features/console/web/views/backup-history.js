@@ -14,7 +14,7 @@ import { V3 } from '../stores.js';
  *   changes: Change[], omittedChanges: number, undo: string | null }} Entry
  */
 /** @typedef {{ entries: Entry[], gaps: { first: number, last: number }[], nextRevision: number | null, warnings: string[] }} Page */
-/** @typedef {{ key: string, isFolder: boolean, restore?: ((value: string) => unknown) | null }} Subject */
+/** @typedef {{ key: string, isFolder: boolean, current?: string, restore?: ((value: string) => unknown) | null }} Subject */
 
 const decode = (/** @type {string | null} */ value) => (value === null ? null : atob(value));
 
@@ -37,14 +37,15 @@ function attribution({ time, timeIsUpperBound, user, endedLease }) {
 }
 
 /** @param {import('./keys.js').Place} place @param {Subject} subject @param {Entry} entry @param {string} from */
-function entryItem({ store, href, refresh }, { key, isFolder, restore }, entry, from) {
+function entryItem({ store, href, refresh }, { key, isFolder, current, restore }, entry, from) {
   const { revision, changes, omittedChanges, undo } = entry;
   const present = new V3(store.separator);
   const single = isFolder ? undefined : changes[0];
-  const value = single ? decode(single.value ?? single.previousValue) : null;
+  /** A value that the key has now needs no button. @param {string} text @param {string | null} encoded */
+  const setTo = (text, encoded) => restore && encoded !== null && atob(encoded) !== current && button(text, () => restore(atob(encoded)), 'quiet');
   const action = isFolder
     ? present.mayWrite(key, true) && button(t('Roll back to before this'), async () => (await rollBack(present, [{ key, isFolder }], revision - 1)) && refresh({ path: key, revision: undefined }), 'quiet')
-    : restore && value !== null && button(t('Restore'), () => restore(value), 'quiet');
+    : single && h('div', { class: 'row' }, setTo(t('Restore'), single.value), setTo(t('Roll back to before this'), single.previousValue));
 
   const named = (/** @type {Change} */ change) => h('p', {}, kindOf(change), ' ', h('a', { href: href({ key: atob(change.key) }) }, name(atob(change.key))));
   return h('li', {},

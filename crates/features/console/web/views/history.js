@@ -84,7 +84,8 @@ export async function history(place, key, newest, restore) {
 
   // Reading the backups can take minutes, so it waits for a click, and this list stays until it succeeds.
   const backups = h('div');
-  const search = () => fill(backups, backupHistory(place, { key, isFolder: false, restore }, () => [list, end].forEach((part) => part.remove())));
+  const current = store.revision ? undefined : newest?.value;
+  const search = () => fill(backups, backupHistory(place, { key, isFolder: false, current, restore }, () => [list, end].forEach((part) => part.remove())));
   const command = h('details', {}, h('summary', {}, t('Times and users')),
     note(t('Only the backups have them. Use this command, with --from URL unless you run it on an installed member.')), copyable(quorate('keys history', key) ?? ''), connectionNote());
   fill(backups, session.hasBackupHistory ? button(t('Show times and users'), search) : !key.includes('\0') && command);
