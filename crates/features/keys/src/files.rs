@@ -8,12 +8,14 @@ mod directory;
 mod document;
 mod export;
 mod import;
+mod patch;
 mod source;
 
 pub use compare::{Comparison, Pair, Snapshot};
 pub use export::{Destination, Exported};
-pub use import::{Action, Import, ImportOptions};
-pub use source::{Source, Tally};
+pub use import::{Action, Import, ImportOptions, Loss};
+pub use patch::{Patch, PatchStyle};
+pub use source::{Placement, Source, Tally};
 
 /// The largest file of one key. etcd advises against requests above 10 MiB.
 pub const VALUE_BYTES_MAX: usize = 32 << 20;

@@ -11,7 +11,8 @@ use proto::error;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    AuthStatusRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    AuthStatusRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, TxnResponse,
 };
 
 use crate::error::{Error, Result};
@@ -102,7 +103,10 @@ impl Rejection {
     pub fn remedy(self) -> Option<&'static str> {
         match self {
             Rejection::Modified | Rejection::LeaseExpired => None,
-            Rejection::TooLarge => Some("raise the members' --max-request-bytes"),
+            Rejection::TooLarge => Some(
+                "raise --max-request-bytes for the members and this command, and the limit of any \
+                 proxy between them",
+            ),
             Rejection::Denied => {
                 Some("use a --user who may write the denied keys and all keys of their leases")
             }
@@ -301,7 +305,7 @@ impl<C: Client> Sender<'_, C> {
             let rejection = match action {
                 // The cluster has already rejected a transaction of this size.
                 _ if can_split && !Size::of(part).fits(*self.limit) => Some(Rejection::TooLarge),
-                Action::Commit => self.send(part).await?,
+                Action::Commit => self.commit(part).await?,
                 Action::Probe => self.probe(part).await?,
             };
             let Some(reason) = rejection else {
@@ -349,31 +353,29 @@ impl<C: Client> Sender<'_, C> {
         Ok(found.map_or(0, |pair| pair.mod_revision) != change.mod_revision)
     }
 
-    /// Tests size and permissions with a transaction whose comparisons cannot hold, because the API
-    /// does not publish a server's limits. Zeros replace the values, since the request enters the
-    /// log.
+    /// Tests size and permissions without a change, because the API does not publish the limits of
+    /// a server or a proxy.
     async fn probe(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
-        let impossible = Vec::from_iter(changes.iter().map(|change| {
-            Change {
-                mod_revision: i64::MAX,
-                value: change
-                    .value
-                    .as_ref()
-                    .map(|value| vec![0; value.len()].into()),
-                ..change.clone()
-            }
-        }));
-        let rejection = self.send(&impossible).await?;
+        let request = impossible_transaction(changes);
+        let rejection = match self.client.call(&request).await {
+            // Only the probe has a second comparison, so the real transaction may still fit.
+            Err(why) if why.is(&error::TOO_MANY_OPS) && changes.len() == 1 => None,
+            response => self.rejection(response, changes)?,
+        };
         Ok(rejection.filter(|reason| *reason != Rejection::Modified))
     }
 
-    async fn send(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
-        let request = TxnRequest {
-            compare: changes.iter().map(comparison).collect(),
-            success: changes.iter().map(operation).collect(),
-            failure: Vec::new(),
-        };
-        match self.client.call(&request).await {
+    async fn commit(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
+        let response = self.client.call(&transaction(changes)).await;
+        self.rejection(response, changes)
+    }
+
+    fn rejection(
+        &mut self,
+        response: Result<TxnResponse, client::Error>,
+        changes: &[Change],
+    ) -> Result<Option<Rejection>> {
+        match response {
             Ok(response) => Ok((!response.succeeded).then_some(Rejection::Modified)),
             Err(why) if why.is(&error::LEASE_NOT_FOUND) => Ok(Some(Rejection::LeaseExpired)),
             Err(why) if why.is_too_large() => {
@@ -394,6 +396,45 @@ impl<C: Client> Sender<'_, C> {
             self.limit.bytes = self.limit.bytes.min(rejected.bytes.saturating_sub(1));
         }
     }
+}
+
+fn transaction(changes: &[Change]) -> TxnRequest {
+    TxnRequest {
+        compare: changes.iter().map(comparison).collect(),
+        success: changes.iter().map(operation).collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// A transaction with the size and the permissions of the real one, whose first comparison cannot
+/// hold.
+///
+/// It has deletions instead of puts, because a server charges puts to its quota, and raises the
+/// NOSPACE alarm, before it compares. Zeros in the second comparison stand for the values, which
+/// must not enter the log.
+fn impossible_transaction(changes: &[Change]) -> TxnRequest {
+    let deletions = Vec::from_iter(changes.iter().map(|change| Change {
+        value: None,
+        ..change.clone()
+    }));
+    let mut request = transaction(&deletions);
+    let Some(first) = request.compare.first_mut() else {
+        return request;
+    };
+    first.target_union = Some(TargetUnion::ModRevision(i64::MAX));
+
+    let wanted_bytes = transaction(changes).encoded_len();
+    if request.encoded_len() >= wanted_bytes {
+        return request;
+    }
+    if changes.len() == 1 {
+        request.compare.push(comparison(&changes[0]));
+    }
+    request.compare[1].target = CompareTarget::Value as i32;
+    request.compare[1].target_union = Some(TargetUnion::Value(Bytes::new()));
+    let padding = vec![0; wanted_bytes.saturating_sub(request.encoded_len())];
+    request.compare[1].target_union = Some(TargetUnion::Value(padding.into()));
+    request
 }
 
 fn comparison(change: &Change) -> Compare {
@@ -430,7 +471,7 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
-    use proto::etcdserverpb::{AuthStatusResponse, TxnResponse};
+    use proto::etcdserverpb::AuthStatusResponse;
     use proto::methods::Method;
 
     use super::*;
@@ -555,6 +596,25 @@ mod tests {
         run(plan.execute(&cluster, Mode::SkipRejected, &mut report)).unwrap();
         assert_eq!(skipped, [(Bytes::from("0000"), Rejection::TooLarge)]);
         assert_eq!(cluster.committed.take(), [1, 2, 4, 8, 16, 32, 64, 128]);
+    }
+
+    #[test]
+    fn a_probe_has_the_size_of_its_transaction_and_no_put() {
+        for sizes in [&[0][..], &[30], &[1 << 20], &[0, 0], &[7, 20_000, 300]] {
+            let changes = Vec::from_iter(sizes.iter().map(|size| Change {
+                key: format!("/app/{size}").into(),
+                value: Some(vec![b'v'; *size].into()),
+                ..Change::default()
+            }));
+            let probe = impossible_transaction(&changes);
+            let real_bytes = transaction(&changes).encoded_len();
+            assert!((real_bytes..real_bytes + 10).contains(&probe.encoded_len()));
+
+            let is_put = |op: &RequestOp| matches!(op.request, Some(Request::RequestPut(_)));
+            assert!(!probe.success.iter().any(is_put));
+            let never = Some(TargetUnion::ModRevision(i64::MAX));
+            assert_eq!(probe.compare[0].target_union, never);
+        }
     }
 
     #[test]

@@ -38,6 +38,7 @@ mod settings;
 mod throttle;
 mod value;
 
+pub use drain::marker::is_drain_marker;
 pub use drain::{DrainOutcome, DrainRequest};
 pub use follow::{Follower, Position, Source, Subscriber, Update};
 pub use layout::{PREFIX, Prefixes, Span};

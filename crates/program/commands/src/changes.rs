@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use cli::{CommandError, Progress, say, show};
+use client::concurrency::end_of_prefix;
 use client::cost::Server;
 use client::{Channel, Client};
 use ctl::session::Session;
@@ -37,6 +38,12 @@ impl Cluster {
         let session = session.without_send_limit();
         let channel = runtime.block_on(session.channel())?;
         Ok((runtime, Cluster { session, channel }))
+    }
+
+    /// At a terminal, says if a prefix without keys has some in the v2 API.
+    pub(crate) async fn note_v2_keys(&self, prefix: &[u8]) {
+        let start = prefix.max(b"\0".as_slice());
+        ctl::print_v2_note(&self.session, &self.channel, start, &end_of_prefix(prefix)).await;
     }
 }
 

@@ -17,6 +17,7 @@ mod print;
 
 pub use offline::{backend, etcdutl, initial_cluster, restore, rollback};
 pub use online::lock_session::Signals;
+pub use online::v2::other_api::print_v2_note;
 pub use online::variables::name_of as variable_name;
 pub use online::{promotion, quorum, session};
 pub use print::Format;

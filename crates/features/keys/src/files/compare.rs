@@ -25,12 +25,18 @@ pub struct Snapshot<'a, C> {
 
 impl<'a, C: Client> Snapshot<'a, C> {
     pub async fn open(client: &'a C, prefix: &'a [u8]) -> Result<Self> {
+        Snapshot::open_at(client, prefix, 0).await
+    }
+
+    /// Revision 0 is the newest.
+    pub async fn open_at(client: &'a C, prefix: &'a [u8], revision: i64) -> Result<Self> {
         let range = RangeRequest {
+            revision,
             key: Bytes::copy_from_slice(prefix.max(b"\0".as_slice())),
             range_end: end_of_prefix(prefix).into(),
             ..RangeRequest::default()
         };
-        let mut pages = Pages::new(range, PageSize::BULK);
+        let mut pages = Pages::new(range, PageSize::BOUNDED);
         let first = pages.next(client).await?;
         let revision = pages.pin(&first);
         Ok(Snapshot {
@@ -72,6 +78,12 @@ impl Pair {
         self.stored.as_ref().is_some_and(|stored| stored.lease != 0)
     }
 
+    /// Whether only the cluster has the key, and it records that a service instance is drained.
+    pub fn is_drain_marker(&self) -> bool {
+        let is_marker = |value| services::is_drain_marker(&self.key, value);
+        self.in_files.is_none() && self.stored_value().is_some_and(is_marker)
+    }
+
     pub fn differs(&self) -> bool {
         self.stored_value() != self.in_files.as_deref()
     }
@@ -84,6 +96,29 @@ pub struct Comparison<'a, C> {
 }
 
 impl<C: Client> Comparison<'_, C> {
+    /// Whether further keys begin with the key of the last pair and a slash.
+    pub async fn is_also_folder(&mut self, pair: &Pair) -> Result<bool> {
+        let folder = Bytes::from([&pair.key[..], b"/"].concat());
+        let in_files = self.source.next_key();
+        if pair.stored.is_none() && in_files.is_some_and(|next| next.starts_with(&folder)) {
+            return Ok(true);
+        }
+
+        match self.snapshot.peek().await? {
+            // `db-old` sorts between `db` and `db/host`.
+            Some(next) if next.key < folder => {}
+            next => return Ok(next.is_some_and(|next| next.key.starts_with(&folder))),
+        }
+        let request = RangeRequest {
+            range_end: end_of_prefix(&folder).into(),
+            key: folder,
+            revision: self.snapshot.revision,
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        Ok(self.snapshot.client.call(&request).await?.count > 0)
+    }
+
     /// Returns the next key of either side.
     pub async fn next_pair(&mut self) -> Result<Option<Pair>> {
         let stored = self.snapshot.peek().await?.map(|stored| &stored.key);

@@ -1,6 +1,6 @@
 //! A directory with one file for each key. No symbolic link below it is followed.
 
-mod names;
+pub(super) mod names;
 mod writer;
 
 use std::fs::{self, File, FileType};
@@ -71,7 +71,8 @@ pub(super) fn read(dir: &Path, parent: &[u8], keys: &mut Collector<'_>) -> Resul
         } else if file_name == LONG_NAMES.as_bytes() {
             document::read(path, Format::Json, parent, keys)
         } else {
-            keys.add_file(&name, path)
+            let name = keys.placement.relative(&name);
+            keys.add_file(name.map_err(|why| Error::invalid(path, why))?, path)
         }
     })
 }
@@ -96,6 +97,10 @@ pub(super) fn read_value(path: &Path) -> Result<Vec<u8>> {
     Ok(value)
 }
 
+pub(super) fn is_export(dir: &Path) -> bool {
+    dir.join(MARKER).exists()
+}
+
 /// Whether an export to `dir` would replace anything. Fails if those files are not an export.
 pub(super) fn has_earlier_export(dir: &Path) -> Result<bool> {
     let mut has_files = false;
@@ -104,7 +109,7 @@ pub(super) fn has_earlier_export(dir: &Path) -> Result<bool> {
         Ok(())
     })?;
 
-    if has_files && !dir.join(MARKER).exists() && !dir.join(INCOMPLETE).exists() {
+    if has_files && !is_export(dir) && !dir.join(INCOMPLETE).exists() {
         let problem = format!(
             "it has files that are not from an export; choose another directory. To let \
              --overwrite delete them, create the file {MARKER} in it"

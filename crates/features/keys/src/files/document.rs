@@ -1,5 +1,7 @@
 //! All keys in one JSON or YAML file: a flat mapping from names to values.
 
+mod consul;
+mod hints;
 mod json;
 mod writer;
 mod yaml;
@@ -12,8 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 pub(super) use self::writer::Writer;
-use super::source::Collector;
-use crate::diff::printable;
+use super::source::{Collector, Kind, without_root};
 use crate::error::{Error, Result};
 use crate::spool::unnamed_file;
 
@@ -46,10 +47,8 @@ impl Format {
             _ => None,
         };
         if path.exists() && (format.is_none() || !path.is_file()) {
-            return Err(Error::invalid(
-                path,
-                "expected a directory, or a file that ends in .json, .yaml or .yml",
-            ));
+            let problem = "expected a directory, or a file that ends in .json, .yaml or .yml";
+            return Err(Error::invalid(path, problem));
         }
         Ok(format)
     }
@@ -67,6 +66,20 @@ enum Item {
         value: Vec<u8>,
         has_lease: bool,
     },
+    /// From Consul, where keys include their prefix, but no leading slash.
+    Consul {
+        key: Vec<u8>,
+        value: Vec<u8>,
+        has_flags: bool,
+        has_session: bool,
+    },
+}
+
+/// The reason that a document cannot be read.
+struct Problem {
+    text: String,
+    /// The lines that may have caused a syntax error.
+    lines: Vec<usize>,
 }
 
 /// Receives the entries. The parser adds the position to an error.
@@ -108,51 +121,59 @@ pub(super) fn read(
 ) -> Result<()> {
     let failed = Error::file("read", path);
     let mut input = open_as_utf8(path, keys.scratch).map_err(failed)?;
-    if let Some(problem) = invalid_start(input.fill_buf().map_err(failed)?, format) {
+    if let Some(problem) = hints::of_start(input.fill_buf().map_err(failed)?, format) {
         return Err(Error::invalid(path, problem));
     }
 
-    let mut emit = |item: Item| -> Result<(), String> {
-        let added = match item {
-            Item::Named { name, value } => keys.add_value(&[parent, &name].concat(), &value),
-            Item::Absolute {
-                key,
-                has_lease: true,
-                ..
-            } => {
-                keys.leased.add(&key);
-                Ok(())
-            }
-            Item::Absolute { key, value, .. } => {
-                let Some(name) = key.strip_prefix(keys.prefix) else {
-                    return Err(format!(
-                        "this format has complete keys, and {} is outside the prefix",
-                        printable(&key)
-                    ));
-                };
-                keys.add_value(name, &value)
-            }
-        };
-        added.map_err(|why| why.to_string())
-    };
-
+    let mut emit = |item| add(item, parent, keys);
     let parsed = match format {
-        Format::Json => json::parse(input, &mut emit),
-        Format::Yaml => yaml::parse(input, &mut emit),
+        Format::Json => json::parse(&mut input, &mut emit),
+        Format::Yaml => yaml::parse(&mut input, &mut emit),
     };
-    parsed.map_err(|problem| Error::invalid(path, problem))
+    parsed.map_err(|Problem { text, lines }| {
+        let hint = hints::of_lines(&mut input, &lines).unwrap_or_default();
+        Error::invalid(path, text + &hint)
+    })
 }
 
-/// Names common mistakes for which the parsers report only an unexpected character or end.
-fn invalid_start(start: &[u8], format: Format) -> Option<&'static str> {
-    match (start.trim_ascii_start(), format) {
-        _ if start.is_empty() => Some("the file is empty"),
-        ([b'`', b'`', b'`', ..], _) => Some("remove the Markdown code fence around the text"),
-        ([b'/', b'/' | b'*', ..] | [b'#', ..], Format::Json) => {
-            Some("JSON has no comments; remove them, or use YAML")
+fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String> {
+    let mut placement = keys.placement;
+    let (key, value, has_lease) = match item {
+        Item::Named { name, value } => {
+            let name = [parent, &name].concat();
+            let added = keys.add_value(placement.relative(&name)?, &value);
+            return added.map_err(|why| why.to_string());
         }
-        _ => None,
+        Item::Absolute {
+            key,
+            value,
+            has_lease,
+        } => (key, value, has_lease),
+        // Consul stores a folder as an empty key.
+        Item::Consul { key, value, .. } if key.ends_with(b"/") && value.is_empty() => return Ok(()),
+        Item::Consul {
+            key,
+            value,
+            has_flags,
+            has_session,
+        } => {
+            if has_flags {
+                keys.flagged.add(&key);
+            }
+            if !key.starts_with(b"/") {
+                placement.prefix = without_root(placement.prefix);
+            }
+            (key, value, has_session)
+        }
+    };
+
+    keys.kind = Kind::Dump;
+    if has_lease {
+        keys.leased.add(&key);
+        return Ok(());
     }
+    let added = keys.add_value(placement.of_complete(&key)?, &value);
+    added.map_err(|why| why.to_string())
 }
 
 /// Skips a byte order mark. UTF-16, which PowerShell writes, is converted in a temporary file.
@@ -188,16 +209,19 @@ fn open_as_utf8(path: &Path, scratch: &Path) -> io::Result<BufReader<File>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{json, yaml};
+    use super::{Format, hints, json, yaml};
 
     #[test]
     fn changed_documents_cause_no_panic() {
-        let samples: [&[u8]; 3] = [
+        let samples: [&[u8]; 4] = [
             br#"{"a": "b\n", "count": 1, "base64:/w==": {"base64": "eA=="}}"#,
             br#"{"header": {"revision": 2}, "kvs": [{"key": "YQ==", "lease": 7}], "more": false}"#,
+            br#"[{"key": "a/", "flags": 0}, {"Key": "b", "Flags": 1, "Value": "eA=="}]"#,
             b"---\na: no\nb: |\n  text\n? c\n: {base64: eA==}\nd: !!binary eA==\n",
         ];
         fuzz::target("key-documents", &samples, |input| {
+            hints::of_start(input, Format::Yaml);
+            hints::of_lines(&mut std::io::Cursor::new(input), &[1, 3]);
             let _ = json::parse(input, &mut |_| Ok(()));
             let _ = yaml::parse(input, &mut |_| Ok(()));
         });

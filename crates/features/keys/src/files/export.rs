@@ -32,6 +32,8 @@ pub struct Exported {
     pub count: u64,
     /// Keys that were left out, because an import would make them permanent.
     pub leased: Tally,
+    /// Left out, because an import would drain their instances again.
+    pub drain_markers: Tally,
 }
 
 /// A path that an export may write.
@@ -94,6 +96,8 @@ impl Destination {
         while let Some(pair) = snapshot.pop().await? {
             if pair.lease != 0 {
                 exported.leased.add(&pair.key);
+            } else if services::is_drain_marker(&pair.key, &pair.value) {
+                exported.drain_markers.add(&pair.key);
             } else if let Some(name) = pair.key.strip_prefix(snapshot.prefix) {
                 sink.add(name, &pair.value)?;
                 exported.count += 1;
@@ -106,8 +110,10 @@ impl Destination {
         if exported.count == 0 {
             let found = if snapshot.count == 0 {
                 "no keys"
-            } else {
+            } else if exported.drain_markers.count() == 0 {
                 "only keys with leases"
+            } else {
+                "only drain markers and keys with leases"
             };
             let prefix = printable(snapshot.prefix);
             return Err(Error::invalid(

@@ -1,9 +1,19 @@
 //! Plans an import, and refuses those that are probably mistakes.
 
+mod name_checks;
+mod syntax;
+mod value_checks;
+
+use std::path::PathBuf;
+
 use client::Client;
 
-use super::{Comparison, Pair, Tally};
-use crate::diff::as_text;
+use self::name_checks::NameChecks;
+pub use self::value_checks::Loss;
+use self::value_checks::ValueChecks;
+use super::document::Format;
+use super::source::Kind;
+use super::{Comparison, Pair};
 use crate::error::{Error, Result};
 use crate::plan::{Change, Plan};
 
@@ -15,6 +25,8 @@ pub struct ImportOptions {
     pub force_prune: bool,
     /// Byte order marks and line endings are intended.
     pub verbatim: bool,
+    /// Names and values that look like a mistake are intended.
+    pub force: bool,
 }
 
 /// The effect of an import on one key.
@@ -28,14 +40,17 @@ pub enum Action {
     Keep,
     /// The key would change, but belongs to the holder of its lease.
     SkipLeased,
+    /// Its deletion would send traffic to a drained instance.
+    SkipDrainMarker,
 }
 
 impl Action {
     fn of(pair: &Pair, prune: bool) -> Action {
         let action = match (&pair.stored, &pair.in_files) {
             (None, _) => Action::Create,
-            (_, None) if prune => Action::Delete,
-            (_, None) => return Action::Keep,
+            (_, None) if !prune => return Action::Keep,
+            (_, None) if pair.is_drain_marker() => Action::SkipDrainMarker,
+            (_, None) => Action::Delete,
             _ if pair.differs() => Action::Update,
             _ => return Action::Unchanged,
         };
@@ -47,16 +62,50 @@ impl Action {
     }
 }
 
+/// The results of the checks.
+#[derive(Default)]
+struct Findings {
+    warnings: Vec<String>,
+    /// The first refusal, which is the most specific.
+    refusal: Option<String>,
+}
+
+impl Findings {
+    fn refuse(&mut self, problem: String) {
+        self.refusal.get_or_insert(problem);
+    }
+}
+
+/// The difference between the ends of the files and of the stored keys.
+#[derive(Default)]
+struct End {
+    /// The last value of the files is the beginning of the stored one.
+    is_cut: bool,
+    later_deletions: u64,
+}
+
+impl End {
+    fn observe(&mut self, pair: &Pair, action: Action) {
+        if let Some(new) = &pair.in_files {
+            let is_start = pair.stored_value().is_some_and(|old| old.starts_with(new));
+            self.is_cut = action == Action::Update && is_start;
+            self.later_deletions = 0;
+        } else if action == Action::Delete {
+            self.later_deletions += 1;
+        }
+    }
+
+    fn is_missing(&self, all_deletions: u64) -> bool {
+        self.later_deletions == all_deletions && (self.is_cut || all_deletions > 1)
+    }
+}
+
 /// A plan, with what the user should know before confirming it.
 pub struct Import {
-    pub plan: Plan,
-    counts: [u64; 6],
-    /// New keys whose files have a byte order mark or CRLF line endings.
-    pub windows_text: Tally,
-    /// Values that gain a final newline, which most editors add.
-    pub added_newlines: Tally,
-    /// Existing values that gain a byte order mark or CRLF line endings.
-    converted: Tally,
+    plan: Plan,
+    path: PathBuf,
+    counts: [u64; 7],
+    findings: Findings,
 }
 
 impl Import {
@@ -68,96 +117,79 @@ impl Import {
         plan: Plan,
         report: &mut dyn FnMut(&Pair, Action, u64),
     ) -> Result<Import> {
+        let path = comparison.source.path.clone();
         if comparison.source.count == 0 {
-            return Err(Error::invalid(
-                &comparison.source.path,
-                "it has no keys; check the path",
-            ));
+            return Err(Error::invalid(&path, "it has no keys; check the path"));
         }
 
+        let kind = comparison.source.kind;
+        let mut names = NameChecks::new(comparison.snapshot.prefix, kind, options);
+        let mut values = ValueChecks::new(kind, options);
         let mut import = Import {
             plan,
+            path,
             counts: Default::default(),
-            windows_text: Tally::default(),
-            added_newlines: Tally::default(),
-            converted: Tally::default(),
+            findings: Findings::default(),
         };
+        let mut end = End::default();
+
         while let Some(pair) = comparison.next_pair().await? {
             let action = Action::of(&pair, options.prune);
             import.counts[action as usize] += 1;
             report(&pair, action, import.count(action));
-            if !matches!(action, Action::Create | Action::Update | Action::Delete) {
-                continue;
-            }
 
-            // A document spells out such characters, so there they are no accident.
-            if comparison.source.is_directory && !options.verbatim {
-                import.note_editor_changes(&pair);
+            names.observe(&pair, action);
+            values.observe(&pair, action);
+            end.observe(&pair, action);
+
+            if matches!(action, Action::Create | Action::Update | Action::Delete) {
+                import.plan.add(Change {
+                    key: pair.key,
+                    mod_revision: pair.stored.map_or(0, |stored| stored.mod_revision),
+                    value: pair.in_files,
+                    lease: 0,
+                })?;
             }
-            import.plan.add(Change {
-                key: pair.key,
-                mod_revision: pair.stored.map_or(0, |stored| stored.mod_revision),
-                value: pair.in_files,
-                lease: 0,
-            })?;
         }
 
-        match import.refusal(options) {
-            Some(problem) => Err(Error::invalid(&comparison.source.path, problem)),
-            None => Ok(import),
+        if !comparison.source.has_exact_keys {
+            names.conclude(&mut import.findings);
         }
+        import.check_deletions(options);
+        // Unlike JSON, the beginning of a YAML file is valid by itself.
+        if kind == Kind::Document(Format::Yaml) && end.is_missing(import.count(Action::Delete)) {
+            let warning = "the file may be truncated: it lacks the end of the stored data";
+            import.findings.warnings.push(warning.to_owned());
+        }
+        values.conclude(&mut import.findings);
+        Ok(import)
     }
 
     pub fn count(&self, action: Action) -> u64 {
         self.counts[action as usize]
     }
 
-    fn note_editor_changes(&mut self, pair: &Pair) {
-        let Some(new) = pair.in_files.as_deref() else {
-            return;
-        };
-        let Some(old) = pair.stored_value() else {
-            if has_bom(new) || has_crlf(new) {
-                self.windows_text.add(&pair.key);
-            }
-            return;
-        };
-        if as_text(old).is_none() {
-            return;
-        }
+    pub fn warnings(&self) -> &[String] {
+        &self.findings.warnings
+    }
 
-        if has_bom(new) && !has_bom(old) || has_crlf(new) && !has_crlf(old) {
-            self.converted.add(&pair.key);
-        } else if new.ends_with(b"\n") && !old.ends_with(b"\n") {
-            self.added_newlines.add(&pair.key);
+    /// # Errors
+    /// The import is probably a mistake.
+    pub fn into_plan(self) -> Result<Plan> {
+        match self.findings.refusal {
+            Some(problem) => Err(Error::invalid(&self.path, problem)),
+            None => Ok(self.plan),
         }
     }
 
-    fn refusal(&self, options: ImportOptions) -> Option<String> {
+    fn check_deletions(&mut self, options: ImportOptions) {
         let deleted = self.count(Action::Delete);
         let existing = deleted + self.count(Action::Update) + self.count(Action::Unchanged);
         if deleted * 2 > existing && !options.force_prune {
-            return Some(format!(
+            self.findings.refuse(format!(
                 "--prune would delete {deleted} of {existing} keys, so the path or the prefix may \
                  be wrong. If both are right, add --force-prune"
             ));
         }
-        self.converted.summary().map(|keys| {
-            format!(
-                "the import would add a byte order mark or CRLF line endings to {keys}. Save the \
-                 files as plain UTF-8 with LF line endings, or add --verbatim"
-            )
-        })
     }
-}
-
-fn has_bom(value: &[u8]) -> bool {
-    matches!(
-        value,
-        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]
-    )
-}
-
-fn has_crlf(value: &[u8]) -> bool {
-    value.contains(&b'\r') && as_text(value).is_some_and(|text| text.contains("\r\n"))
 }

@@ -8,10 +8,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use client::Client;
 use prost::Message;
 
-use super::directory;
 use super::document::{self, Format};
+use super::{Snapshot, directory};
 use crate::diff::printable;
 use crate::error::{Error, Result, show_path};
 use crate::spool::{Sorted, Sorter, unnamed_file};
@@ -31,6 +32,10 @@ impl Tally {
             self.first = printable(name);
         }
         self.count += 1;
+    }
+
+    pub fn count(&self) -> u64 {
+        self.count
     }
 
     /// Such as `/app/a and 2 more`. `None` without occurrences.
@@ -62,12 +67,72 @@ impl Entry {
     }
 }
 
+/// The rule that turns the names in the files into keys.
+#[derive(Clone, Copy)]
+pub struct Placement<'a> {
+    pub prefix: &'a [u8],
+    /// Removed from the start of each name. Without it, a dump's complete keys lose `prefix`.
+    pub strip: Option<&'a [u8]>,
+}
+
+impl Placement<'_> {
+    /// The part of a name that follows the prefix in its key.
+    pub(super) fn relative<'n>(&self, name: &'n [u8]) -> Result<&'n [u8], String> {
+        let Some(strip) = self.strip else {
+            return Ok(name);
+        };
+
+        // Neither paths in a directory nor Consul's keys begin with a slash.
+        let rest = name.strip_prefix(strip);
+        rest.or_else(|| name.strip_prefix(without_root(strip)))
+            .ok_or_else(|| {
+                let (name, strip) = (printable(name), printable(strip));
+                format!("--strip-prefix {strip} does not match the name {name}")
+            })
+    }
+
+    /// The same for a format whose keys include their prefix.
+    pub(super) fn of_complete<'k>(&self, key: &'k [u8]) -> Result<&'k [u8], String> {
+        if self.strip.is_some() {
+            return self.relative(key);
+        }
+        key.strip_prefix(self.prefix).ok_or_else(|| {
+            let slash = key.iter().skip(1).position(|byte| *byte == b'/');
+            let folder = slash.map_or("''".to_owned(), |at| printable(&key[..at + 2]));
+            format!(
+                "this format has complete keys, and {} is outside the prefix. To move keys from \
+                 another prefix, name it, as in --strip-prefix {folder}",
+                printable(key)
+            )
+        })
+    }
+}
+
+/// Removes the leading slashes.
+pub(super) fn without_root(key: &[u8]) -> &[u8] {
+    &key[key.iter().take_while(|byte| **byte == b'/').count()..]
+}
+
+/// The form of a source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Directory,
+    /// A directory with the marker of an export, so its root is the root of the names.
+    ExportedDirectory,
+    Document(Format),
+    /// The output of etcdctl or Consul, which has complete keys.
+    Dump,
+    Prefix,
+}
+
 /// Receives the keys of a directory or document in any order.
 pub(super) struct Collector<'a> {
-    pub(super) prefix: &'a [u8],
+    pub(super) placement: Placement<'a>,
     pub(super) scratch: &'a Path,
+    pub(super) kind: Kind,
     pub(super) ignored: Tally,
     pub(super) leased: Tally,
+    pub(super) flagged: Tally,
     entries: Sorter<Entry>,
     values: BufWriter<File>,
     values_bytes: u64,
@@ -75,7 +140,44 @@ pub(super) struct Collector<'a> {
     progress: &'a mut dyn FnMut(u64),
 }
 
-impl Collector<'_> {
+impl<'a> Collector<'a> {
+    fn new(
+        kind: Kind,
+        placement: Placement<'a>,
+        scratch: &'a Path,
+        progress: &'a mut dyn FnMut(u64),
+    ) -> Result<Self> {
+        let values = unnamed_file(scratch).map_err(Error::Temporary)?;
+        Ok(Collector {
+            placement,
+            scratch,
+            kind,
+            ignored: Tally::default(),
+            leased: Tally::default(),
+            flagged: Tally::default(),
+            entries: Sorter::new(scratch.to_owned(), SORT_BYTES),
+            values: BufWriter::new(values),
+            values_bytes: 0,
+            count: 0,
+            progress,
+        })
+    }
+
+    fn finish(self, path: &Path) -> Result<Source> {
+        let values = self.values.into_inner();
+        Ok(Source {
+            path: path.to_owned(),
+            count: self.count,
+            ignored: self.ignored,
+            leased: self.leased,
+            flagged: self.flagged,
+            kind: self.kind,
+            has_exact_keys: self.kind == Kind::Dump && self.placement.strip.is_none(),
+            entries: self.entries.finish()?,
+            values: values.map_err(|why| Error::Temporary(why.into_error()))?,
+        })
+    }
+
     pub(super) fn add_file(&mut self, name: &[u8], path: &Path) -> Result<()> {
         let path = Bytes::copy_from_slice(path.as_os_str().as_bytes());
         self.add(
@@ -101,7 +203,7 @@ impl Collector<'_> {
     fn add(&mut self, name: &[u8], mut entry: Entry) -> Result<()> {
         self.count += 1;
         (self.progress)(self.count);
-        entry.key = [self.prefix, name].concat().into();
+        entry.key = [self.placement.prefix, name].concat().into();
         self.entries.add(entry)
     }
 }
@@ -112,9 +214,13 @@ pub struct Source {
     pub count: u64,
     /// Hidden files and editors' backups.
     pub ignored: Tally,
-    /// Keys that are left out of the output of `etcdctl get`, because they had leases.
+    /// Keys that are left out of a dump or another prefix, because they had leases.
     pub leased: Tally,
-    pub(super) is_directory: bool,
+    /// Keys of Consul whose flags are dropped.
+    pub flagged: Tally,
+    pub(super) kind: Kind,
+    /// The keys are those of a dump, unchanged, so their names need no check.
+    pub(super) has_exact_keys: bool,
     entries: Sorted<Entry>,
     values: File,
 }
@@ -124,42 +230,45 @@ impl Source {
     /// and `progress` gets the number of keys so far.
     pub fn read(
         path: &Path,
-        prefix: &[u8],
+        placement: Placement<'_>,
         scratch: &Path,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Source> {
-        let values = unnamed_file(scratch).map_err(Error::Temporary)?;
-        let mut keys = Collector {
-            prefix,
-            scratch,
-            ignored: Tally::default(),
-            leased: Tally::default(),
-            entries: Sorter::new(scratch.to_owned(), SORT_BYTES),
-            values: BufWriter::new(values),
-            values_bytes: 0,
-            count: 0,
-            progress,
+        fs::metadata(path).map_err(Error::file("read", path))?;
+        let kind = match Format::of(path)? {
+            Some(format) => Kind::Document(format),
+            None if directory::is_export(path) => Kind::ExportedDirectory,
+            None => Kind::Directory,
         };
 
-        fs::metadata(path).map_err(Error::file("read", path))?;
-        let format = Format::of(path)?;
-        match format {
-            Some(format) => document::read(path, format, b"", &mut keys)?,
-            None => directory::read(path, b"", &mut keys)?,
+        let mut keys = Collector::new(kind, placement, scratch, progress)?;
+        match kind {
+            Kind::Document(format) => document::read(path, format, b"", &mut keys)?,
+            _ => directory::read(path, b"", &mut keys)?,
         }
+        keys.finish(path)
+    }
 
-        Ok(Source {
-            path: path.to_owned(),
-            count: keys.count,
-            ignored: keys.ignored,
-            leased: keys.leased,
-            is_directory: format.is_none(),
-            entries: keys.entries.finish()?,
-            values: keys
-                .values
-                .into_inner()
-                .map_err(|why| Error::Temporary(why.into_error()))?,
-        })
+    /// Copies another prefix, with the keys that its export would have.
+    pub async fn of_prefix(
+        mut other: Snapshot<'_, impl Client>,
+        placement: Placement<'_>,
+        scratch: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Source> {
+        let path = Path::new(OsStr::from_bytes(other.prefix));
+        let mut keys = Collector::new(Kind::Prefix, placement, scratch, progress)?;
+        while let Some(pair) = other.pop().await? {
+            if pair.lease != 0 {
+                keys.leased.add(&pair.key);
+            } else if let Some(name) = pair.key.strip_prefix(other.prefix)
+                && !services::is_drain_marker(&pair.key, &pair.value)
+            {
+                let name = placement.relative(name);
+                keys.add_value(name.map_err(|why| Error::invalid(path, why))?, &pair.value)?;
+            }
+        }
+        keys.finish(path)
     }
 
     pub(super) fn next_key(&self) -> Option<&Bytes> {

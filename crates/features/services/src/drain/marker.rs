@@ -62,6 +62,11 @@ pub(crate) fn parse(value: &[u8]) -> Option<Arc<str>> {
     (value["Failing"].is_null() && is_valid_reason(reason)).then(|| reason.into())
 }
 
+/// Whether a stored key records a drain.
+pub fn is_drain_marker(key: &[u8], value: &[u8]) -> bool {
+    key.ends_with(SUFFIX.as_bytes()) && parse(value).is_some()
+}
+
 /// A registrar copies the reason into its own value, whose size is limited.
 pub(crate) fn is_valid_reason(reason: &str) -> bool {
     reason.len() <= REASON_BYTES_MAX && !reason.contains(char::is_control)

@@ -1,9 +1,14 @@
-//! `keys diff`: prints the differences between a prefix and files.
+//! `keys diff`: prints the differences between a prefix and files, or another prefix.
 
-use cli::{CommandError, show};
-use keys::diff::{printable, unified};
+use std::io::IsTerminal as _;
+use std::os::unix::ffi::OsStrExt as _;
+
+use clap::ArgMatches;
+use cli::CommandError;
+use cli::flags::{Given as _, switch};
+use keys::diff::printable;
 use keys::error::{Error, show_path};
-use keys::files::{Comparison, Tally};
+use keys::files::{Comparison, Patch, PatchStyle, Snapshot, Source, Tally};
 
 use super::files::{self, Arguments};
 use crate::backup::scratch::Scratch;
@@ -12,17 +17,35 @@ use crate::table::{Action, Connection, Invocation, Row};
 
 pub(super) const ROW: Row = Row {
     name: "diff",
-    summary: "Compare the keys of a prefix with files",
-    usage: files::USAGE,
+    summary: "Compare a prefix with files, or with another prefix",
+    usage: "PREFIX {DIR | FILE.json | FILE.yaml | OTHER-PREFIX} [flags]",
     description: "\
 Prints a unified diff from the cluster to the files: the changes that `quorate keys import` would
-make with `--prune`. Keys with leases are left out.",
-    flags: || files::flags_with(&[]),
+make with `--prune`. In a pipe or a file, it is input for `patch` and `git apply`. Keys with leases
+are left out.
+
+The second argument is a prefix if no such path exists, and it begins or ends with a slash.",
+    flags: || {
+        files::flags_with(&[
+            switch(
+                "prefixes",
+                "compare two prefixes, even if the second is also a path",
+            ),
+            files::strip_flag(),
+            switch("text", "include binary values, except at a terminal"),
+        ])
+    },
     connection: Connection::Used(&["command-timeout"]),
-    examples: &[(
-        "Compare a prefix with its files",
-        "quorate keys diff /app/ config",
-    )],
+    examples: &[
+        (
+            "Compare a prefix with its files",
+            "quorate keys diff /app/ config",
+        ),
+        (
+            "Compare two prefixes",
+            "quorate keys diff /production/ /staging/",
+        ),
+    ],
     exit_statuses: &[
         (0, "No differences"),
         (1, "There are differences"),
@@ -37,21 +60,87 @@ make with `--prune`. Keys with leases are left out.",
 
 /// Returns whether there are differences.
 fn run(call: &Invocation<'_>) -> Result<bool, CommandError> {
-    let arguments = Arguments::read(call.given)?;
+    let given = call.given;
+    let arguments = Arguments::read(given)?;
     let (runtime, cluster) = files::connect(call)?;
     let scratch = Scratch::temporary()?;
-    let comparison = runtime.block_on(arguments.compare(&cluster, &scratch))?;
+    let comparison = runtime.block_on(async {
+        match other_prefix(&arguments, given) {
+            Some(other) => compare_prefixes(&arguments, &other, given, &cluster, &scratch).await,
+            None => arguments.compare(&cluster, &scratch).await,
+        }
+    })?;
+
+    let style = if std::io::stdout().is_terminal() {
+        PatchStyle::Readable
+    } else if given.is_on("text") {
+        PatchStyle::ExactWithBinary
+    } else {
+        PatchStyle::Exact
+    };
+    let origins = [
+        format!("revision {}", comparison.snapshot.revision),
+        show_path(&comparison.source.path),
+    ];
+    let patch = Patch::new(style, &arguments.prefix, origins, &scratch.dir).map_err(failure)?;
 
     // The temporary files are open by now, and a closed pipe exits without cleaning up.
     drop(scratch);
-    runtime.block_on(print(comparison)).map_err(failure)
+    runtime.block_on(print(comparison, patch)).map_err(failure)
 }
 
-async fn print(mut comparison: Comparison<'_, Cluster>) -> Result<bool, Error> {
-    let revision = format!("revision {}", comparison.snapshot.revision);
-    let path = show_path(&comparison.source.path);
+/// The second argument, if it names a prefix.
+fn other_prefix(arguments: &Arguments, given: &ArgMatches) -> Option<Vec<u8>> {
+    let other = arguments.path.as_os_str().as_bytes();
+    if given.is_on("prefixes") {
+        return Some(files::with_slash(other.to_vec(), given));
+    }
+
+    let is_missing = arguments.path.try_exists().is_ok_and(|exists| !exists);
+    if !is_missing || !(other.starts_with(b"/") || other.ends_with(b"/")) {
+        return None;
+    }
+    // A missing directory with the prefix's own name must not pass as equal.
+    Some(files::with_slash(other.to_vec(), given)).filter(|other| *other != arguments.prefix)
+}
+
+/// Reads both prefixes at one revision.
+async fn compare_prefixes<'a>(
+    arguments: &'a Arguments,
+    other: &[u8],
+    given: &ArgMatches,
+    cluster: &'a Cluster,
+    scratch: &Scratch,
+) -> Result<Comparison<'a, Cluster>, CommandError> {
+    let snapshot = files::open(cluster, &arguments.prefix).await?;
+    let opened = Snapshot::open_at(cluster, other, snapshot.revision).await;
+
+    let missing = |why: &str| {
+        let path = show_path(&arguments.path);
+        let prefix = printable(other);
+        format!("cannot read {path}: no such file or directory; as the prefix {prefix}: {why}")
+    };
+    let second = match opened.map_err(failure) {
+        opened if given.is_on("prefixes") => opened?,
+        Ok(second) if second.count > 0 => second,
+        Ok(_) => return Err(missing("it has no keys").into()),
+        Err(why) => return Err(missing(&why.text).into()),
+    };
+
+    let mut progress = files::read_progress();
+    let source = Source::of_prefix(second, arguments.placement(), &scratch.dir, &mut progress);
+    let source = source.await.map_err(failure)?;
+    files::warn(files::LEASED, &source.leased);
+    Ok(Comparison { snapshot, source })
+}
+
+async fn print(
+    mut comparison: Comparison<'_, Cluster>,
+    mut patch: Patch<'_>,
+) -> Result<bool, Error> {
     let mut progress = files::comparison_progress(comparison.source.count);
     let mut leased = Tally::default();
+    let mut drain_markers = Tally::default();
     let mut differs = false;
 
     while let Some(pair) = comparison.next_pair().await? {
@@ -61,24 +150,20 @@ async fn print(mut comparison: Comparison<'_, Cluster>) -> Result<bool, Error> {
         }
         if pair.has_lease() {
             leased.add(&pair.key);
-            continue;
+        } else if pair.is_drain_marker() {
+            drain_markers.add(&pair.key);
+        } else {
+            differs = true;
+            let is_also_folder = comparison.is_also_folder(&pair).await?;
+            cli::output::write_bytes(&patch.entry(&pair, is_also_folder)?);
         }
+    }
 
-        differs = true;
-        let label = |value: Option<&[u8]>, origin: &str| match value {
-            Some(_) => format!("{}\t({origin})", printable(&pair.key)),
-            None => "/dev/null".to_owned(),
-        };
-        let old = pair.stored_value();
-        let new = pair.in_files.as_deref();
-        let hunks = unified(old.unwrap_or_default(), new.unwrap_or_default());
-        show!(
-            "--- {}\n+++ {}\n{hunks}",
-            label(old, &revision),
-            label(new, &path)
-        );
+    for entry in patch.finish()? {
+        cli::output::write_bytes(entry?.as_bytes());
     }
 
     files::warn(files::LEASED, &leased);
+    files::warn(files::DRAIN_MARKERS, &drain_markers);
     Ok(differs)
 }

@@ -3,7 +3,7 @@
 use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, say};
 use keys::error::show_path;
-use keys::files::{Destination, Snapshot};
+use keys::files::Destination;
 
 use super::files::{self, Arguments};
 use crate::backup::scratch::Scratch;
@@ -16,8 +16,8 @@ pub(super) const ROW: Row = Row {
     usage: files::USAGE,
     description: "\
 Writes one revision of a prefix to a directory with a file for each key, or to a single JSON or
-YAML file. Names are relative to the prefix. Only you can read the files. Keys with leases are
-left out.",
+YAML file. Names are relative to the prefix. Only you can read the files. Keys with leases and
+the markers of drained service instances are left out.",
     flags: || {
         files::flags_with(&[switch(
             "overwrite",
@@ -46,12 +46,10 @@ left out.",
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let given = call.given;
-    let Arguments { prefix, path } = Arguments::read(given)?;
+    let Arguments { prefix, path, .. } = Arguments::read(given)?;
     let destination = Destination::check(&path, given.is_on("overwrite")).map_err(failure)?;
     let (runtime, cluster) = files::connect(call)?;
-    let mut snapshot = runtime
-        .block_on(Snapshot::open(&cluster, &prefix))
-        .map_err(failure)?;
+    let mut snapshot = runtime.block_on(files::open(&cluster, &prefix))?;
 
     let scratch = Scratch::new(destination.staging_parent())?;
     let total = snapshot.count;
@@ -62,6 +60,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     drop(scratch);
 
     files::warn(files::LEASED, &exported.leased);
+    files::warn(files::DRAIN_MARKERS, &exported.drain_markers);
     say!(
         "Exported {} at revision {} to {}",
         count_of_keys(exported.count),

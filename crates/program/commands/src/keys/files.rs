@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, Progress};
 use keys::diff::printable;
-use keys::files::{Comparison, Pair, Snapshot, Source, Tally, VALUE_BYTES_MAX};
+use keys::files::{Comparison, Pair, Placement, Snapshot, Source, Tally, VALUE_BYTES_MAX};
 use tokio::runtime::Runtime;
 
 use crate::backup::scratch::Scratch;
@@ -32,15 +32,37 @@ pub(super) fn flags_with(own: &[Arg]) -> Vec<Arg> {
     [own, &common].concat()
 }
 
+pub(super) fn strip_flag() -> Arg {
+    flags::text(
+        "strip-prefix",
+        "remove this prefix from each name in the files, before PREFIX is added",
+    )
+    .value_name("OLD")
+}
+
 pub(super) struct Arguments {
     pub(super) prefix: Vec<u8>,
     pub(super) path: PathBuf,
+    strip: Option<Vec<u8>>,
+}
+
+/// Otherwise `/app` would cover `/apple`, and the file `port` would become `/appport`.
+pub(super) fn with_slash(mut prefix: Vec<u8>, given: &ArgMatches) -> Vec<u8> {
+    let is_open = String::from_utf8_lossy(&prefix).ends_with(char::is_alphanumeric);
+    if is_open && !given.is_on("exact-prefix") {
+        prefix.push(b'/');
+        eprintln!(
+            "note: using the prefix {}; --exact-prefix omits the slash",
+            printable(&prefix)
+        );
+    }
+    prefix
 }
 
 impl Arguments {
     pub(super) fn read(given: &ArgMatches) -> Result<Arguments, CommandError> {
         let invalid = |text: &str| CommandError::from(text.to_owned()).with_code(EXIT_TROUBLE);
-        let Ok([mut prefix, path]) = <[Vec<u8>; 2]>::try_from(given.args()) else {
+        let Ok([prefix, path]) = <[Vec<u8>; 2]>::try_from(given.args()) else {
             return Err(invalid(
                 "expected a prefix and a path, such as: /app/ ./config",
             ));
@@ -51,26 +73,27 @@ impl Arguments {
             ));
         }
 
-        if !given.is_on("exact-prefix") {
-            // An unset shell variable must not select every key.
-            if prefix.is_empty() {
-                return Err(invalid(
-                    "the prefix is empty; add --exact-prefix to select all keys",
-                ));
-            }
-            // Otherwise `/app` would cover `/apple`, and the file `port` would become `/appport`.
-            if String::from_utf8_lossy(&prefix).ends_with(char::is_alphanumeric) {
-                prefix.push(b'/');
-                eprintln!(
-                    "note: using the prefix {}; --exact-prefix omits the slash",
-                    printable(&prefix)
-                );
-            }
+        // An unset shell variable must not select every key.
+        if prefix.is_empty() && !given.is_on("exact-prefix") {
+            return Err(invalid(
+                "the prefix is empty; add --exact-prefix to select all keys",
+            ));
         }
+
+        // An export lacks this flag.
+        let strip = given.try_get_one::<String>("strip-prefix").ok().flatten();
         Ok(Arguments {
-            prefix,
+            prefix: with_slash(prefix, given),
             path: OsString::from_vec(path).into(),
+            strip: strip.map(|text| with_slash(text.clone().into(), given)),
         })
+    }
+
+    pub(super) fn placement(&self) -> Placement<'_> {
+        Placement {
+            prefix: &self.prefix,
+            strip: self.strip.as_deref(),
+        }
     }
 
     /// Reads the files first, so that the cluster's revision is as recent as possible.
@@ -79,18 +102,39 @@ impl Arguments {
         cluster: &'a Cluster,
         scratch: &Scratch,
     ) -> Result<Comparison<'a, Cluster>, CommandError> {
-        let mut progress = Progress::new();
-        let mut report = |count: u64| progress.show(|| format!("reading: {count} keys"));
-        let source =
-            Source::read(&self.path, &self.prefix, &scratch.dir, &mut report).map_err(failure)?;
+        let source = Source::read(
+            &self.path,
+            self.placement(),
+            &scratch.dir,
+            &mut read_progress(),
+        )
+        .map_err(failure)?;
         warn("ignored hidden and backup files", &source.ignored);
         warn(LEASED, &source.leased);
+        warn(
+            "left out Consul's flags, which keys cannot store",
+            &source.flagged,
+        );
 
-        let snapshot = Snapshot::open(cluster, &self.prefix)
-            .await
-            .map_err(failure)?;
+        let snapshot = open(cluster, &self.prefix).await?;
         Ok(Comparison { snapshot, source })
     }
+}
+
+pub(super) async fn open<'a>(
+    cluster: &'a Cluster,
+    prefix: &'a [u8],
+) -> Result<Snapshot<'a, Cluster>, CommandError> {
+    let snapshot = Snapshot::open(cluster, prefix).await.map_err(failure)?;
+    if snapshot.count == 0 {
+        cluster.note_v2_keys(prefix).await;
+    }
+    Ok(snapshot)
+}
+
+pub(super) fn read_progress() -> impl FnMut(u64) {
+    let mut progress = Progress::new();
+    move |count| progress.show(|| format!("reading: {count} keys"))
 }
 
 pub(super) fn connect(call: &Invocation<'_>) -> Result<(Runtime, Cluster), CommandError> {
@@ -113,6 +157,7 @@ pub(super) fn comparison_progress(total: u64) -> impl FnMut(&Pair) {
 }
 
 pub(super) const LEASED: &str = "left out keys with leases";
+pub(super) const DRAIN_MARKERS: &str = "left out the markers of drained service instances";
 
 pub(super) fn warn(text: &str, tally: &Tally) {
     if let Some(names) = tally.summary() {

@@ -156,9 +156,30 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     if is_json {
         say!("{}", history.to_json(&command));
     } else {
-        print::history(&history, &query, sources.hint(&history), &command);
+        let hint = runtime.block_on(sources.hint(&history));
+        print::history(&history, &query, hint, &command);
+    }
+    if let Some(live) = sources.live.as_ref().filter(|_| history.entries.is_empty()) {
+        runtime.block_on(live.note_v2_keys(&query));
     }
     Ok(())
+}
+
+/// Names the flag that selects the cluster's backups, with their URL if the cluster reports it.
+async fn advice_on_backups(live: Option<&Live>) -> String {
+    let url = match live {
+        Some(live) => live.backup_url().await,
+        None => None,
+    };
+    let Some(url) = url else {
+        return "add --from URL".to_owned();
+    };
+
+    let flag = format!("--from {}", health::shell_quote(&cli::harmless(&url)));
+    match url.strip_prefix("file://") {
+        Some(path) if !std::path::Path::new(path).is_dir() => format!("on a member, add {flag}"),
+        _ => format!("add {flag}"),
+    }
 }
 
 /// One timeline of a repository.
@@ -240,9 +261,11 @@ impl Sources {
     ) -> Result<Sources, CommandError> {
         let has_backups = !source::urls(given).is_empty();
         if is_given(given, "since") && !has_backups {
-            return Err(CommandError::bad_args(
-                "--since needs the backups, because only they record times; add --from URL",
-            ));
+            let live = Live::connect(session, query, false).await.ok();
+            let advice = advice_on_backups(live.as_ref()).await;
+            return Err(CommandError::bad_args(format!(
+                "--since needs the backups, because only they record times; {advice}"
+            )));
         }
         let backup_flags = ["from", "identity", "timeline", "since"];
         let mut sources = Sources {
@@ -350,13 +373,15 @@ impl Sources {
     }
 
     /// Names a source that may have more.
-    fn hint(&self, history: &KeyHistory) -> Option<String> {
+    async fn hint(&self, history: &KeyHistory) -> Option<String> {
         if !history.not_searched.is_empty() {
             return Some(NOT_SEARCHED.to_owned());
         }
         let Some(Backups { source, timeline }) = &self.backups else {
-            let hint = "Times, users and compacted revisions need backups; see --from.";
-            return Some(hint.to_owned());
+            let advice = advice_on_backups(self.live.as_ref()).await;
+            return Some(format!(
+                "Times, users and compacted revisions need backups; {advice}."
+            ));
         };
 
         let (earlier, end) = source.inventory.newest(..*timeline)?;

@@ -5,7 +5,7 @@ use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, say};
 use keys::diff::printable;
 use keys::error::Error;
-use keys::files::{Action, Comparison, Import, ImportOptions, Pair};
+use keys::files::{Action, Comparison, Import, ImportOptions, Loss, Pair};
 use keys::plan::{Mode, Plan};
 
 use super::files::{self, Arguments};
@@ -20,7 +20,10 @@ pub(super) const ROW: Row = Row {
     description: "\
 Shows the keys that differ from the files, and asks for confirmation. It uses one transaction if
 the changes fit, and says so if they do not. It stops rather than overwrite a concurrent change,
-and leaves keys with leases alone. `quorate keys diff` shows the values.",
+and leaves keys with leases alone. `quorate keys diff` shows the values.
+
+Names in the files are relative to the prefix. The output of `etcdctl get -w json` and of
+`consul kv export` has complete keys. Files that probably mean something else are refused.",
     flags,
     connection: Connection::Used(&["command-timeout"]),
     examples: &[
@@ -28,6 +31,10 @@ and leaves keys with leases alone. `quorate keys diff` shows the values.",
         (
             "Make a prefix equal to a file, in a script",
             "quorate keys import /app/ app.yaml --prune --yes",
+        ),
+        (
+            "Import Consul's keys under another prefix",
+            "quorate keys import /app/ consul.json --strip-prefix config/app/",
         ),
     ],
     exit_statuses: &[
@@ -47,6 +54,11 @@ fn flags() -> Vec<Arg> {
         switch(
             "force-prune",
             "let --prune delete more than half of the keys",
+        ),
+        files::strip_flag(),
+        switch(
+            "force",
+            "accept names that repeat the prefix, and values that look lost or damaged",
         ),
         switch(
             "verbatim",
@@ -126,9 +138,11 @@ async fn show_plan(
         prune: given.is_on("prune"),
         force_prune: given.is_on("force-prune"),
         verbatim: given.is_on("verbatim"),
+        force: given.is_on("force"),
     };
     let shows_all = given.is_on("dry-run");
     let mut is_abridged = false;
+    let mut losses = 0;
     let mut progress = files::comparison_progress(comparison.source.count);
     let mut report = |pair: &Pair, action: Action, count: u64| {
         progress(pair);
@@ -137,10 +151,20 @@ async fn show_plan(
             Action::Update => "update",
             Action::Delete => "delete",
             Action::SkipLeased => "skip (has a lease)",
+            Action::SkipDrainMarker => "skip (marks a drain)",
             Action::Unchanged | Action::Keep => return,
         };
-        if shows_all || count <= SHOWN_MAX {
-            say!("  {verb}: {}", printable(&pair.key));
+
+        // Harmless updates must not push these off the list.
+        let loss = describe_loss(pair).filter(|_| action == Action::Update);
+        losses += u64::from(loss.is_some());
+        let position = if loss.is_some() { losses } else { count };
+        if shows_all || position <= SHOWN_MAX {
+            say!(
+                "  {verb}: {}{}",
+                printable(&pair.key),
+                loss.unwrap_or_default()
+            );
         } else {
             is_abridged = true;
         }
@@ -155,20 +179,25 @@ async fn show_plan(
         import.count(Action::Create),
         import.count(Action::Update),
         import.count(Action::Delete),
-        import.count(Action::SkipLeased),
+        import.count(Action::SkipLeased) + import.count(Action::SkipDrainMarker),
         import.count(Action::Unchanged),
     );
     let kept = import.count(Action::Keep);
     if kept > 0 {
         say!("Keys that the files lack: {kept}. --prune would delete those without a lease.");
     }
-    files::warn(
-        "a byte order mark or CRLF line endings become part of the value",
-        &import.windows_text,
-    );
-    files::warn(
-        "a final newline is added to the value",
-        &import.added_newlines,
-    );
-    Ok(import.plan)
+    for warning in import.warnings() {
+        eprintln!("warning: {warning}");
+    }
+    import.into_plan()
+}
+
+fn describe_loss(pair: &Pair) -> Option<String> {
+    let old = pair.stored_value()?.len();
+    let new = pair.in_files.as_ref()?.len();
+    let unit = if old == 1 { "byte" } else { "bytes" };
+    Some(match Loss::of(pair)? {
+        Loss::Everything => format!(" (becomes empty; had {old} {unit})"),
+        Loss::Part => format!(" (shrinks from {old} to {new} bytes)"),
+    })
 }

@@ -118,6 +118,8 @@ pub struct Session {
     command_timeout: Duration,
     /// Whether the user asked for a time limit.
     is_limited: bool,
+    /// Whether the user set `--max-request-bytes`.
+    has_send_limit: bool,
     /// Gets the reason why a channel cannot connect.
     pub(super) on_unreachable: fn(&str),
 }
@@ -184,6 +186,7 @@ impl Session {
             options,
             command_timeout: given.duration("command-timeout"),
             on_unreachable: cli::warn_unreachable,
+            has_send_limit: send > 0,
             is_limited: given.value_source("command-timeout") == Some(ValueSource::CommandLine),
         })
     }
@@ -193,9 +196,11 @@ impl Session {
         self.printer.format
     }
 
-    /// Leaves the limit on the size of a request to the server.
+    /// Leaves the limit on the size of a request to the server, unless the user has set one.
     pub fn without_send_limit(mut self) -> Self {
-        self.options.message_bytes_max.0 = usize::MAX;
+        if !self.has_send_limit {
+            self.options.message_bytes_max.0 = usize::MAX;
+        }
         self
     }
 

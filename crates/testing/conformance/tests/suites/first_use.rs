@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use conformance::certs::CertSpec;
-use conformance::server::{Launch, Server};
+use conformance::server::{Launch, Server, metric};
 use conformance::tls::World;
 use conformance::{need, process, programs, wait};
 
@@ -26,6 +26,37 @@ fn at_terminal(server: &Server, line: &str) -> (i32, String) {
             .stdin(Stdio::null()),
     );
     (done.code, done.out)
+}
+
+#[test]
+fn status_fits_a_narrow_terminal_and_agrees_with_top() {
+    let server = Server::start(&need!(SUITE, programs::quorate()));
+    let run = |line: &str| {
+        let line = format!("stty rows 24 cols 80; NO_COLOR=1 quorate {line} --command-timeout 60s");
+        at_terminal(&server, &line).1
+    };
+
+    let status = run("status");
+    assert!(status.lines().all(|line| line.len() <= 80), "{status}");
+    for part in ["ROLE", "STATE", "ENDPOINT", "VERSION", "MEMORY", "/2 GiB"] {
+        assert!(status.contains(part), "{status}");
+    }
+    let top = run("top --once");
+    assert!(top.contains(" of 2 GiB;"), "{top}");
+}
+
+#[test]
+fn a_member_reports_its_memory_from_the_start() {
+    let server = Server::start(&need!(SUITE, programs::quorate()));
+    assert!(metric(server.socket(), "quorate_memory_used_bytes") > 0);
+}
+
+#[test]
+fn a_diff_is_escaped_at_a_terminal() {
+    let server = Server::start(&need!(SUITE, programs::quorate()));
+    at_terminal(&server, r"etcdctl put /a/x 1; etcdctl put /b/x $'\e[2J'");
+    let (_, diff) = at_terminal(&server, "quorate keys diff /a/ /b/ --prefixes --text");
+    assert!(diff.ends_with("-1\r\n+\\u{1b}[2J\r\n"), "{diff}");
 }
 
 #[test]
@@ -52,6 +83,9 @@ fn an_empty_result_names_the_other_api_only_at_a_terminal() {
     assert_note("etcdctl get '/web/a b?'", 0, "/web/a b?", 2);
     assert_note("etcdctl get --prefix /we", 0, "/web", 2);
     assert_note("etcdctl get --prefix ''", 0, "/web", 2);
+    assert_note("quorate keys export /web/ unwritten", 1, "/web/a b?", 2);
+    assert_note("quorate keys history /x", 0, "/x", 2);
+    assert_note("quorate keys history --prefix /web/", 0, "/web/a b?", 2);
 
     run("etcdctl put /app/a 1; etcdctl put plain 1; etcdctl put /web 1");
     assert_note("etcdctl ls /app", 4, "/app/a", 3);

@@ -1,6 +1,9 @@
 //! `quorate keys export`, `diff` and `import`, against Quorate and etcd.
 
 mod bad_input;
+mod limits;
+mod other_files;
+mod patches;
 mod round_trip;
 
 use std::collections::BTreeMap;
@@ -71,11 +74,10 @@ impl Fixture {
             .current_dir(&self.dir)
             .stdin(Stdio::null());
         command.arg("keys").args(line.split(' '));
-        command.args([
-            "--command-timeout=60s",
-            "--endpoints",
-            &self.server.address(),
-        ]);
+        command.arg("--command-timeout=60s");
+        if !line.contains("--endpoints") {
+            command.args(["--endpoints", &self.server.address()]);
+        }
         command
     }
 
@@ -190,9 +192,10 @@ fn edited_files_are_imported_in_one_transaction_that_spares_leases_and_unchanged
         fixture.write("out/leader", "you");
         assert_eq!(
             fixture.expect("diff /app/ out", 1, ""),
-            "--- /app/b\t(revision 4)\n+++ /app/b\t(out)\n@@ -1 +1 @@\n-2\n+two\n\
-             --- /app/c\t(revision 4)\n+++ /dev/null\n@@ -1 +0,0 @@\n-3\n\
-             --- /dev/null\n+++ /app/d\t(out)\n@@ -0,0 +1 @@\n+3\n"
+            "--- /app/b\t(revision 4)\n+++ /app/b\t(out)\n@@ -1 +1 @@\n-2$+two$\
+             --- /app/c\t(revision 4)\n+++ /dev/null\n@@ -1 +0,0 @@\n-3$\
+             --- /dev/null\n+++ /app/d\t(out)\n@@ -0,0 +1 @@\n+3$"
+                .replace('$', "\n\\ No newline at end of file\n")
         );
         fixture.expect(
             "import /app/ out --dry-run -y",

@@ -10,7 +10,7 @@ use crate::diff::is_invisible;
 
 const EMPTY: &str = "%";
 /// Ends the file name of a key that is also a folder.
-pub(super) const VALUE_SUFFIX: &str = "%value";
+pub(in crate::files) const VALUE_SUFFIX: &str = "%value";
 /// Precedes the checksum that distinguishes names that differ only in case.
 const CASE_MARK: &str = "%-";
 const CHECKSUM_DIGITS: usize = 8;
@@ -27,7 +27,7 @@ pub(super) fn is_ignored(file_name: &[u8]) -> bool {
 }
 
 /// Returns a file name that is never ignored, and therefore neither `.` nor `..`.
-pub(super) fn encode(segment: &[u8]) -> String {
+pub(in crate::files) fn encode(segment: &[u8]) -> String {
     if segment.is_empty() {
         return EMPTY.to_owned();
     }

@@ -1,4 +1,5 @@
-//! Parses a JSON document entry by entry: a flat object, or the output of `etcdctl get -w json`.
+//! Parses a JSON document entry by entry: a flat object, the output of `etcdctl get -w json`, or
+//! Consul's list of keys.
 
 use std::fmt;
 use std::io::Read;
@@ -6,11 +7,14 @@ use std::io::Read;
 use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, from_base64};
+use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, consul, from_base64};
 
-pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), String> {
+const V2_LISTING: &str = "this is a response of the v2 API, whose keys are separate; convert it to \
+    a flat mapping, as docs/config-files.md shows. Its nodes begin";
+
+pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), Problem> {
     let mut parser = serde_json::Deserializer::from_reader(input);
-    let parsed = parser.deserialize_map(Document(emit));
+    let parsed = parser.deserialize_any(Document(emit));
     parsed.and_then(|()| parser.end()).map_err(|why| {
         // A truncated file or a syntax error needs the context; our own messages have it.
         let context = if why.is_syntax() || why.is_eof() {
@@ -18,7 +22,10 @@ pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), String> {
         } else {
             ""
         };
-        format!("{context}{why}")
+        Problem {
+            text: format!("{context}{why}"),
+            lines: Vec::from_iter(why.is_syntax().then_some(why.line())),
+        }
     })
 }
 
@@ -29,6 +36,10 @@ impl<'de> Visitor<'de> for Document<'_> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(MAPPING)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
+        consul::read(list, self.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
@@ -104,8 +115,7 @@ enum Content {
 #[derive(Deserialize)]
 struct Kv {
     key: String,
-    #[serde(default)]
-    value: String,
+    value: Option<String>,
     /// A number, or a string from the JSON gateway.
     lease: Option<serde_json::Value>,
 }
@@ -168,6 +178,8 @@ impl<'de> Visitor<'de> for Field<'_> {
             map.next_value::<IgnoredAny>()?;
             IgnoredAny.visit_map(map)?;
             return Ok(Content::Header);
+        } else if self.name == "node" && matches!(first.as_deref(), Some("key" | "dir" | "nodes")) {
+            return Err(A::Error::custom(V2_LISTING));
         }
         Err(problem(self.name, NESTED))
     }
@@ -179,7 +191,8 @@ impl<'de> Visitor<'de> for Field<'_> {
         while let Some(kv) = array.next_element::<Kv>()? {
             let item = Item::Absolute {
                 key: from_base64(&kv.key, &kv.key).map_err(A::Error::custom)?,
-                value: from_base64(&kv.key, &kv.value).map_err(A::Error::custom)?,
+                value: from_base64(&kv.key, &kv.value.unwrap_or_default())
+                    .map_err(A::Error::custom)?,
                 has_lease: kv.lease.is_some_and(|id| id != 0 && id != "0"),
             };
             (self.emit)(item).map_err(A::Error::custom)?;

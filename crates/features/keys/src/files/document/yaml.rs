@@ -4,7 +4,7 @@ use std::io::Read;
 
 use yaml_events::{Kind, Parser, Position};
 
-use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL};
+use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, hints};
 
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
 const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
@@ -14,23 +14,28 @@ const START: Position = Position {
     character: 1,
 };
 
-pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), String> {
+pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), Problem> {
     let mut reader = Reader {
         parser: Parser::from_reader(Box::new(input)),
         position: START,
+        suspect_lines: Vec::new(),
     };
-    reader
-        .stream(emit)
-        .map_err(|problem| match reader.position {
+    let parsed = reader.stream(emit);
+    parsed.map_err(|problem| Problem {
+        text: match reader.position {
             START => problem,
             Position { line, character } => format!("{problem}, at line {line} column {character}"),
-        })
+        },
+        lines: reader.suspect_lines,
+    })
 }
 
 struct Reader<'a> {
     parser: Parser<'a>,
     /// Of the last event or error.
     position: Position,
+    /// See [`Problem::lines`].
+    suspect_lines: Vec<usize>,
 }
 
 impl Reader<'_> {
@@ -38,6 +43,10 @@ impl Reader<'_> {
         let event = self.parser.event().map_err(|invalid| {
             self.position = invalid.place;
             // The mistake is often where the construct began, not where the parser gave up.
+            let start = invalid.context.as_ref().map(|(_, start)| start.line);
+            let line = invalid.place.line;
+            self.suspect_lines = [start.unwrap_or(line), line - 1, line].into();
+
             let context = invalid
                 .context
                 .map(|(context, start)| format!(" {context} from line {}", start.line));
@@ -64,7 +73,10 @@ impl Reader<'_> {
                     has_mapping = true;
                     self.mapping(emit)?;
                 }
-                _ => return Err(format!("expected {MAPPING}")),
+                _ => {
+                    self.suspect_lines.push(self.position.line);
+                    return Err(format!("expected {MAPPING}"));
+                }
             }
         }
     }
@@ -73,6 +85,13 @@ impl Reader<'_> {
         loop {
             match self.event()? {
                 Kind::Other => return Ok(()),
+                // An indentation or a separator from a web page would become part of the name.
+                Kind::Scalar { text, is_plain, .. }
+                    if is_plain && hints::has_false_space(&text) =>
+                {
+                    self.suspect_lines.push(self.position.line);
+                    return Err(format!("the name {text:?} needs quotes"));
+                }
                 Kind::Scalar { text, tag, .. }
                     if tag.as_deref().is_none_or(|tag| tag == STRING_TAG) =>
                 {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use backup::key_history::{Query, Revisions, Search};
 use cli::{CommandError, Progress};
 use client::cost::{self, Allowance, BACKLOG_MAX, Backlog, Server, WatchPlan};
+use client::http1::Http;
 use client::pages::{PageSize, Pages};
 use client::{Channel, Client, Stream};
 use ctl::session::Session;
@@ -29,6 +30,8 @@ const STEP_GROWTH: i64 = 16;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time limit for a watch's next response, which may follow a scan of all history.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// The longest delay for a hint. A member's overview waits for its peers.
+const OVERVIEW_MAX: Duration = Duration::from_secs(5);
 
 /// The running cluster.
 pub(super) struct Live {
@@ -85,6 +88,40 @@ impl Live {
         self.revision = header.revision;
         self.first_pair = response.kvs.pop();
         Ok(())
+    }
+
+    /// At a terminal, says if the key or prefix exists in the v2 API.
+    pub(super) async fn note_v2_keys(&self, query: &Query) {
+        let RangeRequest { key, range_end, .. } = query.range(0);
+        ctl::print_v2_note(&self.session, &self.channel, &key, &range_end).await;
+    }
+
+    /// The URL of the cluster's backups, if a member reports one to this user in time.
+    pub(super) async fn backup_url(&self) -> Option<String> {
+        if self.channel.server().await != Server::Quorate {
+            return None;
+        }
+        let overview = timeout(OVERVIEW_MAX, self.overview()).await.ok()??;
+        let reports = overview
+            .members
+            .into_iter()
+            .filter_map(|member| member.report);
+        let mut urls = reports.filter_map(|report| Some(report.backups??.url));
+        urls.find(|url| !url.is_empty())
+    }
+
+    async fn overview(&self) -> Option<health::Overview> {
+        let mut request = http::Request::get(format!("{}overview", console::API))
+            .header(console::guard::HEADER, "1");
+        if let Some(token) = crate::admin::auth_token(&self.session).await.ok()? {
+            request = request.header(http::header::AUTHORIZATION, token);
+        }
+        let request = request.body(bytes::Bytes::new()).ok()?;
+
+        let http = Http::new(self.session.options.tls.as_ref(), OVERVIEW_MAX).ok()?;
+        let endpoint = self.channel.endpoint().await;
+        let response = http.send(&endpoint, request).await.ok()?;
+        serde_json::from_slice(response.body()).ok()
     }
 
     /// Adds the revisions that the search lacks. Returns the compacted revision.

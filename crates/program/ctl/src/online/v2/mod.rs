@@ -10,7 +10,7 @@ mod health;
 mod keys;
 mod members;
 mod node;
-pub(super) mod other_api;
+pub(crate) mod other_api;
 mod session;
 mod watch;
 

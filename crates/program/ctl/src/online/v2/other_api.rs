@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LISTING_BYTES_MAX: usize = 16 << 20;
 
 /// Prints a note if the v2 API has the key or prefix for which a v3 command found nothing.
-pub(crate) async fn print_v2_note(session: &V3Session, channel: &Channel, key: &[u8], end: &[u8]) {
+pub async fn print_v2_note(session: &V3Session, channel: &Channel, key: &[u8], end: &[u8]) {
     let (key, is_prefix) = match (key, end) {
         (_, []) => (key, false),
         ([0], [0]) => (&[][..], true),

@@ -96,6 +96,25 @@ fn the_manual_finds_attributes_and_reverts_a_change() {
 }
 
 #[test]
+fn without_backup_flags_the_history_names_the_repository_of_the_cluster() {
+    let repo = Repository::folder();
+    let server = start(repo.launch());
+    enable_auth(&repo, &server);
+    etcdctl(&repo, &server, "--user=app:secret put a 1");
+
+    let text = ok(history(&repo, &server, "a --user=root:secret"));
+    let flag = text.lines().find_map(|line| line.split_once("; add "));
+    let flag = flag.expect(&text).1.trim_end_matches('.');
+    let output = history(&repo, &server, "a --user=root:secret --since 1h");
+    assert!(output.err.contains(flag), "{output:?}");
+
+    let args = format!("a --user=root:secret {flag}");
+    wait::until(LIMIT, "the upload", || {
+        ok(history(&repo, &server, &args)).contains("User:  app")
+    });
+}
+
+#[test]
 fn only_a_client_is_named_for_the_end_of_a_lease_and_no_password_is_printed() {
     let repo = Repository::folder();
     let server = start(repo.launch());
