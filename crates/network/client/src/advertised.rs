@@ -18,11 +18,12 @@ pub enum Vantage<'a> {
 }
 
 impl<'a> Vantage<'a> {
-    /// The position of a client that has received a list of `members` from one of `endpoints`.
-    pub fn of_client(endpoints: &'a [Endpoint], members: usize) -> Self {
-        match (endpoints, members) {
-            ([first, ..], 1) => Vantage::Through(first),
-            _ => Vantage::AnyHost,
+    /// The position of a client that has received a list of `members` from the endpoint `answered`.
+    pub fn of_client(answered: &'a Endpoint, members: usize) -> Self {
+        if members == 1 {
+            Vantage::Through(answered)
+        } else {
+            Vantage::AnyHost
         }
     }
 }
@@ -66,7 +67,7 @@ mod tests {
 
     #[test]
     fn only_a_url_that_identifies_no_host_is_replaced() {
-        let given = [Endpoint::in_list("c:3")];
+        let given = Endpoint::in_list("c:3");
         let [sole, several] = [1, 2].map(|members| Vantage::of_client(&given, members));
         #[rustfmt::skip]
         let cases = [

@@ -210,6 +210,13 @@ impl Relay {
         Ok(call)
     }
 
+    /// The endpoint of the present connection, or the first one if none can be reached.
+    pub async fn endpoint(&self) -> Endpoint {
+        let index = self.pool().await.map_or(0, |pool| pool.endpoint);
+        let endpoints = self.endpoints();
+        endpoints[index % endpoints.len()].clone()
+    }
+
     /// The program at the current endpoint.
     pub async fn server(&self) -> Server {
         match self.pool().await {

@@ -69,7 +69,8 @@ pub(super) async fn move_leader(visitor: &Visitor, request: &[u8]) -> Result<Byt
 /// The members, with the addresses to dial as their client URLs.
 async fn members(visitor: &Visitor) -> Result<Vec<pb::Member>, Status> {
     let mut list = visitor.call(&pb::MemberListRequest::default()).await?;
-    let from = Vantage::of_client(&visitor.cluster.options.endpoints, list.members.len());
+    let answered = visitor.cluster.relay.endpoint().await;
+    let from = Vantage::of_client(&answered, list.members.len());
     for member in &mut list.members {
         member.client_ur_ls = dialable(&member.client_ur_ls, &member.peer_ur_ls, from);
     }

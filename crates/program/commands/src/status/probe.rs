@@ -142,11 +142,7 @@ impl<'a> Target<'a> {
     }
 
     async fn probe(self) {
-        let metrics = async {
-            let page = self.get("/metrics", None).await.unwrap_or_default();
-            self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
-        }
-        .shared();
+        let metrics = self.fetch_metrics().shared();
         let until_starting = async {
             tokio::time::sleep(STARTING_AFTER).await;
             self.fetch_overview().await;
@@ -179,6 +175,21 @@ impl<'a> Target<'a> {
         join(metrics.clone(), details).await;
         // A member that began to wait after its start rejects the calls immediately.
         self.record().infer_waiting();
+
+        // A v2 proxy has its own metrics only once it has forwarded a request, such as ours.
+        let may_be_proxy = {
+            let probe = self.record();
+            matches!(probe.failure, Failure::Connection(None, _))
+                && probe.metrics.has_leader().is_none()
+        };
+        if may_be_proxy {
+            self.fetch_metrics().await;
+        }
+    }
+
+    async fn fetch_metrics(&self) {
+        let page = self.get("/metrics", None).await.unwrap_or_default();
+        self.record().metrics = Metrics(String::from_utf8_lossy(&page).into_owned());
     }
 
     async fn list_members(&self) {
@@ -215,7 +226,7 @@ impl<'a> Target<'a> {
     }
 
     async fn discover(&self, mut members: Vec<Member>) {
-        let from = Vantage::of_client(std::slice::from_ref(&self.endpoint), members.len());
+        let from = Vantage::of_client(&self.endpoint, members.len());
         for member in &mut members {
             member.dial_urls = dialable(&member.client_urls, &member.peer_urls, from);
         }

@@ -55,13 +55,17 @@ pub(super) async fn asked(
         return Ok(session.endpoints().to_vec());
     }
     let request = MemberListRequest { linearizable: true };
-    let members = session.call(&request).await;
-    let members = members.map_err(|mut why| {
+    let listed = async {
+        let channel = session.channel().await?;
+        let members = channel.call_until(&request, session.deadline()).await?;
+        Ok((members, channel.endpoint().await))
+    };
+    let (members, answered) = listed.await.map_err(|mut why: CommandError| {
         let doing = "failed to fetch endpoints from etcd cluster member list";
         why.text = format!("{doing}: {}", why.text);
         why
     })?;
-    let from = client::Vantage::of_client(session.endpoints(), members.members.len());
+    let from = client::Vantage::of_client(&answered, members.members.len());
     let urls = members
         .members
         .iter()

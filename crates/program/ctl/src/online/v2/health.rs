@@ -35,7 +35,7 @@ pub(super) async fn run(given: &ArgMatches) -> Result<(), CommandError> {
         say!("cluster may be unhealthy: failed to list members");
         why.exit(SERVER_ERROR)
     })?;
-    let from = Vantage::of_client(&session.endpoints, members.len());
+    let from = Vantage::of_client(session.answered(), members.len());
     let checking = async {
         loop {
             let mut healthy = 0;

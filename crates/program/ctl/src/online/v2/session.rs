@@ -233,7 +233,7 @@ impl Session {
             // A server without this method: the given endpoints will do.
             Err(_) => return Ok(session),
         };
-        let from = client::Vantage::of_client(&session.endpoints, members.len());
+        let from = client::Vantage::of_client(session.answered(), members.len());
         let urls: Vec<_> = members
             .iter()
             .flat_map(|member| client::dialable(&member.client_urls, &member.peer_urls, from))
@@ -266,6 +266,11 @@ impl Session {
             eprintln!("Cluster-Endpoints: {}", list(&session).replace(',', ", "));
         }
         Ok(session)
+    }
+
+    /// The endpoint that answered last.
+    pub(super) fn answered(&self) -> &Endpoint {
+        &self.endpoints[self.pinned.load(Ordering::Relaxed)]
     }
 
     /// Checks the flags.
