@@ -97,6 +97,15 @@ impl Listing {
     /// The header of `/version` in which a member reports for how long it has had no leader.
     pub const LEADERLESS_HEADER: &str = "x-quorate-leaderless-ms";
 
+    /// The key of an instance that was registered through the v2 API.
+    pub(crate) fn v2_key(&self, name: &str, id: &str) -> Option<&str> {
+        let mut services = self.services.iter();
+        let service = services.find(|service| service.name.eq_ignore_ascii_case(name))?;
+        let mut instances = service.instances.iter();
+        let instance = instances.find(|instance| instance.id == id && instance.api == Api::V2)?;
+        Some(&instance.key)
+    }
+
     /// A server holds this while it makes a listing, so that concurrent requests share one [`Limits`].
     ///
     /// # Errors

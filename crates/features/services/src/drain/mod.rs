@@ -278,10 +278,23 @@ impl DrainRequest {
         Err(Status::new(Code::FailedPrecondition, text).into())
     }
 
+    /// The error for an instance that has `key` in the v2 API.
+    pub(crate) fn in_v2_api(&self, key: &str) -> Error {
+        let text = format!(
+            "instances in the v2 API cannot be drained, and {} of {} is one. To withdraw it, stop \
+             the program that renews its key {}, and delete that with `etcdctl rm`. Instances of \
+             `quorate service register` can be drained",
+            quoted(&self.id),
+            quoted(&self.name),
+            quoted(key)
+        );
+        Status::new(Code::FailedPrecondition, text).into()
+    }
+
     fn not_found(&self) -> Error {
         let text = format!(
-            "service {} has no instance {} that this user can read; `quorate service list` shows \
-             the IDs. Instances in the v2 API cannot be drained",
+            "service {} has no instance {} in the v3 API that this user can read; `quorate service \
+             list` shows the IDs",
             quoted(&self.name),
             quoted(&self.id)
         );

@@ -228,7 +228,16 @@ impl Source {
         request: &DrainRequest,
     ) -> Result<DrainOutcome, Error> {
         self.log_in().await?;
-        request.apply(self, prefixes, Limits::of_process()).await
+        let outcome = request.apply(self, prefixes, Limits::of_process()).await;
+
+        // A drain reads only v3 keys, but `service list` also shows the instances of the v2 API.
+        if matches!(&outcome, Err(Error::Status(why)) if why.code == proto::error::Code::NotFound)
+            && let Ok(listing) = self.list(prefixes).await
+            && let Some(key) = listing.v2_key(&request.name, &request.id)
+        {
+            return Err(request.in_v2_api(key));
+        }
+        outcome
     }
 
     /// A GET of the v2 API, which has users of its own. Without them it ignores the password.

@@ -255,8 +255,9 @@ fn the_console_drains_an_earlier_registration_and_bad_input_is_refused() {
     operator.run(
         "service drain web old --force",
         1,
-        "v2 API cannot be drained",
+        "v2 API cannot be drained, and \"old\" of \"web\" is one",
     );
+    operator.run("service drain web none", 1, "has no instance \"none\"");
     operator.run("service drain web", 128, "an instance ID");
     let long = format!("service drain web a --reason {}", "x".repeat(513));
     operator.run(&long, 128, "at most 512 bytes");
