@@ -20,11 +20,6 @@ pub const DEPENDENT_TOOLS: &[DependentTool] = &[
         remedy: "remove the sidecar first, and set `--backup-url`. If you cannot, do not migrate",
     },
     DependentTool {
-        name: "RKE2, k0s and k3s",
-        effect: "they open the data with their own etcd, or treat the node as new",
-        remedy: "do not migrate their built-in etcd",
-    },
-    DependentTool {
         name: "Installers, such as kubespray, KubeKey and `kubeadm upgrade`",
         effect: "their next run can reinstall etcd, which fails to start but leaves the data intact",
         remedy: "configure Quorate's binary or image in the installer, or skip its etcd steps",

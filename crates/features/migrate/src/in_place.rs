@@ -16,6 +16,7 @@ use storage::fault::Fault;
 use storage::segments::SegmentsOptions;
 use storage::wal::{self, Batch, Marker, Wal};
 
+use crate::distributions::Detector;
 use crate::source::explained;
 use crate::{Progress, Source, need_space};
 
@@ -43,7 +44,7 @@ pub fn migrate_in_place(
         .and_then(|()| need_space(&**disk, &layout.wal_dir(), source.log_bytes()))
         .and_then(|()| {
             conversion.to(Owner::Quorate, |staging| {
-                write_store(disk, &staging.data, source, progress)?;
+                write_store(disk, layout, &staging.data, source, progress)?;
                 write_log(disk, &staging.log, source, options)?;
                 record_release(&**disk, layout, source)
             })
@@ -71,6 +72,7 @@ fn record_release(disk: &dyn Disk, layout: &Layout, source: &Source) -> Result<(
 
 fn write_store(
     disk: &Arc<dyn Disk>,
+    layout: &Layout,
     dir: &Path,
     source: &Source,
     progress: &mut Progress<'_>,
@@ -83,7 +85,9 @@ fn write_store(
     let mut importer = Importer::new(Params::default(), disk.clone(), dir, options)?;
     if let Some(backend) = &source.backend {
         let (mut done, mut reported, mut result) = (0, 0, Ok(()));
+        let mut detector = Detector::default();
         let mut row = |bucket: &[u8], key: &[u8], value: &[u8]| {
+            detector.row(bucket, key, value);
             let bucket = std::str::from_utf8(bucket).unwrap_or_default();
             done += (key.len() + value.len()) as u64;
             if done >= reported + STEP_BYTES {
@@ -102,6 +106,11 @@ fn write_store(
             }
         })?;
         result?;
+
+        // Checked here, because a separate pass over the file would prolong every migration.
+        if let Some(distribution) = detector.found() {
+            distribution.refuse_built_in(&**disk, layout)?;
+        }
     }
     importer.adopt(&source.applied, source.is_before_3_4());
     let (state, mut checkpoint) = importer.finish()?;

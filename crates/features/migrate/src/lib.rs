@@ -12,6 +12,7 @@
 mod backup;
 mod client_changes;
 mod dependent_tools;
+mod distributions;
 mod in_place;
 mod new_cluster;
 mod opened;
@@ -29,6 +30,7 @@ use storage::human;
 pub use backup::{backup, last_revision};
 pub use client_changes::{ClientChange, since as client_changes};
 pub use dependent_tools::{DEPENDENT_TOOLS, DependentTool};
+pub use distributions::{DISTRIBUTIONS, Distribution};
 pub use in_place::migrate_in_place;
 pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, Target, roll_back};

@@ -18,7 +18,8 @@ use storage::etcd::{self, log::Log, snap};
 use storage::fault::{Fault, FaultKind};
 use storage::wal::Identity;
 
-use crate::refusal;
+use crate::distributions::Detector;
+use crate::{Distribution, refusal};
 
 /// Applied entries that stay in the log, so that a member that is a little behind needs no snapshot.
 const KEPT_ENTRIES: u64 = 5_000;
@@ -53,6 +54,8 @@ pub struct Size {
     pub rows: u64,
     /// Of the new files, about.
     pub bytes: u64,
+    /// Known only if the rows were read.
+    pub distribution: Option<Distribution>,
 }
 
 /// The backend file with its small buckets, except leases and users.
@@ -167,6 +170,7 @@ impl Source {
         Size {
             rows: bytes / 256,
             bytes: bytes + bytes / 2 + self.other_bytes(),
+            distribution: None,
         }
     }
 
@@ -176,9 +180,11 @@ impl Source {
     /// A page is corrupt.
     pub fn size(&self, layout: &Layout) -> Result<Size, Fault> {
         let (mut rows, mut bytes) = (0, self.other_bytes());
+        let mut detector = Detector::default();
         if let Some(backend) = &self.backend {
             let walked = backend.for_each(|entry| {
-                if let Entry::Row { value, .. } = entry {
+                if let Entry::Row { bucket, key, value } = entry {
+                    detector.row(bucket, key, value);
                     rows += 1;
                     bytes += value.len() as u64 + RECORD_OVERHEAD;
                 }
@@ -186,7 +192,11 @@ impl Source {
             });
             walked.map_err(|fault| explained(layout, &fault))?;
         }
-        Ok(Size { rows, bytes })
+        Ok(Size {
+            rows,
+            bytes,
+            distribution: detector.found(),
+        })
     }
 
     /// Bytes of the new log, about.

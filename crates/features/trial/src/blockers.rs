@@ -2,16 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use migrate::DISTRIBUTIONS;
 use state::version::Version;
 use state::{Params, ReadView};
 
 use crate::follow::Survey;
-
-/// Key prefixes of the Kubernetes distributions that manage etcd's files themselves.
-const DISTRIBUTIONS: [(&str, &str); 2] = [
-    ("k3s or RKE2", "/registry/k3s.cattle.io/"),
-    ("k0s", "/registry/leases/kube-node-lease/k0s-ctrl-"),
-];
 
 pub(crate) fn of(survey: &Survey, copy: &ReadView) -> Vec<String> {
     let mut blockers = BTreeSet::new();

@@ -245,6 +245,9 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
         Err(_) if is_in_use => source.size_max(),
         size => size?,
     };
+    if let Some(distribution) = size.distribution {
+        distribution.refuse_built_in(&OsDisk, layout)?;
+    }
 
     report(
         &source,

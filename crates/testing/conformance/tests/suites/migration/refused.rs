@@ -307,3 +307,34 @@ fn a_symbolic_link_in_the_place_of_a_data_file_is_named() {
     server.switch_to(&programs.ours);
     server.start_again().expect("it serves");
 }
+
+#[test]
+fn the_etcd_of_a_kubernetes_distribution_is_migrated_only_if_it_is_external() {
+    let programs = need!("takeover of RKE2 and k0s", Programs::of("etcd-3.5.1"));
+    let mut server = programs.launch().start();
+    let (address, dir) = (server.socket(), server.data_dir().to_owned());
+    let rke2 = "/registry/k3s.cattle.io/addons/kube-system/rke2-canal";
+    let k0s = "/registry/leases/kube-node-lease/k0s-ctrl-one";
+    programs.ctl(address, &format!("put {rke2} v"));
+    server
+        .stop(rustix::process::Signal::TERM)
+        .expect("it stops");
+    is_refused(&programs, &dir, "belong to k3s or RKE2");
+
+    // A deleted key is no evidence.
+    server.start_again().expect("etcd still starts");
+    programs.ctl(address, &format!("del {rke2}"));
+    programs.ctl(address, &format!("put {k0s} v"));
+    server
+        .stop(rustix::process::Signal::TERM)
+        .expect("it stops");
+    is_refused(&programs, &dir, "belong to k0s");
+
+    fs::write(dir.join("external-etcd"), "").expect("written");
+    assert_eq!(programs.migrate("check", &dir, &[]).code, 0);
+    let migrated = Launch::new(&programs.ours).data_dir(&dir).start();
+    assert_eq!(
+        programs.ctl(migrated.socket(), &format!("get {k0s}")),
+        format!("{k0s}\nv\n")
+    );
+}
