@@ -5,6 +5,7 @@ mod copies;
 mod list;
 mod member;
 mod new_cluster;
+mod owner;
 mod restore;
 pub(crate) mod scratch;
 mod snapshot;

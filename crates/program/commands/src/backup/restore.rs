@@ -11,11 +11,13 @@ use cli::{CommandError, say};
 use cluster::restore::{BUMP_MAX, Kind, Request};
 use ctl::initial_cluster;
 use ctl::restore::refuse_used;
+use machine::user::User;
 use state::membership::{Member, id_to_hex};
 use storage::datadir::{DataDir, Layout, Permissions, State};
 use storage::disk::OsDisk;
 
 use super::new_cluster::{flags, refuse_late, say_bump};
+use super::owner::{Destination, member_user};
 use super::snapshot;
 use super::source::{self, Source, is_given, local};
 use crate::table::{Action, Connection, Row};
@@ -170,7 +172,13 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     tried.map_err(|failure| source.explain(&failure))?;
 
     match (layout, file) {
-        (Some(layout), _) if !is_dry => Ok(create(&source, &plan, layout, &request)?),
+        (Some(layout), _) if !is_dry => Ok(create(
+            &source,
+            &plan,
+            layout,
+            wal_dir.as_deref(),
+            &request,
+        )?),
         (_, Some(file)) if !is_dry => Ok(snapshot::write(&source, &plan, &file, &request)?),
         _ => {
             let word = if restore_target.target == TargetPoint::Newest {
@@ -185,8 +193,25 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
 }
 
-fn create(source: &Source, plan: &Plan, layout: Layout, request: &Request) -> Result<(), String> {
+fn create(
+    source: &Source,
+    plan: &Plan,
+    layout: Layout,
+    wal_dir: Option<&Path>,
+    request: &Request,
+) -> Result<(), String> {
     let dir = layout.data_dir().to_owned();
+    let user = member_user(&dir);
+    let mut destinations = Vec::new();
+    for path in [Some(&*dir), wal_dir]
+        .into_iter()
+        .flatten()
+        .filter(|_| user.is_some())
+    {
+        let opened = Destination::open(path).map_err(|why| cli::path_error("open", path, &why))?;
+        destinations.push((path, opened));
+    }
+
     let data_dir = DataDir::acquire(Arc::new(OsDisk), layout, Permissions::Warn);
     let mut data_dir = data_dir.map_err(|fault| fault.to_string())?;
     if data_dir.state() != State::Fresh {
@@ -202,7 +227,29 @@ fn create(source: &Source, plan: &Plan, layout: Layout, request: &Request) -> Re
         Err(left) => format!("{why}\nand it could not be cleaned up: {left}"),
     })?;
     advise(&dir, request, cluster_id, &flags);
+
+    match user {
+        Some(user) => destinations
+            .iter()
+            .for_each(|(path, destination)| give(path, destination, &user)),
+        None if rustix::process::geteuid().is_root() => say!(
+            "It belongs to root. If the member runs as another user, first run: chown -R USER: {}",
+            dir.display()
+        ),
+        None => {}
+    }
     Ok(())
+}
+
+/// A failure is only a warning, because the restored data is complete.
+fn give(path: &Path, destination: &Destination, user: &User) {
+    let (path, name) = (path.display(), &user.name);
+    match destination.give_to(user) {
+        Ok(()) => say!("{path} belongs to the user {name}."),
+        Err(why) => eprintln!(
+            "warning: cannot make {name} the owner of {path}: {why}; do so before the start"
+        ),
+    }
 }
 
 /// Restores into `data_dir`. Returns the flags that reproduce the result, and the new cluster's ID.
@@ -244,8 +291,5 @@ fn advise(dir: &Path, request: &Request, cluster_id: u64, flags: &str) {
     );
     if request.members.len() > 1 {
         say!("The other members need the same point: restore them with {flags}.");
-    }
-    if rustix::process::geteuid().is_root() {
-        say!("For etcd.service, first run: chown -R etcd:etcd {dir}");
     }
 }
