@@ -100,16 +100,13 @@ fn cannot_start(passed: &Config, meant: &Config, commented: &[&Variable], env: &
     {
         return true;
     }
-    if has_data(&passed.data_dir, env) {
-        return false;
-    }
     // An earlier start ignored the comments, and only some of them have been removed since.
-    if has_data(&meant.data_dir, env) {
+    if !has_data(&passed.data_dir, env) && has_data(&meant.data_dir, env) {
         return true;
     }
 
-    // A bootstrap needs the name in the member list, but a restart does not. If the next start
-    // finds the data, it takes the comments literally, so no other option may depend on that.
+    // Only a bootstrap needs the name in the member list, but a restart must get the same name.
+    // Other options of a member that has data may rely on their comments.
     let is_listed = |config: &Config| config.bootstrap.initial_cluster.contains_key(&config.name);
     let affects_only_bootstrap = commented.iter().all(|line| {
         line.source.name == "ETCD_NAME" || line.source.name.starts_with("ETCD_INITIAL_")

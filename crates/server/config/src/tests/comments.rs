@@ -88,13 +88,11 @@ fn a_comment_never_separates_a_member_from_its_data() {
 }
 
 #[test]
-fn a_name_loses_its_comment_only_if_the_bootstrap_would_fail() {
+fn a_listed_name_loses_its_comment_at_every_start() {
     let file = "ETCD_NAME=\"a\" #x\nETCD_DATA_DIR=/d\nETCD_INITIAL_CLUSTER=a=http://localhost:2380";
-    assert_eq!(start(file, &[], &[]).expect("a start").name, "a");
-    assert_eq!(
-        start(file, &[], &["/d/member"]).expect("a start").name,
-        "a#x"
-    );
+    for directories in [&[][..], &["/d/member"]] {
+        assert_eq!(start(file, &[], directories).expect("a start").name, "a");
+    }
 }
 
 #[test]
