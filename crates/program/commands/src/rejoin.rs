@@ -14,7 +14,8 @@
 //!
 //! No step endangers the quorum. The removal and the addition follow a linearizable read that the
 //! other members have served without this one, and a learner has no vote. The promotion is skipped
-//! if the others would have no majority when this process stops the member.
+//! if the others would have no majority when this process stops the member; it then follows the
+//! start of the member's service.
 
 pub(crate) mod cluster;
 pub(crate) mod error;
@@ -59,8 +60,9 @@ pub(crate) const ROW: Row = Row {
     usage: "[flags] [FILE | SERVER-FLAGS]",
     description: "\
 Removes this member from its cluster, adds it again as a learner, runs it until it has caught up,
-promotes it and stops it. The other members must have a quorum. If the command is interrupted,
-run it again. In a StatefulSet's pod it only sets the data aside, and the pod joins by itself.
+promotes it and stops it. If the quorum needs its vote, as with a second member, it starts
+`etcd.service` before the promotion. The other members must have a quorum. If the command is
+interrupted, run it again. In a StatefulSet's pod it only sets the data aside, and the pod joins by itself.
 
 It names the writes that only this member's data has. Unless the cluster was recovered or restored
 from that data, it gives them up only with `--discard-writes`, or its alias `--discard-recovery`.
@@ -86,7 +88,7 @@ read from FILE or from the configuration file of `etcd.service`.",
         (2, "Invalid command line"),
         (
             3,
-            "The member is still a learner: start it, then run this command again",
+            "The member has no service and is still a learner: start it, then run this command again",
         ),
     ],
     action: Action::Run(run),
@@ -532,7 +534,15 @@ impl Work<'_> {
             say!("Read replica {id:x} has caught up, and is stopped.\n{start}");
             return Ok(0);
         }
-        if listing.member(id).is_some_and(|member| member.is_learner) {
+        let is_learner = listing.member(id).is_some_and(|member| member.is_learner);
+        if is_learner && local_member.systemctl(&["start"])? {
+            // The intent stays, so that scripts which run this command a second time still succeed.
+            say!("Started etcd.service.");
+            self.cluster.promote(id, None, &|_| true)?;
+            say!("Promoted member {id:x}.");
+            return Ok(0);
+        }
+        if is_learner {
             let promote = match local_member.config.managed_dir {
                 Some(_) => "That also promotes it.",
                 None => {

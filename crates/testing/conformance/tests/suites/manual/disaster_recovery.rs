@@ -82,6 +82,13 @@ fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
     let [compare, recover, stop, rejoin_second, rest @ ..] = rest;
     let [move_aside, restore, start, rest @ ..] = rest;
     let [list, recover_at, restore_at, restore_snapshot, verify] = rest;
+    let rejoin_second = match substitutions {
+        [] => rejoin_second,
+        _ => format!(
+            "{} || [ $? = 3 ]\nsystemctl start etcd\nquorate rejoin\n",
+            rejoin_second.trim_end()
+        ),
+    };
     let script = |machine: &Machine, block: &str| {
         let script = format!("set -e\n{}{block}", with_name(&variables, machine));
         (substitutions.iter()).fold(script, |script, (from, to)| script.replace(from, to))
