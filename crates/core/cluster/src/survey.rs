@@ -95,6 +95,23 @@ impl RemoteCluster {
         self.log.is_none_or(|log| log.has_leader)
     }
 
+    /// Whether it is a new cluster that has never had a quorum, and so has no data.
+    pub fn is_unformed(&self) -> bool {
+        // Publishing client URLs needs a quorum. A replaying member may not have reached them yet.
+        let is_current = self
+            .log
+            .is_some_and(|log| !log.is_replaying && !log.has_leader);
+        let is_unstarted = |member: &Member| member.client_urls.is_empty();
+        is_current && self.members.len() > 1 && self.members.iter().all(is_unstarted)
+    }
+
+    /// Whether `member add` has added a member at one of these peer URLs, which has not started.
+    /// A founder has its name from the beginning.
+    pub fn awaits_added(&self, urls: &[String]) -> bool {
+        let is_added = |member: &Member| member.name.is_empty() && member.client_urls.is_empty();
+        self.log.is_none_or(|log| !log.is_replaying) && self.member_at(urls).is_some_and(is_added)
+    }
+
     /// The member that has one of these peer URLs.
     pub fn member_at(&self, urls: &[String]) -> Option<&Member> {
         self.members

@@ -38,6 +38,9 @@ templates! {
     /// The problem that a finding describes.
     Kind:
     Unreachable => "Cannot reach {0}: {1}",
+    NoLocalMember => "Cannot reach {0}: {1}. This host has no member: it has no data, and its \
+        configuration names no cluster.",
+    V2Proxy => "{0} is a v2 proxy, which does not serve the v3 API.",
     AccessDenied => "{0} denied access: {1}",
     LoginUnavailable => "Logging in timed out, so the member list is unknown.",
     MembersUnknown => "{0} did not return the member list.",
@@ -64,6 +67,8 @@ templates! {
     CaRetired => "The cluster at {0} has rotated its CAs without the members shown here, and \
         rejects them. It was recovered, or they run from old machine images.",
     AddressTaken => "The unrelated cluster {1} runs at {0}, which is a member's address.",
+    AddedAsNew => "The added member at {0} first started with the cluster state \"new\", so it \
+        waits for a cluster of its own, and cannot join.",
     DuplicateMember => "A second process of a member runs at {0}.",
     MemberWaiting => "{0} does not serve clients yet: {1}",
     MemberFenced => "{0} refuses to start: {1}",
@@ -138,6 +143,9 @@ templates! {
         and the TLS flags. On a host that was set up with \"quorate init\" or \"join\", use sudo.",
     CheckReachability => "Check --endpoints and the firewall. After a restart, etcd does not \
         respond until a majority of its members is running.",
+    NameCluster => "Pass a member's URL in --endpoints. To set up this host, see docs/install.md.",
+    BypassProxy => "Pass a member's URL in --endpoints. Through the proxy, only v2 commands work, \
+        such as \"etcdctl cluster-health\".",
     TrustCa => "Pass the CA certificate that signed the member's certificate with --cacert.",
     StartFounders => "Start the missing members with the same --initial-cluster. If they are \
         running, check the firewall for the peer port, and run \"quorate check-config\" there.",
@@ -149,6 +157,8 @@ templates! {
         authentication: see docs/security.md.",
     EnableCompaction => "Set ETCD_AUTO_COMPACTION_RETENTION=1h on every member, unless a client \
         compacts the history, as Kubernetes does.",
+    EnableCompactionInFile => "Add \"auto-compaction-retention: 1h\" to the YAML configuration \
+        file of every member, unless a client compacts the history, as Kubernetes does.",
     CheckEndpoints => "Correct --endpoints, here and in your clients. After a recovery, \
         rejoin the old members instead: see docs/disaster-recovery.md.",
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
@@ -188,6 +198,9 @@ templates! {
         aside.N.",
     FreeAddress => "Give that cluster other addresses and start the member, or replace the \
         member. Do not change the data at that address.",
+    StartAsExisting => "It has no data yet. On its host, stop it, empty its data directory and any \
+        WAL directory, set ETCD_INITIAL_CLUSTER_STATE=existing, and start it.",
+    StartAddedFirst => "Let the added member join first.",
     StopCopy => "Stop that process: it runs on a copy of the data directory.",
     ResolveConflictFirst => "Resolve the conflict with the other cluster first.",
     AwaitStart => "It continues by itself when the cause is gone. Its log has the details.",
@@ -233,7 +246,8 @@ templates! {
     Restart => "Check the network, or restart {0} on its own host.",
     RestartOrRejoin => "Check the network, or restart {0} on its own host. If it has lost its \
         data, run \"quorate rejoin\" there first.",
-    Start => "Start it with the settings that \"member add\" printed.",
+    Start => "Start it with the settings that \"member add\" printed, including \
+        ETCD_INITIAL_CLUSTER_STATE=existing.",
     StartOrRemove => "Start it with the settings that \"member add\" printed, or remove it. If \
         it has run before, this cluster was founded anew, and it may have the only copy of the old data.",
     Promote => "Promote it if it should count toward the quorum.",
@@ -339,6 +353,10 @@ templates! {
     RotateAgain => "Create new CAs again, then renew the clients.",
     RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
     ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
+    ConfigureBackupsInFile => "Add the same \"backup-url\" to the YAML configuration file of every \
+        member: see docs/backup.md.",
+    AlignSettingsInFile => "Unless you are changing these options on every member, set them in the \
+        YAML configuration file of {0}, and restart it. docs/configuration.md has their keys: {2}",
     AlignSettings => "Unless you are changing these options on every member, restart {0} with: {2}",
     PreventGaps => "Later points are restorable from the next full backup, which is automatic. \
         To outlast longer outages, raise --backup-max-wal-bytes and keep disk space free.",
@@ -417,6 +435,12 @@ impl Finding {
                 &[&name],
             )
         }
+    }
+
+    /// The finding of the kind [`Kind::AddedAsNew`], about the member at `url`.
+    pub fn added_as_new(url: &str) -> Finding {
+        let rule = (Severity::Warning, Kind::AddedAsNew, Remedy::StartAsExisting);
+        Finding::new(rule, None, &[&url])
     }
 
     /// The finding about a member that says why it does not serve.

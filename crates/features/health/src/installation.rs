@@ -53,6 +53,9 @@ pub struct Installation {
     pub file: Option<String>,
     /// It is known to run outside `etcd.service`.
     pub lacks_unit: bool,
+    /// It reads its options from `--config-file`, and so ignores variables.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_yaml: bool,
     /// Only for [`Setup::Directory`], like `pid`.
     pub dir: Option<String>,
     pub pid: Option<u32>,
@@ -116,6 +119,9 @@ impl Installation {
             (AddMember | AddWitness, Setup::StatefulSet) => ScalePods,
             (ConfigureBackups, Setup::StatefulSet) => ConfigurePodBackups,
             (FreeDisk, Setup::StatefulSet) => GrowVolume,
+            (ConfigureBackups, _) if self.has_yaml => ConfigureBackupsInFile,
+            (EnableCompaction, _) if self.has_yaml => EnableCompactionInFile,
+            (AlignSettings, _) if self.has_yaml => AlignSettingsInFile,
             _ => remedy,
         }
     }

@@ -53,6 +53,10 @@ impl Metrics {
         labels.contains("state=\"waiting\"").then_some(reason)
     }
 
+    pub(crate) fn is_v2_proxy(&self) -> bool {
+        self.value("etcd_proxy_requests_total").is_some()
+    }
+
     pub(crate) fn is_quorate(&self) -> bool {
         self.value("quorate_memory_limit_bytes").is_some()
     }

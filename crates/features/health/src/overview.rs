@@ -416,6 +416,13 @@ pub struct Neighbor {
     pub relation: Relation,
     /// The member that should run at the URL.
     pub listed: Option<Id>,
+    /// Its cluster is new, and has never had a quorum.
+    #[serde(
+        default,
+        rename = "isUnformed",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_unformed: bool,
     /// The user has named it as an endpoint of this cluster.
     #[serde(skip)]
     pub is_endpoint: bool,
@@ -469,6 +476,8 @@ impl Notice {
     pub const DATA_DISK: &str = "data-disk";
     /// The topic for [`identity::is_separate`], which has its own kind of finding.
     pub const SEPARATE: &str = "separate-cluster";
+    /// The topic for [`crate::Kind::AddedAsNew`], which the rules find by themselves.
+    pub const ADDED_AS_NEW: &str = "added-as-new";
 }
 
 /// The body of status 503, from a process that cannot provide an overview yet.
@@ -489,6 +498,13 @@ pub struct Waiting {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_new_cluster: bool,
+    /// A running cluster has added this member, which has bootstrapped a new one instead.
+    #[serde(
+        default,
+        rename = "isAdded",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_added: bool,
 }
 
 impl From<String> for Waiting {

@@ -29,6 +29,8 @@ pub struct Local {
     pub cause: Option<Cause>,
     /// It has no data, and would not rejoin by itself.
     pub lacks_data: bool,
+    /// Its options name no cluster, and no other host could reach it.
+    pub is_unconfigured: bool,
 }
 
 /// The responses of one endpoint.
@@ -320,6 +322,16 @@ impl Probe {
                 finding
             });
         }
+        if self
+            .waiting
+            .as_ref()
+            .is_some_and(|waiting| waiting.is_added)
+        {
+            return Some(Finding {
+                severity,
+                ..Finding::added_as_new(&self.endpoint)
+            });
+        }
         if let Some(waiting) = &self.waiting {
             let remedy = if has_quorum == Some(true) {
                 AwaitStart
@@ -334,7 +346,25 @@ impl Probe {
                 &[name, &waiting.waiting],
             ));
         }
-        self.local.as_ref().map(|_| Finding {
+        if self.metrics.is_v2_proxy() {
+            return Some(Finding::new(
+                (severity, V2Proxy, BypassProxy),
+                None,
+                &[&self.endpoint],
+            ));
+        }
+
+        // A start would create an empty cluster, which then looks healthy.
+        let local = self.local.as_ref()?;
+        if local.lacks_data && local.is_unconfigured {
+            let rule = (severity, NoLocalMember, NameCluster);
+            return Some(Finding::new(
+                rule,
+                None,
+                &[&self.endpoint, &self.failure.text()],
+            ));
+        }
+        Some(Finding {
             commands: installation.commands(Restart, &[]),
             ..Finding::new(
                 (severity, Unreachable, Restart),
@@ -468,6 +498,7 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
                     .map(|own| own.dial_urls.clone())
                     .unwrap_or_default(),
                 listed,
+                is_unformed: false,
                 is_endpoint: probe.advertiser.is_none(),
             }
         }));
@@ -633,7 +664,10 @@ fn without_member_list(probes: &[Probe]) -> Assessed {
         match probe.failure {
             Failure::LoginTimeout => {}
             Failure::Denied(_) => add(AccessDenied, CheckCredentials, &values),
-            _ if probe.waiting.is_some() || probe.local.is_some() && !responds => {
+            _ if probe.waiting.is_some()
+                || probe.metrics.is_v2_proxy()
+                || probe.local.is_some() && !responds =>
+            {
                 explanations.extend(probe.unlisted_finding(None))
             }
             _ if !responds && has_leader == Some(false) && probe.metrics.member().is_some() => {}

@@ -228,6 +228,9 @@ impl<'a> Rules<'a> {
             {
                 ResolveConflictFirst
             }
+            Recover if self.result.findings.iter().any(|it| it.kind == AddedAsNew) => {
+                StartAddedFirst
+            }
             Promote if self.has_witness() && self.voters.len() > 1 => RemoveWitnessThenPromote,
             _ if self.has_quorum() => remedy,
             RestartOrRejoin => Restart,
@@ -431,6 +434,9 @@ impl<'a> Rules<'a> {
 
     fn notices(&mut self, member: &Member, report: &Report) {
         for notice in &report.notices {
+            if notice.topic == Notice::ADDED_AS_NEW {
+                continue;
+            }
             if notice.topic == Notice::SEPARATE {
                 self.add(
                     (Warning, SeparateCluster, JoinOneCluster),

@@ -133,6 +133,9 @@ pub(crate) fn dial(
     Box::pin(open)
 }
 
+const NOT_GRPC: &str = "this port does not serve gRPC. If it is a v2 proxy (ETCD_PROXY), pass a \
+    member's URL in --endpoints, or run etcdctl with ETCDCTL_API=2";
+
 /// Connects to a server, and waits until it speaks. One that hangs accepts connections all the same.
 async fn open(
     connections: Connections,
@@ -168,7 +171,7 @@ async fn open(
     }));
     let why = match tokio::time::timeout(GREETING_MAX, greeting).await {
         Ok(Ok(Ok(true))) => None,
-        Ok(Ok(Ok(false))) => Some("this port does not serve gRPC".to_owned().into()),
+        Ok(Ok(Ok(false))) => Some(NOT_GRPC.to_owned().into()),
         Ok(Ok(Err(why))) => Some(DialError {
             text: format!("error reading server preface: {why}"),
             ..why

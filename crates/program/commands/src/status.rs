@@ -17,6 +17,7 @@ use cli::{CommandError, say, show};
 use ctl::Format;
 use health::{Finding, Health, Probe, Read, Tool, shell_quote};
 
+use crate::backup::source::is_given;
 use crate::table::{Action, Connection, Invocation, Row};
 use probe::Prober;
 
@@ -87,7 +88,12 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
     let mut session = crate::admin::session(call)?;
     let mut flags = connection_flags(call);
     let conf = match (&call.args()[..], call.given.get_one::<String>("dir")) {
-        ([], None) => None,
+        ([], None) => {
+            if !is_given(call.given, "endpoints") && !is_given(call.given, "discovery-srv") {
+                flags += &local::leave_default_endpoint(&mut session);
+            }
+            None
+        }
         ([], Some(dir)) => Some(Path::new(dir).join("etcd.conf")),
         ([file], None) if !flags.contains(" --endpoints=") => {
             flags += &local::connect(&mut session, Path::new(file))?;

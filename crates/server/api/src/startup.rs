@@ -5,7 +5,7 @@
 
 use ::http::request::Parts;
 use ::http::{Response, StatusCode};
-use member::overview::{missing_founders, witness_outage};
+use member::overview::{is_added_elsewhere, missing_founders, witness_outage};
 use member::{Consumer, Member};
 use proto::error::Code;
 use transport::grpc::body::Body;
@@ -83,6 +83,7 @@ fn reason_to_wait(member: &Member) -> health::Waiting {
 
     health::Waiting {
         is_new_cluster: founders.is_some(),
+        is_added: founders.is_some() && is_added_elsewhere(member),
         state: Some(state),
         cause: state.reason().map(Into::into),
         ..founders.unwrap_or_else(|| summary.to_owned()).into()

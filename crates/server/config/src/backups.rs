@@ -24,6 +24,8 @@ pub struct Backups {
     /// Empty: no backups.
     pub url: String,
     pub recipients: String,
+    /// Whether `recipients` comes from an overridden or misspelled option.
+    pub has_misplaced_key: bool,
     pub credentials_file: Option<PathBuf>,
     pub uses_metadata: bool,
     /// The environment, which may have credentials.
@@ -40,6 +42,7 @@ impl Backups {
         Backups {
             url: given.text("backup-url"),
             recipients: given.text("backup-recipients"),
+            has_misplaced_key: given.has_misplaced_key,
             credentials_file: path(given, "backup-credentials-file"),
             variables: Vec::new(),
             uses_metadata: given.flag("backup-use-metadata"),

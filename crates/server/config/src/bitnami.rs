@@ -97,7 +97,11 @@ impl Bitnami {
             ));
         }
 
-        let native = variables::native(env, runs_scripts);
+        let mut native = variables::native(env, runs_scripts);
+        // This one overrides the mounted file, so it must not be reported as ignored.
+        native
+            .env
+            .retain(|(name, _)| !(uses_mounted_file && name == "ETCD_INITIAL_CLUSTER"));
         let mut given = crate::gather(flags, &native, file, report)?;
         if runs_scripts {
             variables::apply_overrides(&mut given, env, uses_mounted_file, report);

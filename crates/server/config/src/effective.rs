@@ -504,6 +504,16 @@ impl Config {
         row.is_some_and(|row| self.given.is_changed(row))
     }
 
+    /// Whether the options come from `--config-file`.
+    pub fn is_from_yaml(&self) -> bool {
+        self.given.is_from_yaml
+    }
+
+    /// The flags and variables that have no effect beside `--config-file`.
+    pub fn ignored_options(&self) -> &[String] {
+        &self.given.ignored
+    }
+
     /// The given options.
     pub(crate) fn given(&self) -> &Given {
         &self.given

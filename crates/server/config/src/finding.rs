@@ -119,6 +119,8 @@ pub struct Report {
     pub(super) rejected: Vec<&'static str>,
     /// Whether the values were read without the comments after them.
     pub(super) ignores_comments: bool,
+    /// The name and value of an ignored YAML key that was meant to encrypt the backups.
+    pub(super) ignored_key: Option<(String, String)>,
 }
 
 impl Report {

@@ -19,6 +19,12 @@ pub(crate) struct Given {
     given: BTreeMap<&'static str, Setting>,
     /// Of the options that a file has set.
     sources: BTreeMap<&'static str, Source>,
+    /// Whether `--config-file` has replaced the flags and variables.
+    pub is_from_yaml: bool,
+    /// The names of the flags and variables that have no effect because of that.
+    pub ignored: Vec<String>,
+    /// Whether the backups' key was taken from a place where other options have no effect.
+    pub has_misplaced_key: bool,
 }
 
 /// A value and its origin.

@@ -135,8 +135,9 @@ const DOCUMENT_HEAD: &str = "# Configuration
      UPDATE_DOCS=1 cargo test -p config the_document_is_current -->
 
 Set an option with a flag (`--data-dir /x`, `-data-dir=/x`), an environment variable
-(`ETCD_DATA_DIR=/x`), or a YAML file (`--config-file` or `ETCD_CONFIG_FILE`). With a file, all other
-flags and variables are ignored. A flag overrides its variable, with a warning if they differ.
+(`ETCD_DATA_DIR=/x`), or a YAML file (`--config-file` or `ETCD_CONFIG_FILE`). With a file, other
+flags and variables are ignored, each with a warning; only the root password variables and
+`backup-recipients` still apply if the file lacks them. A flag overrides its variable, with a warning if they differ.
 [Compatibility](compat.md) lists the differences from etcd.
 
 YAML is parsed as in etcd: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first

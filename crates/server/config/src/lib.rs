@@ -27,6 +27,7 @@ mod gates;
 mod given;
 mod help;
 mod hints;
+mod misplaced;
 mod shared;
 mod shell_file;
 mod static_pod;
@@ -258,11 +259,13 @@ fn gather(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> O
     }
     let path = Some(flags.text("config-file")).filter(|path| !path.is_empty());
     let path = path.as_deref().or(env.variable("ETCD_CONFIG_FILE"));
-    let given = match path.filter(|path| !path.is_empty()) {
+    let passed = misplaced::passed(&flags, &env.env);
+    let mut given = match path.filter(|path| !path.is_empty()) {
         Some(path) => {
             let mut given = from_file(path, env, file, report);
             variables::beside_file(&mut given, &env.env, file, report);
-            variables::overridden(&given, &flags, &env.env, file, report);
+            variables::lost_beside_file(file, report);
+            given.is_from_yaml = true;
             given
         }
         None => {
@@ -277,6 +280,11 @@ fn gather(flags: Given, env: &Env<'_>, file: &EnvFile, report: &mut Report) -> O
             given
         }
     };
+
+    misplaced::adopt_key(&mut given, &passed, &env.env, file, report);
+    if given.is_from_yaml && report.mistakes.is_empty() {
+        misplaced::name_ignored(&mut given, &passed, file, report);
+    }
     report.mistakes.is_empty().then_some(given)
 }
 

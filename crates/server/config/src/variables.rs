@@ -68,35 +68,8 @@ pub(super) fn beside_file(
     }
 }
 
-/// Warns about flags and variables that would restrict access, had no configuration file
-/// overridden them, and about the lines of `file` that set nothing.
-pub(super) fn overridden(
-    given: &Given,
-    flags: &Given,
-    env: &[(String, String)],
-    file: &EnvFile,
-    report: &mut Report,
-) {
-    let of_flags = table::rows().filter(|row| flags.is_given(row.name));
-    let of_flags = of_flags.map(|row| {
-        (
-            row,
-            format!("--{}", row.name),
-            flags.value(row.name).to_string(),
-        )
-    });
-    let of_env = env
-        .iter()
-        .filter_map(|(key, text)| Some((table::find_variable(key)?, key.clone(), text.clone())));
-
-    for (row, name, text) in of_flags.chain(of_env) {
-        if access_options::stays_open(given, row, &text) {
-            let text = access_options::left_open(&name)
-                + " with a configuration file; set the option there";
-            report.lint(LogRecord::new(Level::Warn, text));
-        }
-    }
-
+/// Warns about the lines of `file` that set nothing, beside a configuration file.
+pub(super) fn lost_beside_file(file: &EnvFile, report: &mut Report) {
     for lost in &file.lost {
         report.lint(LogRecord::new(Level::Warn, lost.message.as_str()));
     }

@@ -25,6 +25,7 @@ use transport::url::Url;
 
 use super::finding::{Position, Report};
 use super::given::{Given, Origin};
+use super::misplaced;
 use super::table::{self, Row};
 use super::{Level, LogRecord, access_options, env_file_lints, value_diagnostics};
 use document::{Content, Entry, Node, ScalarType};
@@ -276,6 +277,16 @@ impl Reader<'_> {
             Key::WithoutEffect => Vec::new(),
             _ => keys::meant_by(name),
         };
+        let is_key = misplaced::is_key(name) || meant.iter().any(|row| misplaced::is_key(row.name));
+        if let Some(row) = table::find("backup-recipients")
+            .filter(|_| is_key && !keys::is_of_another_program(name))
+        {
+            let text = Some(value(row)).filter(|text| !text.is_empty());
+            report.ignored_key = text
+                .map(|text| (name.to_owned(), text))
+                .or(report.ignored_key.take());
+        }
+
         let peers_use_tls = self.given.urls("listen-peer-urls").iter().any(Url::is_tls);
         let mut doors = meant
             .iter()

@@ -12,7 +12,7 @@ use storage::datadir::Layout;
 /// Validates the backup options. `None`: backups are off.
 pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
     let given = &config.backups;
-    if given.url.is_empty() {
+    if given.url.is_empty() || unusable_key(config).is_some() {
         return Ok(None);
     }
 
@@ -55,6 +55,14 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
         wal_dir: Layout::new(&config.data_dir, config.wal_dir.clone()).wal_dir(),
         wal_bytes_max: given.wal_bytes_max,
     }))
+}
+
+/// The defect of a key that was given in the wrong place. It turns backups off instead of stopping
+/// the member, because earlier releases started with such options.
+pub(super) fn unusable_key(config: &Config) -> Option<String> {
+    let given = &config.backups;
+    let is_needed = given.has_misplaced_key && !given.url.is_empty();
+    is_needed.then(|| Recipient::read_all(&given.recipients).err())?
 }
 
 /// Whether a cluster may depend on this member. If so, a backup error must not prevent startup.

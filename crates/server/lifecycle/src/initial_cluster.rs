@@ -1,5 +1,5 @@
-//! Reports that the cluster in `--initial-cluster` has not formed: a member is missing, or this one
-//! is a separate cluster. Neither stops the member.
+//! Reports that the cluster in `--initial-cluster` has not formed: a member is missing, this one is
+//! a separate cluster, or an added one has bootstrapped its own. None of these stops the member.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use health::{Finding, Installation};
 use member::Member;
 use member::cluster::survey::own_status;
 use member::notices::Topic;
-use member::overview::missing_founders;
+use member::overview::{added_as_new, missing_founders};
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+const ADDED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number of members that the operator expects from the first start on.
 pub(crate) fn configured_members(config: &Config) -> usize {
@@ -37,6 +38,30 @@ pub(crate) fn separate_message(config: &Config, installation: &Installation) -> 
 
 /// Keeps each notice for as long as its cause lasts.
 pub(crate) async fn report(member: &Member, config: &Config) -> Infallible {
+    tokio::select! {
+        never = report_formation(member, config) => never,
+        never = report_added(member) => never,
+    }
+}
+
+async fn report_added(member: &Member) -> Infallible {
+    loop {
+        match added_as_new(member) {
+            Some(url) => {
+                let Finding {
+                    message, advice, ..
+                } = Finding::added_as_new(&url);
+                member
+                    .notices()
+                    .report(Topic::ADDED_AS_NEW, &format!("{message} {advice}"), "");
+            }
+            None => member.notices().clear(Topic::ADDED_AS_NEW),
+        }
+        sleep(ADDED_INTERVAL).await;
+    }
+}
+
+async fn report_formation(member: &Member, config: &Config) -> Infallible {
     let notices = member.notices();
     while member.state().admitted_at().is_none() {
         match missing_founders(member) {

@@ -5,6 +5,7 @@ use std::path::Path;
 use cluster::state::Cause;
 use config::Config;
 use health::{Installation, Local, Setup};
+use transport::url::Url;
 
 use crate::{data_dir, stop_marker};
 
@@ -14,6 +15,7 @@ pub(crate) fn of(config: &Config, pid: Option<u32>) -> Installation {
     let mut installation = Installation {
         name: config.name.clone(),
         lacks_unit: pid.is_some() && !machine::host::runs_in_unit("etcd.service"),
+        has_yaml: config.is_from_yaml(),
         ..Installation::default()
     };
     match &config.managed_dir {
@@ -60,6 +62,9 @@ pub fn local_member(config: &Config) -> Local {
         && matches!(crate::member_dir(config).try_exists(), Ok(false));
     Local {
         lacks_data: is_empty && matches!(installation.setup, Setup::Static | Setup::StaticPod),
+        is_unconfigured: !config.names_cluster()
+            && config.bootstrap.discovery.is_none()
+            && config.urls.listen_client.iter().all(Url::is_loopback),
         peer_urls: peer_urls(config),
         installation,
         cause: data_dir::fence(config).or_else(|| stop_marker::read(config)),

@@ -208,6 +208,7 @@ impl Running {
                     and record could lose writes; remove it from the options";
                 member.notices().report(Topic::COLD_START, message, "");
             }
+            report_misplaced_options(member, config);
 
             log_ready(clients.iter().chain(&metrics).copied());
             ready();
@@ -438,5 +439,25 @@ impl Drop for Data {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+    }
+}
+
+/// Shows in `quorate status` which options have no effect, or have turned backups off.
+fn report_misplaced_options(member: &Member, config: &Config) {
+    let ignored = config.ignored_options().join(", ");
+    if !ignored.is_empty() {
+        let message = format!(
+            "these options have no effect beside --config-file; move them into that file, or remove them: {ignored}"
+        );
+        member
+            .notices()
+            .report(Topic::IGNORED_OPTIONS, &message, "");
+    }
+
+    if let Some(why) = crate::backups::unusable_key(config) {
+        let message = "backups are off, because their key is unusable; correct --backup-recipients, and restart the member";
+        // Any user may read a notice, and the reason may quote the value.
+        tracing::warn!(error = why, "invalid key for the backups");
+        member.notices().report(Topic::BACKUP_KEY, message, "");
     }
 }

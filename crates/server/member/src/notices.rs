@@ -26,6 +26,9 @@ impl Topic {
     pub const BOOTSTRAP: Topic = Topic::wait("bootstrap");
     pub const FOUNDERS: Topic = Topic::wait("missing-members").advice();
     pub const SEPARATE: Topic = Topic::lasting(health::Notice::SEPARATE);
+    pub const ADDED_AS_NEW: Topic = Topic::lasting(health::Notice::ADDED_AS_NEW);
+    pub const IGNORED_OPTIONS: Topic = Topic::lasting("ignored-options").advice();
+    pub const BACKUP_KEY: Topic = Topic::lasting("backup-key");
     pub const FORMING: Topic = Topic::wait("forming");
     pub const PROMOTION: Topic = Topic::wait("promotion");
     pub const SCALE_DOWN: Topic = Topic::wait("scale-down");

@@ -191,6 +191,29 @@ pub fn missing_founders(member: &Member) -> Option<String> {
         .then(|| format!("the new cluster is waiting for {}", missing.join(" and ")))
 }
 
+/// Whether this member waits for a new cluster, although a running one has added it.
+pub fn is_added_elsewhere(member: &Member) -> bool {
+    let own_urls = &member.settings().advertised_peer_urls;
+    let neighbors = member.neighbors.found.load();
+    neighbors
+        .iter()
+        .any(|other| other.cluster.awaits_added(own_urls))
+        && own_status(member).is_unformed()
+}
+
+/// The peer URL of an added member, this one or another, that has bootstrapped a new cluster.
+pub fn added_as_new(member: &Member) -> Option<String> {
+    if is_added_elsewhere(member) {
+        return Some(member.settings().advertised_peer_urls.join(","));
+    }
+
+    let neighbors = member.neighbors.found.load();
+    let mut unformed = neighbors.iter().filter(|other| other.cluster.is_unformed());
+    let added =
+        unformed.find(|other| own_status(member).awaits_added(std::slice::from_ref(&other.url)));
+    added.map(|other| other.url.clone())
+}
+
 /// All members, the alarms, the findings, and this member's last hour.
 pub async fn overview(member: &Member) -> Assessed {
     let (list, alarms, is_corrupt) = {
@@ -368,6 +391,7 @@ fn neighbor(url: &str, found: &RemoteCluster, relation: Relation, listed: Option
             .unwrap_or_default(),
         relation: relation.into(),
         listed: listed.map(Id),
+        is_unformed: found.is_unformed(),
         is_endpoint: false,
     }
 }

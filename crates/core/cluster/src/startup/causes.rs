@@ -40,6 +40,16 @@ pub(super) fn data_lost(options: &Options, me: u64) -> Cause {
     Cause::new(Reason::DataLost, detail)
 }
 
+/// The cluster at `url` has added this member, whose options would bootstrap another.
+pub(super) fn added(url: &str, cluster_id: u64) -> Cause {
+    let detail = format!(
+        "cluster {cluster_id:x} at {url} has added this member, but its options would bootstrap a \
+         new cluster. Set ETCD_INITIAL_CLUSTER_STATE=existing (--initial-cluster-state), and start \
+         it again"
+    );
+    Cause::new(Reason::Bootstrap, detail)
+}
+
 pub fn diverged(me: u64, index: u64) -> Cause {
     let detail = format!(
         "this member ({me:x}) has diverged from its cluster, which does not have its committed entry \

@@ -45,6 +45,14 @@ impl<'a> Rules<'a> {
         }
     }
 
+    /// Whether a cluster without data runs at the address of an added member that has not started.
+    fn is_added_as_new(&self, other: &Neighbor) -> bool {
+        let is_added = |member: &Member| member.name.is_empty() && member.client_urls.is_empty();
+        let mut members = self.overview.members.iter();
+        other.is_unformed
+            && members.any(|member| other.listed == Some(member.id) && is_added(member))
+    }
+
     fn rule_for(&self, other: &Neighbor) -> Option<(Severity, Kind, Remedy)> {
         let is_listed = other.listed.is_some();
         Some(match other.relation {
@@ -62,6 +70,9 @@ impl<'a> Rules<'a> {
             Relation::Untrusted => (Critical, UntrustedCluster, ReplaceKeys),
             Relation::Distrusting => (Critical, CaRetired, ReplaceKeys),
             Relation::Duplicate => (Warning, DuplicateMember, StopCopy),
+            Relation::Unrelated if self.is_added_as_new(other) => {
+                (Warning, AddedAsNew, StartAsExisting)
+            }
             Relation::Unrelated if is_listed => (Warning, AddressTaken, FreeAddress),
             Relation::Unrelated if other.is_endpoint => {
                 (Warning, DifferentClusters, CheckEndpoints)

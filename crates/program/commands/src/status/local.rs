@@ -1,5 +1,7 @@
 //! Completes the probes from this machine's files, if its own member does not serve.
 
+use std::io::ErrorKind;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -24,24 +26,52 @@ use crate::unit::Unit;
 
 /// With less time left, healthy peers would be reported as unreachable.
 const TIME_MIN: Duration = Duration::from_secs(1);
+/// Time limit for a connection to this host.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Directs `session` to the member whose options are in `file`. Its certificates supply those that
 /// the user has not named. Returns the flags with which other commands connect the same way.
 pub(super) fn connect(session: &mut Session, file: &Path) -> Result<String, String> {
     let config = read_config(file, &Env::without_variables())?;
-    let url = crate::setup::local_url(&config);
+    Ok(connect_to(session, &config))
+}
+
+/// Like [`connect`] with the member of `etcd.service`, if that does not listen at the default
+/// endpoint, and nothing else does either.
+pub(super) fn leave_default_endpoint(session: &mut Session) -> String {
+    let Some(default) = session.endpoints().first().map(ToString::to_string) else {
+        return String::new();
+    };
+    let is_refused = default.parse().is_ok_and(|address| {
+        let connected = TcpStream::connect_timeout(&address, LOCAL_TIMEOUT);
+        connected.is_err_and(|why| why.kind() == ErrorKind::ConnectionRefused)
+    });
+    let config = is_refused.then(default_config).flatten();
+    let Some(config) = config.filter(|config| !is_endpoint_of(config, &default)) else {
+        return String::new();
+    };
+
+    let flags = connect_to(session, &config);
+    eprintln!(
+        "This host's member does not listen on {default}. Using{flags}, which etcdctl needs too."
+    );
+    flags
+}
+
+fn connect_to(session: &mut Session, config: &Config) -> String {
+    let url = crate::setup::local_url(config);
     let mut flags = format!(" --endpoints={}", shell_quote(&url));
     session.options = session
         .options
         .with_endpoints(vec![Endpoint::in_list(&url)]);
     if !config.urls.listen_client.iter().any(|url| url.is_tls()) {
-        return Ok(flags);
+        return flags;
     }
 
     let mut add_flag = |name: &str, path: &Path| {
         flags += &format!(" --{name}={}", shell_quote(&path.to_string_lossy()));
     };
-    let own = crate::rejoin::own_tls(&config);
+    let own = crate::rejoin::own_tls(config);
     let tls = session.options.tls.get_or_insert_default();
     if let (None, Some(ca)) = (&tls.authorities, own.authorities) {
         add_flag("cacert", &ca);
@@ -52,7 +82,7 @@ pub(super) fn connect(session: &mut Session, file: &Path) -> Result<String, Stri
         add_flag("key", &key);
         tls.certificate = Some((cert, key));
     }
-    Ok(flags)
+    flags
 }
 
 /// Probes the endpoints and, if that finds no cluster, the peers of this machine's member. Its

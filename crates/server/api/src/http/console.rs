@@ -63,7 +63,17 @@ pub(super) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
 
 async fn serve(exchange: Exchange<'_>) -> Response<Body> {
     if !is_served(&exchange) {
-        let text = "the console is not served here: see --console, or run `quorate console`";
+        let text = match exchange.client.shard.settings.console {
+            Console::Off => {
+                "this member's console is off (--console=off). Run `quorate console \
+                --endpoints URL` on your own machine, and open the address that it prints"
+            }
+            Console::Auto | Console::On => {
+                "without TLS, the console is served only to the \
+                member's own host. Run `quorate console --endpoints URL` on your own machine, and \
+                open the address that it prints. Or set ETCD_CONSOLE=on on the member"
+            }
+        };
         return super::error(http::StatusCode::NOT_FOUND, text);
     }
 

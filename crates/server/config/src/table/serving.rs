@@ -301,7 +301,7 @@ pub(super) const UNSAFE: &[Row] = &[
 #[rustfmt::skip]
 pub(super) const PROGRAM: &[Row] = &[
     Row::new("config-file", Text, "", "234567", Works,
-        "YAML configuration file. If set, all other flags and environment variables are ignored.").yaml(""),
+        "YAML configuration file. If set, other flags and environment variables are ignored, with a warning.").yaml(""),
     Row::new("version", Bool, "false", "234567", Works,
         "Print the version and exit.").yaml(""),
 ];

@@ -129,3 +129,61 @@ fn tls_in_a_file_is_found() {
     let (config, _) = run_in(&["--config-file=/c.yml"], &[], Some(members));
     assert_eq!(config.peer_tls.allowed_cns, ["a", "b"]);
 }
+
+#[test]
+fn each_option_that_a_file_overrides_is_named() {
+    let args = [
+        "--config-file=/c.yml",
+        "--quota-backend-bytes=6GiB",
+        "--max-wals=9",
+    ];
+    let env = [
+        ("ETCD_BACKUP_URL", "s3://secret"),
+        ("ETCD_NAME", "same"),
+        ("ETCD_CORS", ""),
+    ];
+    let (config, notes) = run_in(&args, &env, Some("name: same\ndata-dir: /d"));
+    assert_eq!(
+        config.ignored_options(),
+        ["--quota-backend-bytes", "ETCD_BACKUP_URL"]
+    );
+
+    let warnings: Vec<_> = notes.iter().filter_map(crate::warning_text).collect();
+    assert_words(
+        &warnings,
+        &[
+            "--quota-backend-bytes has no effect with a configuration file; set `quota-backend-bytes` there instead",
+            "ETCD_BACKUP_URL has no effect with a configuration file; set `backup-url` there instead",
+        ],
+    );
+}
+
+#[test]
+fn a_key_for_the_backups_is_used_wherever_it_is_given() {
+    let file = "--config-file=/c.yml";
+    let variable = [("ETCD_BACKUP_RECIPIENTS", "key")];
+    for (args, env, yaml) in [
+        (&[file][..], &variable[..], "name: a"),
+        (&[file], &variable, "backup-recipients: ''"),
+        (
+            &[file],
+            &[("ETCD_BACKUP_RECIPIENTS", "other")],
+            "backup-recipients: key",
+        ),
+        (&[file, "--backup-recipients=key"], &[], "name: a"),
+        (&[file], &[], "backup-recipient: key"),
+        (&[file], &[], "backup: {recipients: key}"),
+        (&[file], &[], "name: a\n---\nbackup-recipients: key"),
+        (&["--backup-recipients="], &variable, ""),
+        (&[], &[("ETCD_BACKUP_RECIPENTS", "key")], ""),
+    ] {
+        let (config, _) = run_in(args, env, Some(yaml));
+        assert_eq!(config.backups.recipients, "key", "{args:?} {env:?} {yaml}");
+    }
+
+    let (_, text) = super::env_file::checked("export ETCD_BACKUP_RECIPIENTS=key\n");
+    assert!(
+        text.contains("using the key in ETCD_BACKUP_RECIPIENTS"),
+        "{text}"
+    );
+}

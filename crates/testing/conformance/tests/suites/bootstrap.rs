@@ -245,3 +245,44 @@ fn the_survivor_of_a_lost_cluster_goes_on_alone_if_told_to() {
     cluster.wait_ready(2).expect("ready");
     assert_eq!(cluster.insist(&ctl, 2, &["get", "k"]).out, "k\nw\n");
 }
+
+#[test]
+fn an_added_member_with_the_state_new_is_refused_or_told_how_to_join() {
+    let ours = &need!(SUITE, programs::quorate());
+    let ctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let mut cluster = Cluster::unstarted(ours, 1);
+    cluster.bootstrap(&[]);
+    cluster.insist(&ctl, 0, &["put", "k", "v"]);
+    let new = cluster.add_unstarted();
+    let url = cluster.members[new].peer_url();
+    cluster.insist(&ctl, 0, &["member", "add", "m1", "--peer-urls", &url]);
+    let initial = cluster.initial_cluster();
+    let founding = ["--initial-cluster", &initial];
+
+    let (reason, code) = mistake(&mut cluster, new, &founding);
+    assert!(code == 1 && reason.contains("STATE=existing"), "{reason}");
+    assert!(!cluster.data_dir(new).join("member").exists());
+
+    // A silent peer is no evidence, so the member stores a cluster of its own.
+    cluster.pause(0).expect("paused");
+    cluster.start_with(new, &founding);
+    cluster.wait_log(new, "the new cluster is waiting for");
+    cluster.resume(0).expect("resumed");
+    for (member, kinds) in [
+        (0, &["no-quorum", "added-as-new"][..]),
+        (new, &["added-as-new"]),
+    ] {
+        cluster.wait_log(member, "empty its data directory");
+        let report = crate::status::expect(ours, &cluster.address(member).to_string(), 2, kinds);
+        assert!(
+            !report["findings"].to_string().contains("recover"),
+            "{report}"
+        );
+    }
+
+    cluster.kill(new);
+    std::fs::remove_dir_all(cluster.data_dir(new)).expect("removed");
+    cluster.start_with(new, &joining(&initial));
+    cluster.wait_ready(new).expect("ready");
+    assert_eq!(cluster.insist(&ctl, new, &["get", "k"]).out, "k\nv\n");
+}

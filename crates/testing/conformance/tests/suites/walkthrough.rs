@@ -4,6 +4,7 @@
 //! On each machine `dpkg` and systemd are the real ones. `machine/boot.sh` keeps them apart from this machine.
 
 mod mistakes;
+mod one_host;
 
 use crate::machine::{ADDRESSES, LOG, Machine, insist, packages, run};
 use conformance::need;

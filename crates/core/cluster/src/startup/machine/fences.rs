@@ -8,6 +8,7 @@ use crate::PeerStatus;
 use crate::conflict::{self, Neighbor};
 use crate::startup::prior::{self, PriorMembership, prior_membership};
 use crate::startup::{Effect, Fence, Mark, Notice, causes};
+use crate::state::Cause;
 
 impl Startup {
     pub(super) fn check_prior(&mut self) -> Request {
@@ -24,6 +25,10 @@ impl Startup {
                 me.member_id,
                 causes::data_lost(&self.options, me.member_id),
             ));
+        }
+
+        if let Some(cause) = self.added_to_other_cluster() {
+            return Request::Stop(cause);
         }
 
         if let Some(fence) = self.fence() {
@@ -46,6 +51,17 @@ impl Startup {
             Some(_) => self.begin(Check::Neighbors),
             None => Request::Open(prior),
         }
+    }
+
+    /// Keeps a member that a running cluster has added from storing a new cluster, which could never
+    /// join that one.
+    fn added_to_other_cluster(&self) -> Option<Cause> {
+        let options = &self.options;
+        let is_founding = !options.joins && !options.is_automatic && self.circumstances.is_none();
+        let (url, found) = self.survey.clusters().find(|(_, found)| {
+            found.id != self.identity().cluster_id && found.awaits_added(&options.own_urls)
+        })?;
+        is_founding.then(|| causes::added(url, found.id))
     }
 
     pub(super) fn check_fence(&mut self) -> Request {
