@@ -60,22 +60,20 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
 fn follow_page(growth: Growth) {
     let sections = in_both_languages("docs/two-machines");
     let [
-        install,
         configure,
         check,
+        agent,
         register,
-        watch,
-        proxy,
-        health_check,
         look_up,
         failure,
+        v2,
         witness,
         third_member,
         tls,
     ] = all(&sections);
     let machines = need!(SUITE, Machine::connected(None));
     let [etcd1, etcd2, etcd3] = &machines;
-    need!(SUITE, install_packages(install, &machines));
+    need!(SUITE, install_packages(&machines));
 
     let [name1, name2, write_file, check_file, start] = all(configure);
     std::thread::scope(|scope| {
@@ -92,21 +90,16 @@ fn follow_page(growth: Growth) {
         step.poll(etcd2);
     }
 
-    for step in register {
-        step.run(etcd1);
+    // The third machine is an application host at this point.
+    let [start_agent] = all(agent);
+    for machine in &machines {
+        start_agent.run(machine);
     }
-    for step in watch {
-        step.run(etcd2);
-    }
-    run_proxies(proxy, &machines);
-    discover_checked_instance(health_check, look_up, &machines);
+    discover_instances(register, look_up, &machines);
 
-    let [stop, status, resolve, restart] = all(failure);
-    stop.run(etcd2);
-    status.poll_for_status(etcd1, 2);
-    resolve.run(etcd1);
-    restart.run(etcd2);
-    etcd1.wait_for("quorate status");
+    lose_and_replace(failure, write_file, etcd2, etcd1);
+    start_agent.run(etcd2);
+    use_v2_api(v2, &machines);
 
     let mut members = &machines[..2];
     if growth >= Growth::Witness {
@@ -127,16 +120,15 @@ fn all<T, const COUNT: usize>(parts: &[T]) -> &[T; COUNT] {
     parts.try_into().expect("the test runs the whole page")
 }
 
-fn install_packages(steps: &[Step], machines: &[Machine; 3]) -> Result<(), String> {
-    let [yum, apt] = all(steps);
+fn install_packages(machines: &[Machine; 3]) -> Result<(), String> {
     let [red_hat, debian @ ..] = machines;
 
     packages::install_dnf(red_hat)?;
     packages::rpms()?.put_on(red_hat);
-    yum.run(red_hat);
+    red_hat.insist("yum install -y ./quorate-*.rpm");
     for machine in debian {
         packages::debs()?.put_on(machine);
-        apt.run(machine);
+        machine.insist("apt install -y ./quorate_*.deb");
     }
 
     programs::peer("dns-tools", "bin/dig")?;
@@ -148,36 +140,93 @@ fn install_packages(steps: &[Step], machines: &[Machine; 3]) -> Result<(), Strin
     Ok(())
 }
 
-/// The third machine is an application host at this point.
-fn run_proxies(steps: &[Step], machines: &[Machine; 3]) {
-    let [start_agent, read, classic_proxy] = all(steps);
-    for machine in machines {
-        start_agent.run(machine);
-        read.run(machine);
-    }
-
-    let [.., application_host] = machines;
-    classic_proxy.run(application_host);
-    application_host.insist("systemctl disable --now etcd");
-}
-
-fn discover_checked_instance(register: &[Step], look_up: &[Step], machines: &[Machine; 3]) {
-    let [start_web, list] = all(register);
-    let [http, dns, stop_web, dns_without_web] = all(look_up);
+fn discover_instances(register: &[Step], look_up: &[Step], machines: &[Machine; 3]) {
+    let [with_command, with_file, list] = all(register);
     let [etcd1, etcd2, _] = machines;
 
-    start_web.run(etcd2);
+    with_command.run(etcd1);
+    with_file.run(etcd2);
     list.poll(etcd1);
     list.poll(etcd2);
-    for machine in machines {
-        http.poll(machine);
-        dns.poll(machine);
-    }
 
-    stop_web.run(etcd2);
+    // The page says that an instance which fails its checks is withdrawn.
+    etcd2.insist("systemctl kill --signal=STOP web");
     for machine in machines {
-        dns_without_web.poll(machine);
+        machine.wait_for(&format!(
+            "test \"$(dig @127.0.0.1 -p 8600 +short web.service.quorate)\" = {}",
+            ADDRESSES[0]
+        ));
     }
+    etcd2.insist("systemctl kill --signal=CONT web");
+
+    for machine in machines {
+        for step in look_up {
+            step.poll(machine);
+        }
+    }
+}
+
+fn lose_and_replace(steps: &[Step], write_file: &Step, victim: &Machine, survivor: &Machine) {
+    let [status, stale_list, recover, resolve, rejoin] = all(steps);
+    let set_links = |state: &str| {
+        victim.insist(&format!(
+            "ip link set to0 {state} && ip link set to2 {state}"
+        ));
+    };
+
+    // As in a power cut, no process can deregister, or close its connections.
+    set_links("down");
+    victim.insist(
+        "systemctl kill --signal=KILL etcd quorate-agent web; systemctl stop etcd quorate-agent",
+    );
+    status.poll_for_status(survivor, 2);
+    stale_list.poll(survivor);
+    survivor.wait_for(&format!(
+        "curl -is 127.0.0.1:8500/services/web >/response && grep -i 'X-Quorate-Stale: true' /response && grep {} /response",
+        ADDRESSES[victim.number]
+    ));
+
+    recover.run(survivor);
+    resolve.poll(survivor);
+
+    victim.insist("systemctl disable etcd && rm -r /var/lib/etcd/* /etc/etcd/services.d/*");
+    set_links("up");
+    write_file.run(victim);
+    rejoin.run(victim);
+    assert_eq!(
+        victim.insist("etcdctl member list | grep -c 'false$'"),
+        "2\n"
+    );
+    // Earlier releases needed these two commands to finish, so scripts have them.
+    victim.insist("systemctl start etcd && quorate rejoin");
+    survivor.wait_for("quorate status");
+}
+
+fn use_v2_api(steps: &[Step], machines: &[Machine; 3]) {
+    let [register, renew, watch, classic_proxy] = all(steps);
+    let [etcd1, etcd2, application_host] = machines;
+
+    for machine in machines {
+        machine.wait_for("curl -f 127.0.0.1:23790/v2/keys");
+    }
+    register.run(etcd1);
+    renew.run(etcd1);
+    watch.run(etcd2);
+    application_host
+        .wait_for("dig @127.0.0.1 -p 8600 +short api.service.quorate | grep -x '[0-9.]*135'");
+
+    classic_proxy.run(application_host);
+    for (command, text) in [
+        ("etcdctl member list --command-timeout 2s", "v2 proxy"),
+        (
+            "quorate status --command-timeout 30s",
+            "127.0.0.1:2379 is a v2 proxy",
+        ),
+    ] {
+        let refusal = application_host.refuse(command);
+        assert!(refusal.contains(text), "{command}: {refusal}");
+    }
+    application_host.insist("systemctl disable --now etcd");
 }
 
 /// Starts an unrelated cluster at a second address of `host`.
