@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use client::{Endpoint, Vantage, dialable};
+use client::{Endpoint, Url, Vantage, dialable};
 use cluster::identity::{Ancestry, Process, relate};
 use cluster::state::{Cause, Reason};
 use config::{Config, Env};
@@ -47,7 +47,7 @@ pub(super) fn leave_default_endpoint(session: &mut Session) -> String {
         connected.is_err_and(|why| why.kind() == ErrorKind::ConnectionRefused)
     });
     let config = is_refused.then(default_config).flatten();
-    let Some(config) = config.filter(|config| !is_endpoint_of(config, &default)) else {
+    let Some(config) = config.filter(|config| !covers(&config.urls.listen_client, &default)) else {
         return String::new();
     };
 
@@ -187,14 +187,13 @@ fn is_down(probe: &Probe) -> bool {
 }
 
 fn is_endpoint_of(config: &Config, endpoint: &str) -> bool {
+    covers(&config.urls.listen_client, endpoint) || covers(&config.urls.advertise_client, endpoint)
+}
+
+fn covers(urls: &[Url], endpoint: &str) -> bool {
     let endpoint = Endpoint::in_list(endpoint);
     let address = endpoint.host_port().unwrap_or_default();
-    let mut urls = config
-        .urls
-        .listen_client
-        .iter()
-        .chain(&config.urls.advertise_client);
-    urls.any(|url| {
+    urls.iter().any(|url| {
         let covers_loopback = ["0.0.0.0", "::", "localhost"].contains(&url.hostname());
         address == url.host_port()
             || covers_loopback
