@@ -6,7 +6,7 @@
 //!    |          +------ follow <-----+  one watch
 //!    v                    |
 //! directory <-- mirror <--+
-//!    +--> dns, catalog, listing
+//!    +--> dns, catalog, listing, selection
 //! ```
 //!
 //! A service is keys, and this crate is a client that reads and writes them. It names no member, so it
@@ -45,6 +45,6 @@ pub use layout::{PREFIX, Prefixes, Span};
 pub use limits::Limits;
 pub use listing::{AbsentInstance, IgnoredKey, ListedInstance, ListedService, Listing, Staleness};
 pub use metrics::Counters;
-pub use mirror::watch_listing;
+pub use mirror::{selection, watch_listing};
 pub use server::{Host, Ports, Server};
 pub use settings::{Given, OptionError, Settings};

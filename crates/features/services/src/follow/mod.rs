@@ -2,6 +2,7 @@
 //!
 //! Start with [`Follower`] for v3. `v2` feeds the mirror directly.
 
+pub(crate) mod alignment;
 mod position;
 pub(crate) mod read;
 mod source;

@@ -24,7 +24,9 @@ pub struct Position {
 pub(super) struct Part {
     pub span: Span,
     pub revision: i64,
-    keys: i64,
+    pub keys: i64,
+    /// Whether some events of the next revision are applied, and others are still to come.
+    pub is_mid_revision: bool,
     /// `recent` has exactly the keys that were last written at or after this revision.
     pub recent_from: i64,
     recent: Vec<Stamp>,
@@ -56,6 +58,7 @@ impl Position {
             span: span.clone(),
             revision: 0,
             keys: 0,
+            is_mid_revision: false,
             recent_from: 1,
             recent: Vec::new(),
         };
@@ -74,7 +77,7 @@ impl Position {
         self.parts.iter().map(|part| part.keys).sum()
     }
 
-    pub(super) fn covers(&self, spans: &[Span]) -> bool {
+    pub(crate) fn covers(&self, spans: &[Span]) -> bool {
         self.parts.iter().map(|part| &part.span).eq(spans)
     }
 
@@ -115,6 +118,7 @@ impl Part {
         }
         if let Some(last) = events.last().and_then(|event| event.kv.as_ref()) {
             self.revision = last.mod_revision - i64::from(is_fragment);
+            self.is_mid_revision = is_fragment;
         }
     }
 

@@ -10,6 +10,9 @@ use proto::mvccpb::KeyValue;
 use crate::directory::{Api, Directory, Lifetime};
 use crate::layout::Span;
 
+/// Stands for a value that is too large to read. It is not UTF-8, so no reader accepts it.
+const OVERSIZED: &[u8] = b"\xff";
+
 /// The revision of the server that answers, if the user may read all of `span`.
 pub(super) async fn probe(client: &impl Client, span: &Span) -> Result<i64, Error> {
     let request = pb::RangeRequest {
@@ -91,14 +94,19 @@ pub(crate) async fn pages(
     Ok(revision)
 }
 
-/// A value that exceeds the limit for a response is read as an empty one, which is no instance.
+/// A value that exceeds the limit for a response is read as [`OVERSIZED`].
 async fn next_page(client: &impl Client, pages: &mut Pages) -> Result<pb::RangeResponse, Error> {
     match pages.next(client).await {
         Err(why) if why.is_too_large() && pages.request.limit == 1 => {
             pages.request.keys_only = true;
             let page = pages.next(client).await;
             pages.request.keys_only = false;
-            page
+
+            let mut page = page?;
+            for kv in &mut page.kvs {
+                kv.value = OVERSIZED.into();
+            }
+            Ok(page)
         }
         page => page,
     }

@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::time::Duration;
 
 use backoff::Backoff;
@@ -99,7 +100,7 @@ pub struct Follower<'a> {
     wanted: Vec<Span>,
     subscribers: Vec<&'a dyn Subscriber>,
     /// `None`: the next session loads all keys.
-    position: RefCell<Option<Position>>,
+    position: Rc<RefCell<Option<Position>>>,
     advanced: Notify,
     /// The members that the keys are from.
     read_from: RefCell<BTreeSet<u64>>,
@@ -122,7 +123,7 @@ impl<'a> Follower<'a> {
             source,
             wanted: Span::joined(wanted),
             subscribers: subscribers.to_vec(),
-            position: RefCell::new(None),
+            position: Rc::default(),
             advanced: Notify::new(),
             read_from: RefCell::default(),
             connection: Cell::new(0),
@@ -141,6 +142,11 @@ impl<'a> Follower<'a> {
     pub fn resuming(self, position: Position) -> Self {
         self.position.replace(Some(position));
         self
+    }
+
+    /// Keeps its position in `position`, which must not be read during an [`Update`].
+    pub(crate) fn sharing(self, position: Rc<RefCell<Option<Position>>>) -> Self {
+        Follower { position, ..self }
     }
 
     pub async fn run(&self) -> Infallible {

@@ -7,6 +7,7 @@
 //! Start with [`Mirror::follow`].
 
 mod freshness;
+pub mod selection;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
@@ -63,6 +64,8 @@ pub(crate) struct Mirror {
     pub unreadable: RefCell<Vec<String>>,
     /// Of the load in progress: the directory's overflow before it, and whether it gives grace.
     load: Cell<(u64, bool)>,
+    /// Whether the next load only adds keys to a selection, and so is no sign of a fault.
+    is_load_planned: Cell<bool>,
     has_deleted: Cell<bool>,
     /// Complete reads, and resumed watches.
     pub loads: Cell<u64>,
@@ -103,6 +106,7 @@ impl Mirror {
             is_refused: Cell::new(false),
             unreadable: RefCell::default(),
             load: Cell::default(),
+            is_load_planned: Cell::new(false),
             has_deleted: Cell::new(false),
             loads: Cell::new(0),
             resumes: Cell::new(0),
@@ -266,7 +270,8 @@ impl Mirror {
         let was_off = self.loads.get() == 0
             && now_ms < STALE_AFTER_MS
             && self.freshness.get().age_ms(now_ms) > CACHE_TRUST_MS;
-        let gives_grace = self.has_read_v3() && !self.is_refused() && !was_off;
+        let is_routine = self.is_load_planned.take() && self.grace_end_ms().is_none();
+        let gives_grace = self.has_read_v3() && !self.is_refused() && !was_off && !is_routine;
         self.load
             .set((self.directory.borrow().overflow, gives_grace));
     }
