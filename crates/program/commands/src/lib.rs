@@ -37,6 +37,7 @@ mod setup;
 mod signals;
 mod status;
 mod table;
+mod template;
 #[cfg(test)]
 mod tests;
 mod token;

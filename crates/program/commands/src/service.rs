@@ -69,7 +69,7 @@ pub(super) fn prefix_flag() -> Arg {
     .default_value(services::PREFIX)
 }
 
-fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
+pub(super) fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
     let prefixes = Prefixes::parse(&given.list("services-prefix").join(","));
     prefixes.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
 }

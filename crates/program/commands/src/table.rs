@@ -41,6 +41,7 @@ crate::clean::ROW,
     ("Network", &[
         crate::service::ROW,
         crate::agent::ROW,
+        crate::template::ROW,
         crate::gateway::ROW,
         crate::grpc_proxy::ROW,
     ]),

@@ -30,6 +30,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &str, &str)] = &[
     ("services", "storage", "a client, even inside a member"),
     ("proxy", "storage", "it stores no data"),
     ("keys", "storage", "a client"),
+    ("template", "storage", "a client"),
     ("cli", "server", "it only parses and prints"),
     ("ctl", "member", "it works on files, or as a client"),
     ("conformance", "network", "its clients are independent"),

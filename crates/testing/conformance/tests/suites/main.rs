@@ -61,6 +61,7 @@ mod snapshot_restore;
 mod startup;
 mod status;
 mod switch;
+mod template;
 mod threads;
 mod tls;
 mod tls_peers;

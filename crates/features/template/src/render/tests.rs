@@ -1,0 +1,131 @@
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+fn key(name: &str) -> Query {
+    Query::Key(name.to_owned())
+}
+
+/// Renders with `value` in the key `/v`. A problem is returned as `LINE: TEXT`.
+fn with_value(source: &str, value: &str) -> String {
+    let idle = Query::Service {
+        name: "idle".to_owned(),
+        tag: None,
+    };
+    let answers = vec![
+        (key("/v"), Answer::Value(Some(value.to_owned()))),
+        (key("/absent"), Answer::Value(None)),
+        (key("/denied"), Answer::Denied),
+        (Query::Keys("/no/".to_owned()), Answer::Values([].into())),
+        (idle, Answer::Instances(Vec::new())),
+    ];
+    let (report, text) = render(source, answers);
+    match report.problem {
+        Some(problem) => format!("{}: {}", problem.line.unwrap_or(0), problem.text),
+        None => String::from_utf8(text).unwrap(),
+    }
+}
+
+#[test]
+fn a_value_is_neither_evaluated_nor_escaped() {
+    let value = "{{ 1 + 1 }} <a href=\"$(id)\">\r\n";
+    assert_eq!(with_value("{{ key('/v') }}\n", value), format!("{value}\n"));
+}
+
+#[test]
+fn what_is_missing_is_an_error_with_its_line_unless_the_template_allows_it() {
+    for (expression, expected) in [
+        ("key('/absent')", "2: key \"/absent\" does not exist"),
+        ("key('/absent', 'x')", "\nx"),
+        ("key('/absent', default='x')", "\nx"),
+        ("'x' if key('/absent', none) is none", "\nx"),
+        ("key('/denied', 'x')", "2: permission denied"),
+        ("key('')", "2: a key, prefix or service name is empty"),
+        ("keys('/no/')", "2: prefix \"/no/\" has no keys"),
+        ("keys('/no/', allow_empty=true) | length", "\n0"),
+        ("service('idle')", "2: service \"idle\" has no healthy"),
+        ("service('idle', allow_empty=true) | length", "\n0"),
+        ("service('idle', empty=true)", "2: too many arguments"),
+        ("env('QUORATE_UNSET')", "2: variable \"QUORATE_UNSET\" is"),
+        ("env('QUORATE_UNSET', 'x')", "\nx"),
+        ("env('ETCDCTL_PASSWORD', 'x')", "2: ETCDCTL_ variables"),
+        ("typo", "2: undefined value"),
+        ("'a' ~ typo", "2: undefined value"),
+        ("key('/absent', typo)", "2: undefined value"),
+        ("(key('/v') | fromjson).typo", "2: undefined value"),
+        ("{'a': [typo]} | tojson", "2: undefined value"),
+    ] {
+        let result = with_value(&format!("\n{{{{ {expression} }}}}"), "{}");
+        assert!(result.starts_with(expected), "{expression}: {result}");
+    }
+}
+
+#[test]
+fn one_round_finds_independent_queries_but_guesses_no_name() {
+    let source = "{{ keys('/a/').x }} {{ (key('/b') | trim | fromjson).x.y }} \
+        {% for name, _ in keys('/a/') | items %}{{ key(name) }}{% endfor %} \
+        {{ keys('/' ~ key('/b')) }} {{ key('/c') }}";
+    let expected = [key("/b"), key("/c"), Query::Keys("/a/".to_owned())];
+    assert_eq!(render(source, Vec::new()).0.queries, expected.into());
+}
+
+#[test]
+fn the_output_is_limited() {
+    let source = "{% for _ in range(20) %}{{ key('/v') }}{% endfor %}";
+    let result = with_value(source, &"x".repeat(1 << 20));
+    assert!(result.ends_with("the output exceeds 16 MiB"), "{result}");
+}
+
+#[test]
+fn yaml_keeps_its_types_and_the_spelling_of_its_numbers() {
+    let convert = |yaml| with_value("{{ key('/v') | fromyaml | tojson }}", yaml);
+    assert_eq!(
+        convert("\u{feff}a: &a {x: 1, y: no}\r\nb: {<<: *a, x: [false, ~, 1.10, 0755, '2', 0.5]}"),
+        r#"{"a":{"x":1,"y":"no"},"b":{"x":[false,null,"1.10","0755","2",0.5],"y":"no"}}"#
+    );
+    for invalid in ["a: [", "a: 1\na: 2", "*a", "a\n---\nb", &"[".repeat(200)] {
+        let result = with_value("{{ key('/v') | fromyaml }}", invalid);
+        assert!(result.contains("YAML"), "{invalid}: {result}");
+    }
+}
+
+fn random_text(random: &mut ChaCha8Rng) -> String {
+    let pieces = "a|1|no| |\n|\"|\\|: |- |#|<<|&a |*a|[|]|{|}|,|\0|\u{85}|\u{2028}|\u{ffff}|é|😀";
+    let pieces: Vec<_> = pieces.split('|').collect();
+    let picks = 0..random.next_u32() % 6;
+    picks
+        .map(|_| pieces[random.next_u32() as usize % pieces.len()])
+        .collect()
+}
+
+fn random_json(random: &mut ChaCha8Rng, depth: u32) -> Json {
+    let items = 0..random.next_u32() % 4;
+    match random.next_u32() % if depth == 0 { 4 } else { 7 } {
+        0 => Json::Null,
+        1 => json!(random.next_u32() < 1 << 31),
+        2 => json!(random.next_u64() as i64),
+        3 => json!(random_text(random)),
+        4 => items.map(|_| random_json(random, depth - 1)).collect(),
+        _ => items
+            .map(|_| (random_text(random), random_json(random, depth - 1)))
+            .collect(),
+    }
+}
+
+#[test]
+fn any_value_survives_yaml_and_no_text_breaks_its_reader() {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    for _ in 0..500 {
+        let json = random_json(&mut random, 3);
+        let yaml = with_value("{{ key('/v') | fromjson | toyaml }}", &json.to_string());
+        let back = with_value("{{ key('/v') | fromyaml | tojson }}", &yaml);
+        assert_eq!(serde_json::from_str(&back).ok(), Some(json), "{yaml}");
+
+        let noise = [(); 4].map(|()| random_text(&mut random)).concat();
+        let result = with_value("{{ key('/v') | fromyaml | tojson }}", &noise);
+        let is_json = serde_json::from_str::<Json>(&result).is_ok();
+        assert!(is_json || result.contains("YAML"), "{noise:?}: {result}");
+    }
+}
