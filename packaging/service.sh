@@ -14,6 +14,7 @@ prepare_service() {
     [ -d /var/log/etcd ] || install -d -m 0750 -o etcd -g etcd /var/log/etcd
     [ -d /var/lib/quorate-agent ] || install -d -m 0700 -o etcd -g etcd /var/lib/quorate-agent
     [ -d /etc/etcd/services.d ] || install -d -m 0755 /etc/etcd/services.d
+    [ -d /etc/etcd/templates.d ] || install -d -m 0755 /etc/etcd/templates.d
 }
 
 # Whether no member has run on this host.
@@ -28,8 +29,8 @@ keep_all_history() {
     ! grep -qs "$line" "$1" || sed -i "s/$line/#ETCD_AUTO_COMPACTION_RETENTION=\"0\"/" "$1"
 }
 
-# Restarts the agent only if it is running.
-restart_agent() { systemctl try-restart quorate-agent.service || true; }
+# Restarts the agent and the templates only if they are running.
+restart_agent() { systemctl try-restart quorate-agent.service quorate-template.service || true; }
 
 # Gives the service the settings of the package that this one replaces. A custom unit needs none.
 add_drop_ins() {

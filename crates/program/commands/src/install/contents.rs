@@ -34,6 +34,7 @@ macro_rules! packaged {
 #[rustfmt::skip]
 pub(super) const UNITS: &[Packaged] = &[
     packaged!("quorate-agent.service"),
+    packaged!("quorate-template.service"),
     packaged!("etcd.service"),
 ];
 
@@ -53,6 +54,7 @@ pub(super) const DIRECTORIES: &[Directory] = &[
     Directory { path: "/var/log/etcd", mode: 0o750, owner: USER },
     Directory { path: "/var/lib/quorate-agent", mode: 0o700, owner: USER },
     Directory { path: "/etc/etcd/services.d", mode: 0o755, owner: "root" },
+    Directory { path: "/etc/etcd/templates.d", mode: 0o755, owner: "root" },
 ];
 
 pub(super) fn unit_path(name: &str) -> PathBuf {

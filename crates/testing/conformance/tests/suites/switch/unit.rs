@@ -9,6 +9,7 @@ use conformance::need;
 
 const UNIT: &str = include_str!("../../../../../../packaging/etcd.service");
 const AGENT: &str = include_str!("../../../../../../packaging/quorate-agent.service");
+const TEMPLATE: &str = include_str!("../../../../../../packaging/quorate-template.service");
 const DROP_INS: [&str; 2] = [
     include_str!("../../../../../../packaging/drop-ins/00-etcd-access.conf"),
     include_str!("../../../../../../packaging/drop-ins/00-etcd-debian.conf"),
@@ -29,7 +30,7 @@ const LATER: &str = "AmbientCapabilities LockPersonality LogsDirectory LogsDirec
 fn systemd_219_reads_each_line_as_it_is_meant_or_passes_over_it() {
     let lines = DROP_INS
         .into_iter()
-        .chain([UNIT, AGENT])
+        .chain([UNIT, AGENT, TEMPLATE])
         .flat_map(str::lines);
     let settings = lines.filter(|line| !line.starts_with('#'));
     for (name, value) in settings.filter_map(|line| line.split_once('=')) {
@@ -69,6 +70,7 @@ fn the_service_starts_with_only_what_systemd_219_knows() {
     machine.wait_for("etcdctl put k v && test -s /var/log/etcd/audit");
 
     the_agent_registers_a_file(&machine);
+    a_template_is_rendered_with_the_settings_of_the_agent(&machine);
     the_defaults_of_etcdctl_are_found(&machine);
 }
 
@@ -80,6 +82,17 @@ fn the_agent_registers_a_file(machine: &Machine) {
     // Until the agent stops, the key may be only in its journal.
     machine.insist("systemctl restart quorate-agent");
     machine.wait_for("grep services/web /var/lib/quorate-agent/services.copy");
+}
+
+fn a_template_is_rendered_with_the_settings_of_the_agent(machine: &Machine) {
+    let source = b"{{ service('web')[0].address }} {{ env('FROM_AGENT_CONF') }}";
+    machine.write("/etc/etcd/templates.d/web.j2", source);
+    let definition = b"{source: web.j2, dest: /etc/web.conf, reload: cp /etc/web.conf /loaded}";
+    machine.write("/etc/etcd/templates.d/web.yaml", definition);
+    machine.insist("echo FROM_AGENT_CONF=yes >>/etc/etcd/agent.conf");
+
+    machine.insist("systemctl start quorate-template");
+    machine.wait_for("grep -x '127.0.0.1:2379 yes' /loaded");
 }
 
 /// Only a machine of its own can have a file in `/etc`.
