@@ -17,6 +17,7 @@ pub mod recovery;
 mod services;
 mod store;
 pub mod sweep;
+mod template;
 pub mod trial;
 mod trial_command;
 mod trial_cost;
@@ -52,7 +53,7 @@ enum Servers {
 type Section = (&'static str, Servers, fn(&mut Trial) -> Result<()>);
 
 /// The sections in order of importance. The first [`PUBLISHED`] run by default.
-const SECTIONS: [Section; 33] = [
+const SECTIONS: [Section; 34] = [
     ("sweep", All, sweep::local),
     ("sweep-cloud", All, sweep::cloud),
     ("slow-disks", All, sweep::slow_disks),
@@ -86,6 +87,7 @@ const SECTIONS: [Section; 33] = [
     ("files-large", Once, |trial| key_files::run(trial, 1)),
     ("console", Alone, console::run),
     ("services", Alone, services::run),
+    ("template", Alone, template::run),
 ];
 const PUBLISHED: usize = 11;
 

@@ -83,7 +83,7 @@ pub fn run(trial: &mut Trial) -> Result<()> {
     Ok(())
 }
 
-fn address(instance: u32) -> String {
+pub(super) fn address(instance: u32) -> String {
     std::net::Ipv4Addr::from((10 << 24) + instance).to_string()
 }
 
@@ -215,11 +215,15 @@ fn addresses(dns: u16, name: &str) -> Option<u8> {
     (socket.recv(&mut answer).ok()? >= 12).then_some(answer[7])
 }
 
-fn pair(key: &str, value: &str) -> Value {
+pub(super) fn pair(key: &str, value: &str) -> Value {
     json!({ "key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value) })
 }
 
-fn put_all(server: &Server, count: u32, make: impl Fn(u32) -> (String, String)) -> Result<()> {
+pub(super) fn put_all(
+    server: &Server,
+    count: u32,
+    make: impl Fn(u32) -> (String, String),
+) -> Result<()> {
     (0..count).step_by(100).try_for_each(|first| {
         let pairs = (first..first + 100).map(&make);
         let puts = pairs.map(|(key, value)| json!({ "request_put": pair(&key, &value) }));
@@ -231,7 +235,7 @@ fn put_all(server: &Server, count: u32, make: impl Fn(u32) -> (String, String)) 
     })
 }
 
-fn call(server: &Server, method: &str, body: &Value) -> Result<()> {
+pub(super) fn call(server: &Server, method: &str, body: &Value) -> Result<()> {
     trial::http(
         &server.endpoint(),
         &format!("POST /v3/{method}"),
@@ -245,10 +249,10 @@ fn free_port() -> Result<u16> {
 }
 
 /// A program that ends with this value.
-struct Process(Child);
+pub(super) struct Process(pub Child);
 
 impl Process {
-    fn start(command: &mut Command) -> Result<Process> {
+    pub(super) fn start(command: &mut Command) -> Result<Process> {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let name = command.get_program().display();
         Ok(Process(child.with_context(|| {
