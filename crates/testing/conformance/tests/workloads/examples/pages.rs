@@ -8,10 +8,11 @@ use conformance::server::Server;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 9] = [
     "concepts",
     "keys",
     "config-files",
+    "templates",
     "compare-and-swap",
     "watch-cache",
     "registration",
