@@ -1,6 +1,9 @@
 //! What a rendering reads from Quorate and from etcd.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
 
 use conformance::grpc::{self, put_request};
 use conformance::server::{Launch, http_with};
@@ -161,51 +164,71 @@ fn a_change_is_rendered_after_its_revision_was_compacted() {
     host.until("dest", "2 -");
 }
 
-/// Each transaction writes one number to four spans, which have separate watchers.
+/// Four spans, which have separate watchers.
+const NUMBERS: &str = "{{ key('/a') }} {{ keys('/b/').n }} \
+    {% for i in service('web') %}{{ i.port }} {% endfor %}\n";
+
+fn write_numbers(server: SocketAddr, number: u32) {
+    let puts = [
+        put_request("/a", number.to_string()),
+        put_request("/b/n", number.to_string()),
+        put_request("services/web/1", format!("10.0.0.1:{number}")),
+        put_request("/services/web/2", format!("10.0.0.2:{number}")),
+    ];
+    let success = puts.map(|put| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put)),
+    });
+    let request = pb::TxnRequest {
+        success: success.into(),
+        ..Default::default()
+    };
+    admin::call::<_, ()>(server, grpc::TXN, &request).expect("a transaction");
+}
+
+/// Passes a server's responses on in small pieces, so that those of one revision arrive apart.
+fn slow_relay(server: SocketAddr) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let relay = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(server)?;
+        client.set_nodelay(true)?;
+        let mut requests = client.try_clone()?;
+        let mut to_server = server.try_clone()?;
+        thread::spawn(move || io::copy(&mut requests, &mut to_server));
+
+        let mut piece = [0; 64];
+        while let count @ 1.. = server.read(&mut piece)? {
+            client.write_all(&piece[..count])?;
+            thread::sleep(Duration::from_millis(4));
+        }
+        Ok(())
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || relay(client));
+        }
+    });
+    address.to_string()
+}
+
 #[test]
 fn a_rendering_never_shows_a_part_of_a_transaction() {
-    let source = "{{ key('/a') }} {{ keys('/b/').n }} \
-        {% for i in service('web') %}{{ i.port }} {% endfor %}\n";
     for server in [quorate(), etcd()] {
-        let host = Host::new(&server, source);
-        let is_done = AtomicBool::new(false);
         let address = server.socket();
-        let write = |number: u32| {
-            let puts = [
-                put_request("/a", number.to_string()),
-                put_request("/b/n", number.to_string()),
-                put_request("services/web/1", format!("10.0.0.1:{number}")),
-                put_request("/services/web/2", format!("10.0.0.2:{number}")),
-            ];
-            let success = puts.map(|put| pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestPut(put)),
-            });
-            let request = pb::TxnRequest {
-                success: success.into(),
-                ..Default::default()
-            };
-            admin::call::<_, ()>(address, grpc::TXN, &request).expect("a transaction");
-        };
-
+        let mut host = Host::new(&server, NUMBERS);
+        host.endpoint = slow_relay(address);
         let mut command = host.quorate("template source dest --debounce 0");
         let _running = Process::spawn(command.args(["--check", "cat $STAGED_FILE >>all"]));
-        write(1);
-        std::thread::scope(|scope| {
-            for numbers in [2..30_000, 30_000..60_000] {
-                scope.spawn(|| {
-                    numbers
-                        .take_while(|_| !is_done.load(Relaxed))
-                        .for_each(write)
-                });
-            }
-            wait::until(LIMIT, "many renderings", || {
-                host.read("all").lines().count() >= 60
-            });
-            is_done.store(true, Relaxed);
-        });
 
-        write(65_000);
-        host.until("dest", "65000 65000 65000 65000 \n");
+        for round in 1..=8 {
+            thread::scope(|scope| {
+                for writer in 1..=2 {
+                    scope.spawn(move || write_numbers(address, 10 * round + writer));
+                }
+            });
+            write_numbers(address, round);
+            host.until("dest", &format!("{round} {round} {round} {round} \n"));
+        }
         for line in host.read("all").lines() {
             let numbers: Vec<_> = words(line).collect();
             assert_eq!(numbers, [numbers[0]; 4]);
