@@ -55,7 +55,7 @@ pub(crate) fn print(path: &[String]) -> Result<(), CommandError> {
 }
 
 pub(crate) fn overview() -> String {
-    let mut text = format!("Quorate is {TAGLINE}.\nUsage: quorate [COMMAND] [flags]\n\n");
+    let mut text = format!("Quorate is {TAGLINE}.\nUsage: quorate [COMMAND] [flags]\n");
     for (title, rows) in GROUPS {
         for (index, row) in rows.iter().enumerate() {
             let title = if index == 0 { *title } else { "" };

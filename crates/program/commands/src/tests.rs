@@ -13,8 +13,9 @@ use crate::table::{self, Action};
 /// Splits an example as a shell does, up to a redirection.
 fn words(line: &str) -> Vec<String> {
     let line = line.replace("\\\n", "");
+    let quote = line.chars().find(|c| ['"', '\''].contains(c));
     let parts = line
-        .split('"')
+        .split(quote.unwrap_or('"'))
         .enumerate()
         .flat_map(|(index, part)| match index % 2 {
             0 => part.split_whitespace().collect(),
