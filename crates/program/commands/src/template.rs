@@ -187,8 +187,13 @@ async fn run_one(
         if old.as_ref() != Some(&new) {
             let new_name = harmless(&dest);
             let old_name = old.as_ref().map_or("/dev/null", |_| &new_name);
-            let hunks = keys::diff::unified(&old.unwrap_or_default(), &new);
-            show!("--- {old_name}\n+++ {new_name}\n{hunks}");
+            show!("--- {old_name}\n+++ {new_name}\n");
+            let old = old.unwrap_or_default();
+            if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+                show!("{}", keys::diff::unified(&old, &new));
+            } else {
+                cli::output::write_bytes(&keys::diff::exact(&old, &new));
+            }
         }
         Ok(())
     } else if given.is_on("once") {

@@ -137,7 +137,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Replaces the file. One that was written by hand, or has other variables, is kept beside it.
+    /// Replaces the file. One with another connection is kept beside it.
     pub(super) fn write(&self) -> Result<(), String> {
         let path = &self.conf.path;
         let file = |name| self.dir.join(name).display().to_string();
@@ -154,10 +154,17 @@ impl Draft {
         text += "\n# Flags of \"quorate agent\". Restart the agent after a change.\n";
         text += &conf_line(OPTIONS, &self.conf.variables[0].1);
 
-        let is_lost = |(name, value): &(String, String)| {
-            name != OPTIONS && !variables.contains(&(name, value.clone()))
-        };
-        if (self.former.iter()).any(|former| former.variables.iter().any(is_lost)) {
+        // Other units, such as that of the templates, also read this file.
+        let former = self.former.iter().flat_map(|former| &former.variables);
+        let is_ours = |name: &str| name.starts_with("ETCDCTL_") || name == "QUORATE_ETCDCTL_CONF";
+        let (replaced, kept): (Vec<_>, Vec<_>) = former
+            .filter(|(name, _)| name != OPTIONS)
+            .partition(|(name, _)| is_ours(name));
+        text.extend(kept.iter().map(|(name, value)| conf_line(name, value)));
+
+        let is_lost =
+            |(name, value): &(String, String)| !variables.contains(&(name, value.clone()));
+        if replaced.into_iter().any(is_lost) {
             let mut names = (1..).map(|number| path.with_extension(format!("conf.old{number}")));
             let aside = names.find(|aside| !aside.exists());
             let aside = aside.expect("the numbers do not end");
@@ -165,9 +172,13 @@ impl Draft {
                 .map_err(|why| cli::path_error("link", &aside, &why))?;
             eprintln!("Kept the previous configuration as {}.", aside.display());
         }
-        ca::write_file(path, text, 0o644)?;
-        // It has no secret, and lets other users' commands say that they need root.
-        let opened = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o644));
+        // Other users' commands read it, to say that they need root. A kept variable may be secret.
+        let mode = match path.metadata() {
+            Ok(old) if !kept.is_empty() => old.permissions().mode() & 0o644,
+            _ => 0o644,
+        };
+        ca::write_file(path, text, mode)?;
+        let opened = std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode));
         opened.map_err(|why| cli::path_error("chmod", path, &why))
     }
 }

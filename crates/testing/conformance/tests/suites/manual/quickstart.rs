@@ -60,6 +60,19 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     let refusal = app.refuse(&format!("{stranger} quorate service list"));
     assert!(refusal.contains("use sudo"), "{refusal}");
 
+    // Templates share the agent's connection, and a later token extends its permissions.
+    one.insist("etcdctl put /config/a b && quorate token create --agent apps --read /config/");
+    let source = br#"{{ key("/config/a") }} {{ service("web")[0].port }}"#;
+    app.write("/etc/etcd/templates.d/a.j2", source);
+    app.write(
+        "/etc/etcd/templates.d/a.yaml",
+        b"source: a.j2\ndest: /srv/a\n",
+    );
+    app.insist(
+        "systemctl start quorate-template && echo TEMPLATE_OPTIONS=--debug >>/etc/etcd/agent.conf",
+    );
+    app.wait_for("grep -x 'b 8080' /srv/a");
+
     // A member can run an agent, and its commands still reach the member as root.
     one.quorate(&format!("join {token} --name first"));
     one.wait_for("curl -fs 127.0.0.1:8500/services/web | grep 8080");
@@ -79,5 +92,6 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     app.wait_for("{ quorate status || true; } | grep 'was revoked'");
     let token = two.insist("quorate token create --agent apps");
     app.quorate(&format!("join {}", token.trim()));
+    app.insist("grep TEMPLATE_OPTIONS /etc/etcd/agent.conf");
     look_up.poll(&app);
 }
