@@ -75,7 +75,7 @@ pub enum Refusal {
     Revoked,
 }
 
-const NEW: &str = "Run `quorate token create --agent GROUP` on a member, and `quorate join` here with the new token";
+const NEW: &str = "Run `quorate token create --agent GROUP` on a member, and join with the new token";
 
 #[derive(Debug)]
 struct Grant {

@@ -44,7 +44,7 @@ const MEMBER_LAYERS: &[&[&str]] = &[
     &["peer::thread", "testing"],
     &["peer::server"],
     &["peer::repair::serve", "peer::repair::fetch"],
-    &["peer::handlers", "peer::rafthttp"],
+    &["peer::handlers", "peer::joining", "peer::rafthttp"],
     &["cluster"],
     &["threads"],
     &[
