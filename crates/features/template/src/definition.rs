@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+use yaml_events::{Kind, Parser};
 
 /// Each definition has its own connection and watch.
 const DEFINITIONS_MAX: usize = 100;
@@ -155,6 +156,7 @@ impl Definition {
             return Err("not a regular file".to_owned());
         }
         let bytes = machine::text_file::read(path).map_err(|why| why.to_string())?;
+        refuse_tags(&machine::text_file::decode(&bytes))?;
         let mut documents = parse(&path.to_string_lossy(), &bytes)?;
         documents.retain(|document| !document.is_null());
         let [Value::Object(fields)] = &documents[..] else {
@@ -174,5 +176,38 @@ impl Definition {
             }
         }
         Ok(definition)
+    }
+}
+
+/// YAML would take the `!` that negates a shell command for a tag, and drop it.
+fn refuse_tags(text: &str) -> Result<(), String> {
+    let mut parser = Parser::new(text);
+    while let Ok(event) = parser.event() {
+        match event.kind {
+            Kind::StreamEnd => break,
+            Kind::Scalar { tag: Some(tag), .. } if tag.starts_with('!') => {
+                let line = event.start.line;
+                return Err(format!(
+                    "line {line}: put text that begins with ! in quotes"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negated_command_needs_quotes() {
+        assert!(
+            refuse_tags("dest: a\ncheck: ! grep a")
+                .unwrap_err()
+                .starts_with("line 2")
+        );
+        assert_eq!(refuse_tags("check: '! grep a'\nmode: !!str 644"), Ok(()));
     }
 }

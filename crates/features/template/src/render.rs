@@ -1,6 +1,7 @@
 //! Evaluates a template against a snapshot, and records what it reads.
 
 mod formats;
+mod strict;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,8 @@ pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
 pub(crate) const CONNECTION_VARIABLES: &str = "ETCDCTL_";
 const INSTRUCTIONS_MAX: u64 = 10_000_000;
 const PROBLEM_CHARS_MAX: usize = 500;
+/// Parts of the templates of consul-template and confd.
+const GO_SYNTAX: [&str; 6] = ["key \"", "service \"", "getv ", "getvs ", "{{.", "{{ ."];
 
 /// The outcome of a rendering. It is void if the snapshot lacks one of the queries.
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,7 +87,7 @@ pub(crate) fn render(source: &str, answers: Vec<(Query, Answer)>) -> (Report, Ve
 
     let report = Report {
         queries: std::mem::take(&mut inputs.lock().queries),
-        problem: error.map(|error| Problem::of(&error)),
+        problem: error.map(|error| Problem::of(&error, source)),
     };
     if report.problem.is_some() {
         output.0.clear();
@@ -99,6 +102,7 @@ fn environment<'a>(inputs: &SharedInputs) -> Environment<'a> {
     environment.set_keep_trailing_newline(true);
     environment.set_fuel(Some(INSTRUCTIONS_MAX));
     formats::add_to(&mut environment);
+    strict::add_to(&mut environment);
 
     let shared = inputs.clone();
     environment.add_function("key", move |key: &str, default: Rest<Value>| {
@@ -244,11 +248,18 @@ fn invalid(text: impl Into<String>) -> Error {
 }
 
 impl Problem {
-    fn of(error: &Error) -> Problem {
+    fn of(error: &Error, source: &str) -> Problem {
+        let line = source
+            .lines()
+            .nth(error.line().unwrap_or(1).saturating_sub(1));
+        let is_go = |line: &str| GO_SYNTAX.iter().any(|part| line.contains(part));
         let text = match (error.kind(), error.detail()) {
             (ErrorKind::OutOfFuel, _) => format!("it takes more than {INSTRUCTIONS_MAX} steps"),
             (ErrorKind::WriteFailure, _) => {
                 format!("the output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20)
+            }
+            (ErrorKind::SyntaxError, _) if line.is_some_and(is_go) => {
+                "syntax error: templates are Jinja, not Go's; see docs/templates.md".to_owned()
             }
             (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
             (kind, Some(detail)) => format!("{kind}: {detail}"),

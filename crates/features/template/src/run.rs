@@ -257,6 +257,11 @@ fn read_source(path: &Path) -> Result<String, Failure> {
     let bytes = machine::text_file::read(path).map_err(Failure::file("read", path))?;
     let text = machine::text_file::decode(&bytes);
 
+    if text.trim().is_empty() {
+        let why = format!("{} is empty", path.display());
+        return Err(Failure::InvalidSource(why));
+    }
+
     let is_damaged = |line: &str| line.contains([char::REPLACEMENT_CHARACTER, '\0']);
     match text.lines().position(is_damaged) {
         Some(index) => Err(Failure::InvalidSource(format!(

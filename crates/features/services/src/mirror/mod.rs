@@ -127,7 +127,8 @@ impl Mirror {
         source: &Source,
         also: Option<&dyn Subscriber>,
     ) -> Infallible {
-        let mut subscribers: Vec<&dyn Subscriber> = vec![self];
+        let permissions = Permissions(self);
+        let mut subscribers: Vec<&dyn Subscriber> = vec![self, &permissions];
         subscribers.extend(also);
         let follower = Follower::new(source, self.spans.clone(), &subscribers);
         tokio::select! {
@@ -389,11 +390,21 @@ impl Mirror {
     }
 }
 
+/// Names the prefixes that the user may not read. A selection wants only some, and has none of this.
+struct Permissions<'a>(&'a Mirror);
+
+impl Subscriber for Permissions<'_> {
+    fn take(&self, update: Update<'_>) {
+        if let Update::Readable(spans) = update {
+            self.0.note_unreadable(spans);
+        }
+    }
+}
+
 impl Subscriber for Mirror {
     fn take(&self, update: Update<'_>) {
         match update {
             Update::Readable(spans) => {
-                self.note_unreadable(spans);
                 let is_readable = |key: &[u8]| spans.iter().any(|span| span.contains(key));
                 self.change(|directory| directory.retain(Api::V3, None, is_readable));
             }

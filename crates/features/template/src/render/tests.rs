@@ -56,6 +56,22 @@ fn what_is_missing_is_an_error_with_its_line_unless_the_template_allows_it() {
         ("key('/absent', typo)", "2: undefined value"),
         ("(key('/v') | fromjson).typo", "2: undefined value"),
         ("{'a': [typo]} | tojson", "2: undefined value"),
+        ("[{'a': 1}] | map(attribute='a') | join", "\n1"),
+        ("[{'a': 1}] | map(attribute='b', default=2) | join", "\n2"),
+        (
+            "[{'a': 1}] | map(attribute='b') | join",
+            "2: undefined value",
+        ),
+        (
+            "[{'a': 1}] | selectattr('b') | length",
+            "2: undefined value",
+        ),
+        ("[{'a': 1}] | selectattr('b', 'defined') | length", "\n0"),
+        ("[{'a': 1}] | sort(attribute='a.b')", "2: undefined value"),
+        ("['a'] | map('upper') | join", "\nA"),
+        ("key('/absent', none)", "2: a null value"),
+        ("services", "2: a function"),
+        ("key \"/v\"", "2: syntax error: templates are Jinja"),
     ] {
         let result = with_value(&format!("\n{{{{ {expression} }}}}"), "{}");
         assert!(result.starts_with(expected), "{expression}: {result}");
