@@ -57,6 +57,10 @@ impl Reader<'_> {
             )
         })?;
         self.position = event.start;
+        // Aliases are refused, so an anchor can only be the first word of a text.
+        if event.anchor.is_some() && matches!(event.kind, Kind::Scalar { .. }) {
+            return Err("put text that begins with & in quotes".to_owned());
+        }
         Ok(event.kind)
     }
 

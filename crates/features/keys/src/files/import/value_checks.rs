@@ -2,6 +2,7 @@
 
 use super::{Action, Findings, ImportOptions, syntax};
 use crate::diff::{as_text, printable};
+use crate::files::document::Format;
 use crate::files::source::Kind;
 use crate::files::{Pair, Tally};
 
@@ -45,6 +46,10 @@ pub(super) struct ValueChecks {
     /// Files that Git has left unfinished.
     conflicts: Tally,
     lfs_pointers: Tally,
+    /// Values whose stored rest would be a comment in YAML.
+    cut_at_comment: Tally,
+    /// Text values that stop being text.
+    turned_binary: Tally,
     /// New keys whose files have a byte order mark or CRLF line endings.
     windows_text: Tally,
     /// Existing values that gain one of these.
@@ -67,6 +72,8 @@ impl ValueChecks {
             shortened: Tally::default(),
             conflicts: Tally::default(),
             lfs_pointers: Tally::default(),
+            cut_at_comment: Tally::default(),
+            turned_binary: Tally::default(),
             windows_text: Tally::default(),
             converted: Tally::default(),
             added_newlines: Tally::default(),
@@ -97,6 +104,11 @@ impl ValueChecks {
                 self.conflicts.add(&pair.key);
             } else if new.starts_with(LFS_POINTER) && !old.starts_with(LFS_POINTER) {
                 self.lfs_pointers.add(&pair.key);
+            } else if self.kind == Kind::Document(Format::Yaml) && continues_with_comment(old, new)
+            {
+                self.cut_at_comment.add(&pair.key);
+            } else if !old.is_empty() && as_text(old).is_some() && as_text(new).is_none() {
+                self.turned_binary.add(&pair.key);
             }
         }
         if let Some(error) = syntax::regression(&pair.key, old, new) {
@@ -149,6 +161,7 @@ impl ValueChecks {
         for (text, tally) in [
             ("the value becomes empty", &self.emptied),
             ("much of the value is lost", &self.shortened),
+            ("the value is no longer UTF-8 text", &self.turned_binary),
             (windows, &self.windows_text),
             (
                 "a final newline is added to the value",
@@ -192,6 +205,12 @@ impl ValueChecks {
                 "the import would store the markers of a merge conflict in {keys}"
             ));
         }
+        if let Some(keys) = self.cut_at_comment.summary() {
+            return Some(format!(
+                "the import would cut {keys} at a #, which begins a comment in YAML unless the \
+                 value is in quotes"
+            ));
+        }
         self.lfs_pointers.summary().map(|keys| {
             format!("without `git lfs pull`, the import would store Git LFS pointers in {keys}")
         })
@@ -200,6 +219,11 @@ impl ValueChecks {
 
 fn is_blank(value: &[u8]) -> bool {
     value.trim_ascii().is_empty()
+}
+
+fn continues_with_comment(old: &[u8], new: &[u8]) -> bool {
+    let rest = old.strip_prefix(new).unwrap_or_default();
+    matches!(rest, [b' ' | b'\t', ..]) && rest.trim_ascii_start().starts_with(b"#")
 }
 
 fn is_one_line(value: &[u8]) -> bool {

@@ -234,6 +234,7 @@ fn other_dumps_are_refused_by_name() {
         ("json", "{\n\"x\": “2”}", "Line 2 has a typographic quote"),
         ("yaml", "x: 1\ny:\u{a0}2\nz: 3\n", "Line 2 has a no-break space (U+00A0)"),
         ("yaml", "x:\u{a0}1\ny: 2\n", "Line 1 has a no-break space"),
+        ("yaml", "x: &word text\n", "begins with & in quotes"),
         ("yaml", "x:\u{a0}1\n", "Line 1 has a no-break space"),
         ("yaml", "x: 1\n\u{a0}\u{a0}y: 2\n", "Line 2 has a no-break space"),
         ("yaml", "w: 0\n<<<<<<< HEAD\nx: 1\n=======\nx: 2\n>>>>>>> main\n", "merge conflict"),
@@ -243,6 +244,17 @@ fn other_dumps_are_refused_by_name() {
         fixture.expect(&format!("import /a/ in.{extension} -y"), 1, cause);
     }
     assert_eq!(fixture.revision(), 2);
+}
+
+#[test]
+fn a_value_is_not_cut_at_a_comment_or_turned_binary_unnoticed() {
+    let fixture = Fixture::quorate(&[]);
+    fixture.write("in.yaml", "pw: 'pass #word'\n");
+    fixture.expect("import /a/ in.yaml -y", 0, "");
+    fixture.write("in.yaml", "pw: pass #word\n");
+    fixture.expect("import /a/ in.yaml -y", 1, "would cut /a/pw at a #");
+    fixture.write("in/pw", "\0\0\0");
+    fixture.expect("import /a/ in --dry-run", 0, "no longer UTF-8 text: /a/pw");
 }
 
 #[test]
