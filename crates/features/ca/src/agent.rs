@@ -75,7 +75,8 @@ pub enum Refusal {
     Revoked,
 }
 
-const NEW: &str = "Run `quorate token create --agent GROUP` on a member, and join with the new token";
+const NEW: &str =
+    "Run `quorate token create --agent GROUP` on a member, and join with the new token";
 
 #[derive(Debug)]
 struct Grant {

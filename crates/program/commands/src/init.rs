@@ -61,6 +61,7 @@ edited configuration.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let given = call.given;
+    crate::join::refuse_application_host(given)?;
     let installation = Installation::open(given.get_one("dir"))?;
     let has_joined = installation
         .state()?

@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 use crate::runtime::block_on;
 use crate::setup::{self, Installation, Stage, State};
 use crate::table::{Action, Invocation, Row};
+pub(crate) use agent::refuse_application_host;
 use contact::{Contact, Failure};
 
 /// Longest wait for an election, or for another machine that is joining.

@@ -65,6 +65,22 @@ pub(super) fn is_meant(given: &ArgMatches) -> bool {
     Enrollment::exists(dir.unwrap_or(SERVICE_DIR.as_ref())) && !crate::setup::has_begun(dir)
 }
 
+/// Keeps `init` from creating a stray cluster, which this host's commands would then use.
+pub(crate) fn refuse_application_host(given: &ArgMatches) -> Result<(), String> {
+    if !is_meant(given) {
+        return Ok(());
+    }
+    Err(match given.get_one::<String>("dir") {
+        Some(dir) => format!("{dir} belongs to an agent; choose another --dir"),
+        None => format!(
+            "this is an application host of an existing cluster; see `quorate status`. To create \
+             a separate cluster here anyway, first run `systemctl disable --now quorate-agent`, and \
+             delete {} and the files in {SERVICE_DIR}",
+            agent_conf::OF_SERVICE
+        ),
+    })
+}
+
 /// With `--dir`, it returns only on an error.
 pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), String> {
     let is_typed = |flag: &&str| given.value_source(flag) == Some(ValueSource::CommandLine);
@@ -117,7 +133,7 @@ pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), Strin
     }
     unit::systemctl_of(UNIT, &["enable", "--quiet"])?;
     unit::systemctl_of(UNIT, &["start"])?;
-    let ready = block_on(async { Ok(until_ready(&conf).await?) });
+    let ready = block_on(async { Ok(until_ready(&conf, &enrollment).await?) });
     ready.map_err(|why| why.text)?;
     say!("{}", summary(&place, &conf, &enrollment, "is ready")?);
     Ok(())
@@ -272,7 +288,15 @@ async fn ask(
 }
 
 /// Waits until the service has the current instances.
-async fn until_ready(conf: &AgentConf) -> Result<(), String> {
+async fn until_ready(conf: &AgentConf, enrollment: &Enrollment) -> Result<(), String> {
+    for url in enrollment.endpoints()? {
+        match enrollment.poll(&url, None).await {
+            Ok(_) => break,
+            Err(Failure::Refused(why)) => return Err(harmless(&why)),
+            Err(_) => {}
+        }
+    }
+
     let Some(address) = report::catalog(conf) else {
         return Ok(());
     };

@@ -54,6 +54,7 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     enroll.run(&app);
     assert_eq!(process(), before);
     app.insist("systemctl is-enabled quorate-agent");
+    assert!(app.refuse("quorate init").contains("application host"));
     app.refuse("systemctl is-enabled etcd || systemctl is-active etcd");
     assert_eq!(app.insist("find /var/lib/quorate-agent/ ! -user etcd"), "");
     let stranger = "setpriv --reuid 65534 --regid 65534 --clear-groups";
@@ -90,6 +91,10 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     let name = app.insist("quorate status -w json | grep -o '\"name\":\"[^\"]*' | cut -c9-");
     revoke.with("NAME", name.trim()).run(&one);
     app.wait_for("{ quorate status || true; } | grep 'was revoked'");
+    assert!(
+        app.refuse(&format!("quorate join {token}"))
+            .contains("was revoked")
+    );
     let token = two.insist("quorate token create --agent apps");
     app.quorate(&format!("join {}", token.trim()));
     app.insist("grep TEMPLATE_OPTIONS /etc/etcd/agent.conf");
