@@ -16,6 +16,7 @@ use std::sync::Arc;
 use cluster::identity::Process;
 use cluster::startup::Stored;
 use prost::Message as _;
+use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use proto::raftpb;
 use state::history::{self, Ancestry, Change, History};
 use state::membership::{ChangeContext, Member, Membership, Witness};
@@ -323,12 +324,17 @@ fn go_on_alone(
         .map_or(0, raftpb::Entry::term)
         .max(state.applied().1);
     if last_term > lost_log::BOOTSTRAP_TERM {
+        // etcd panics on a request that has neither an ID nor a header.
+        let request = InternalRaftRequest {
+            header: Some(RequestHeader::default()),
+            ..fork.request()
+        };
         index += 1;
         entries.push(raftpb::Entry {
             r#type: Some(raftpb::EntryType::EntryNormal as i32),
             term: Some(term),
             index: Some(index),
-            data: Some(fork.request().encode_to_vec().into()),
+            data: Some(request.encode_to_vec().into()),
         });
     }
     for change in changes_to_be_alone(me, state, &log.entries) {

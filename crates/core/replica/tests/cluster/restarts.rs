@@ -85,3 +85,21 @@ fn an_empty_log_that_begins_beyond_the_store_is_a_fault() {
         assert!(fault.to_string().contains(&gap), "{fault}");
     }
 }
+
+/// A member of etcd that joins later applies the entry, and panics if it has no header.
+#[test]
+fn the_entry_of_a_forced_start_has_a_header() {
+    use prost::Message as _;
+
+    let disk = MemDisk::new();
+    Cluster::new(std::slice::from_ref(&disk), 1).settle();
+    let mut forced = params(1, 1, 2);
+    forced.force_new_cluster = true;
+    let dir = forced.layout.wal_dir();
+    drop(open_with(&disk, forced));
+
+    let log = storage::wal::read(&disk, &dir).expect("a log");
+    let last = log.entries.last().expect("an entry");
+    let request = proto::etcdserverpb::InternalRaftRequest::decode(last.data()).expect("a request");
+    assert!(!request.history.is_empty() && request.header.is_some());
+}
