@@ -15,6 +15,7 @@ use backoff::Backoff;
 use cluster::state::{Cause, Reason};
 use config::{Checks, InitialCheck};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::StatusCode;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest, V2RenumberRequest};
 use replica::corruption::ANY_MEMBER;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::corruption::{blame, show};
 use crate::notices::Topic;
+use crate::peer::client::RequestError;
 use crate::verdict::CopyRefusal;
 use crate::{Member, Verdict, reads};
 
@@ -362,7 +364,11 @@ async fn ask(member: &Member, other: &state::membership::Member, mark: u64) -> O
     let digest = (member.peer_client).digest(urls, member.identity(), mark, limit);
     let digest = digest.await.inspect_err(|why| {
         let peer = id_to_hex(other.id);
-        tracing::warn!("remote-peer-id" = peer, error = %why, "failed digest request");
+        if is_expected(why, member.cluster_id) {
+            tracing::debug!("remote-peer-id" = peer, error = %why, "the peer has no digest yet");
+        } else {
+            tracing::warn!("remote-peer-id" = peer, error = %why, "failed digest request");
+        }
     });
 
     // Only Quorate has digests. The peer may not have connected to this member yet, and `blame`
@@ -370,6 +376,13 @@ async fn ask(member: &Member, other: &state::membership::Member, mark: u64) -> O
     digest
         .inspect(|_| member.links.set_is_quorate(other.id, true))
         .ok()
+}
+
+/// Whether the peer is starting, has not yet applied this member's addition, or runs etcd.
+fn is_expected(why: &RequestError, cluster_id: u64) -> bool {
+    why.is_starting(cluster_id)
+        || why.is_unknown_sender()
+        || why.refused_with(StatusCode::NOT_FOUND).is_some()
 }
 
 /// Disarms the CORRUPT alarms of removed members. Call it when the remaining members agree.
@@ -402,5 +415,25 @@ async fn renumber(member: &Member, request: V2RenumberRequest) {
             "synchronized the v2 index across all members"
         ),
         Err(why) => tracing::warn!(error = why.text, "failed to synchronize the v2 index"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::client::{UNKNOWN_SENDER, starting};
+
+    #[test]
+    fn a_peer_that_catches_up_or_runs_etcd_causes_no_warning() {
+        let warns = |status, text: &str| {
+            let text = text.to_owned();
+            !is_expected(&RequestError::Refused { status, text }, 7)
+        };
+        assert!(!warns(StatusCode::FORBIDDEN, UNKNOWN_SENDER));
+        assert!(!warns(StatusCode::NOT_FOUND, "404 page not found"));
+        assert!(!warns(StatusCode::SERVICE_UNAVAILABLE, &starting(7)));
+
+        assert!(warns(StatusCode::FORBIDDEN, "a failed proof"));
+        assert!(warns(StatusCode::SERVICE_UNAVAILABLE, &starting(8)));
     }
 }
