@@ -9,6 +9,7 @@ pub mod atomic_file;
 pub mod host;
 pub mod kernel;
 pub mod memory;
+pub mod mounts;
 pub mod network;
 pub mod open_files;
 mod os;

@@ -25,13 +25,10 @@ pub(super) struct Volumes(Vec<PathBuf>);
 impl Volumes {
     /// Finds none if `/proc` is not mounted.
     pub(super) fn read() -> Volumes {
-        let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-        let table = String::from_utf8_lossy(&table);
-        let points = table
-            .lines()
-            .filter_map(|line| line.split(' ').nth(4))
-            .filter(|point| *point != "/")
-            .map(unescape)
+        let points = machine::mounts::read()
+            .into_iter()
+            .map(|mount| mount.point)
+            .filter(|point| point != Path::new("/"))
             .filter(|point| !KERNEL_DIRS.iter().any(|dir| point.starts_with(dir)));
         Volumes(points.collect())
     }
@@ -165,13 +162,4 @@ fn normalize(path: &Path) -> PathBuf {
         normal = normal.canonicalize().unwrap_or(normal);
     }
     normal
-}
-
-/// Decodes a path in the kernel's mount table.
-fn unescape(path: &str) -> PathBuf {
-    path.replace(r"\040", " ")
-        .replace(r"\011", "\t")
-        .replace(r"\012", "\n")
-        .replace(r"\134", r"\")
-        .into()
 }
