@@ -4,11 +4,13 @@
 //! acknowledging changes that are lost at the next restart.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster::state::{Cause, Reason};
 use config::Config;
+use machine::mounts::{self, Mount};
 use storage::datadir::Layout;
 use storage::disk::OsDisk;
 use storage::wal::Wal;
@@ -17,6 +19,8 @@ use storage::wal::Wal;
 const PERIOD: Duration = Duration::from_millis(250);
 /// Interval between checks while the member applies no entries.
 const PERIOD_IDLE: Duration = Duration::from_millis(750);
+/// Longest interval between two reads of the mount table, which can have thousands of lines.
+const PERIOD_MOUNTS: Duration = Duration::from_secs(10);
 
 /// The directories that must stay in place while the member runs.
 pub(super) struct DirMonitor(Vec<Dir>);
@@ -29,6 +33,15 @@ struct Dir {
     has_data: HasData,
     /// The last modification time at which the directory was seen to have data.
     filled: Option<SystemTime>,
+    volume: Option<Volume>,
+}
+
+/// A bind mount, such as a container's volume. It follows its directory when the host moves that,
+/// so only the mount table shows the move.
+struct Volume {
+    mount: Mount,
+    /// The time of the last read of the table, and the mount point's change time before it.
+    checked: Option<(Instant, (i64, i64))>,
 }
 
 impl DirMonitor {
@@ -40,6 +53,7 @@ impl DirMonitor {
         let has_files: HasData = |dir| Some(dir.read_dir().ok()?.next().is_some());
         let dirs = [(layout.wal_dir(), has_log), (layout.store_dir(), has_files)];
         let dirs = dirs.map(|(path, has_data)| Dir {
+            volume: Volume::of(&path),
             path,
             has_data,
             filled: None,
@@ -80,7 +94,9 @@ impl Dir {
                 return matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
             }
         };
-        if matches!(OsDisk.is_in_place(&self.path), Ok(false)) {
+        if matches!(OsDisk.is_in_place(&self.path), Ok(false))
+            || self.volume.as_mut().is_some_and(Volume::has_moved)
+        {
             return true;
         }
 
@@ -100,5 +116,43 @@ impl Dir {
         // only a timestamp that is old enough.
         self.filled = changed.filter(|time| time.elapsed().map_or(true, |age| age > PERIOD));
         false
+    }
+}
+
+impl Volume {
+    /// `None` if `dir` is on the root mount or on a whole file system.
+    fn of(dir: &Path) -> Option<Volume> {
+        let (dir, top) = (dir.canonicalize().ok()?, Path::new("/"));
+        // Of several mounts at one point, the last one is visible.
+        let mount = mounts::read()
+            .into_iter()
+            .filter(|mount| dir.starts_with(&mount.point))
+            .max_by_key(|mount| mount.point.as_os_str().len())?;
+
+        let is_bound = mount.point != top && mount.root.as_ref()? != top;
+        is_bound.then_some(Volume {
+            mount,
+            checked: None,
+        })
+    }
+
+    fn has_moved(&mut self) -> bool {
+        // A rename updates the change time of the directory, but not that of its descendants.
+        let Ok(point) = std::fs::metadata(&self.mount.point) else {
+            return false;
+        };
+        let changed = (point.ctime(), point.ctime_nsec());
+        let is_recent = |(at, seen): (Instant, _)| seen == changed && at.elapsed() < PERIOD_MOUNTS;
+        if self.checked.is_some_and(is_recent) {
+            return false;
+        }
+        self.checked = Some((Instant::now(), changed));
+
+        // Network file systems also report a directory as deleted if its cache entry has expired.
+        mounts::read().iter().any(|now| {
+            (now.id, &now.point) == (self.mount.id, &self.mount.point)
+                && now.root.is_some()
+                && now.root != self.mount.root
+        })
     }
 }

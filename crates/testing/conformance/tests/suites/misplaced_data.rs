@@ -69,6 +69,36 @@ fn a_member_whose_directory_is_gone_stops() {
 }
 
 #[test]
+fn a_member_whose_volume_is_moved_on_the_host_stops() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let mut program = need!(SUITE, programs::quorate());
+    let folder = tempfile::tempdir().expect("a folder");
+    let [volume, data, script] = ["volume", "data", "run"].map(|name| folder.path().join(name));
+    for dir in [&volume, &data] {
+        fs::create_dir(dir).expect("a folder");
+    }
+    let inside = format!(r#"mount --bind {volume:?} {data:?} && exec "$0" "$@""#);
+    let text = format!(
+        "#!/bin/sh\nexec unshare --mount /bin/sh -c '{inside}' {:?} \"$@\"\n",
+        program.path
+    );
+    fs::write(&script, text).expect("a script");
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("its mode");
+    program.path = script;
+    let mut server = Launch::new(&program).data_dir(&data).start();
+
+    // A new file also changes the volume's change time. A second covers a check.
+    fs::write(volume.join("note"), "").expect("a file");
+    std::thread::sleep(Duration::from_secs(1));
+    admin::put(server.socket(), "key", "value".into()).expect("it still serves");
+
+    fs::rename(&volume, volume.with_extension("old")).expect("a move");
+    fs::create_dir(&volume).expect("a folder");
+    assert_eq!(server.wait_end().expect("it stops").code(), Some(66));
+}
+
+#[test]
 fn a_stopping_member_harms_neither_its_moved_directory_nor_the_replacement() {
     let program = need!(SUITE, programs::quorate());
     let folder = tempfile::tempdir().unwrap();
