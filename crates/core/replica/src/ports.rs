@@ -20,7 +20,7 @@ use storage::wal::Marker;
 use crate::duties::LeaseCheckpoints;
 use crate::lost_log::PriorMembership;
 use crate::witness;
-use crate::workers::{ApplyDone, ApplyJob, Installed, LogJob};
+use crate::workers::{ApplyDone, ApplyJob, Installed, LogJob, WalRead};
 
 /// Id of a member of the cluster, derived from its peer URLs as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -124,6 +124,8 @@ pub enum Input {
     /// A snapshot to a member was sent, or sending it failed. Arrives once for each
     /// [`Effect::SendSnapshot`].
     SnapshotSent { to: MemberId, is_sent: bool },
+    /// The result of [`Effect::ReadWal`]; `None` if the read failed.
+    WalRead(WalRead, Option<Vec<raftpb::Entry>>),
     /// All rows of the snapshot that this message announces are on this member's disk
     /// ([`crate::snapshots::Received`]). The next snapshot arrives only after this one was
     /// [installed](Input::Installed) or [dropped](Effect::DropSnapshot).
@@ -170,6 +172,9 @@ pub enum Effect {
     /// completes it. Report [`Input::SnapshotSent`] within bounded time in any case: until then the
     /// member gets nothing else.
     SendSnapshot(MemberId, Box<raftpb::Message>),
+    /// Run the read in the background, then report [`Input::WalRead`]. Each follower has at most one
+    /// read in flight.
+    ReadWal(WalRead),
     /// Replace the store by the received snapshot, then report [`Input::Installed`].
     InstallSnapshot,
     /// Remove the received snapshot, which is not needed.

@@ -13,7 +13,7 @@
 //! Only this module and `raft_log` name the library, so another one can replace it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use proto::raftpb;
@@ -31,6 +31,7 @@ mod held_change;
 mod joining;
 mod log_compaction;
 mod proposing;
+mod recovery;
 mod translate;
 mod witnessing;
 
@@ -39,6 +40,7 @@ use divergence::Divergence;
 use held_change::HeldChange;
 use joining::joined;
 pub use log_compaction::LogLimits;
+use recovery::Recovery;
 use translate::{change_in, conf_state_out, entry_out, hard_state_out, message_in};
 pub(crate) use translate::{conf_state_in, entry_in, hard_state_in};
 pub(crate) use witnessing::WitnessSetup;
@@ -123,7 +125,9 @@ pub(crate) struct RaftCore {
     drawn_for: Option<(u64, u64)>,
     timeout_drawn: usize,
     /// Followers that got a snapshot and have not caught up since.
-    recovering: BTreeSet<u64>,
+    recovering: BTreeMap<u64, Recovery>,
+    /// Followers for which the WAL is being read.
+    reading: BTreeSet<u64>,
     /// Read index requests that arrived before this leader committed an entry in its term. The
     /// library would drop them, and their senders would repeat them only after 500 ms. etcd keeps
     /// them too.
@@ -195,7 +199,8 @@ impl RaftCore {
             election_ticks: config.election_ticks,
             drawn_for: None,
             timeout_drawn: 0,
-            recovering: BTreeSet::new(),
+            recovering: BTreeMap::new(),
+            reading: BTreeSet::new(),
             early_reads: Vec::new(),
             farewell: Vec::new(),
             unwritten: VecDeque::new(),

@@ -3,11 +3,18 @@
 //! The write-ahead log ([`storage::wal`]) makes entries durable; this is a copy to read from. It
 //! starts at a base position, as after a checkpoint: the term of that entry is known, the entry
 //! itself is gone. [`RaftLog::cut`] removes entries from the front.
+//!
+//! [`RaftLog::spill`] removes them from memory only. Raft still counts them as part of the log, and
+//! waits for them instead of sending a snapshot.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
+
+mod spilled;
+
+use spilled::Spilled;
 
 /// Entries `base.0 + 1 ..= last`, without gaps.
 #[derive(Debug, Default)]
@@ -20,6 +27,9 @@ pub struct RaftLog {
     bytes: u64,
     /// Index and term of the last applied entry. A snapshot made now contains at least that.
     applied: (u64, u64),
+    pub spilled: Spilled,
+    /// Spilled entries that were read for a follower, by its ID. At most one slice each.
+    pub loaded: BTreeMap<u64, Vec<Entry>>,
 }
 
 impl RaftLog {
@@ -77,6 +87,7 @@ impl RaftLog {
             self.base.0
         );
         self.entries.clear();
+        self.spilled = Spilled::default();
         self.bytes = 0;
         self.base = (index, term);
     }
@@ -91,20 +102,33 @@ impl RaftLog {
         self.applied = (index, term);
     }
 
-    /// Drops everything up to and including `index`.
+    /// Drops everything up to and including `index`, and all spilled entries.
     pub fn cut(&mut self, index: u64) {
+        self.spilled = Spilled::default();
+        self.take_front(index, |_, _, _| {});
+    }
+
+    /// Leaves the entries up to and including `index` to the WAL, in slices of `slice_bytes`.
+    pub fn spill(&mut self, index: u64, slice_bytes: u64) {
+        self.take_front(index, |spilled, previous, entry| {
+            spilled.push(previous, entry, slice_bytes);
+        });
+    }
+
+    fn take_front(&mut self, index: u64, take: impl Fn(&mut Spilled, (u64, u64), &Entry)) {
         while self.base.0 < index {
             let Some(entry) = self.entries.pop_front() else {
                 break;
             };
             assert_eq!(entry.index, self.base.0 + 1, "the log is contiguous");
             self.bytes -= size(&entry);
+            take(&mut self.spilled, self.base, &entry);
             self.base = (entry.index, entry.term);
         }
         assert_eq!(self.bytes == 0, self.entries.is_empty());
     }
 
-    /// Size of all entries.
+    /// Size of all entries in memory.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -128,6 +152,11 @@ impl RaftLog {
         self.base.0 + self.entries.len() as u64
     }
 
+    /// The loaded entries from `index` on, if the WAL was read for that one.
+    pub fn loaded_from(&self, index: u64) -> Option<&[Entry]> {
+        self.loaded.values().find_map(|slice| tail(slice, index))
+    }
+
     fn position(&self, index: u64) -> usize {
         (index - self.base.0 - 1) as usize
     }
@@ -135,6 +164,26 @@ impl RaftLog {
 
 fn size(entry: &Entry) -> u64 {
     entry.data.len() as u64 + 64
+}
+
+/// The consecutive `entries` from `index` on, if they contain that one.
+pub fn tail(entries: &[Entry], index: u64) -> Option<&[Entry]> {
+    let at = index.checked_sub(entries.first()?.index)?;
+    entries.get(at as usize..).filter(|tail| !tail.is_empty())
+}
+
+/// Copies entries up to a size of `bytes_max`, and at least one.
+fn take_up_to<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
+    let mut taken = Vec::with_capacity(entries.size_hint().0.min(1024));
+    let mut bytes = 0;
+    for entry in entries {
+        bytes += size(entry);
+        if bytes > bytes_max && !taken.is_empty() {
+            break;
+        }
+        taken.push(entry.clone());
+    }
+    taken
 }
 
 impl Storage for RaftLog {
@@ -150,10 +199,17 @@ impl Storage for RaftLog {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
+        let max = max_size.into().unwrap_or(u64::MAX);
         if low <= self.base.0 {
-            return Err(Error::Store(StorageError::Compacted));
+            // Only an append to a follower can wait for the WAL.
+            if !context.can_async() || self.spilled.slice_end(low).is_none() {
+                return Err(Error::Store(StorageError::Compacted));
+            }
+            let unread = Error::Store(StorageError::LogTemporarilyUnavailable);
+            let loaded = self.loaded_from(low).ok_or(unread)?;
+            return Ok(take_up_to(loaded.iter().take((high - low) as usize), max));
         }
         assert!(
             high <= self.last() + 1,
@@ -161,17 +217,8 @@ impl Storage for RaftLog {
             self.last()
         );
 
-        let max = max_size.into().unwrap_or(u64::MAX);
-        let mut taken = Vec::with_capacity((high - low).min(1024) as usize);
-        let mut bytes = 0;
-        for entry in self.entries.range(self.position(low)..self.position(high)) {
-            bytes += size(entry);
-            if bytes > max && !taken.is_empty() {
-                break;
-            }
-            taken.push(entry.clone());
-        }
-        Ok(taken)
+        let entries = self.entries.range(self.position(low)..self.position(high));
+        Ok(take_up_to(entries, max))
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -179,7 +226,8 @@ impl Storage for RaftLog {
             return Ok(self.base.1);
         }
         if index < self.base.0 {
-            return Err(Error::Store(StorageError::Compacted));
+            let term = self.spilled.term(index);
+            return term.ok_or(Error::Store(StorageError::Compacted));
         }
         match self.entries.get(self.position(index)) {
             Some(entry) => Ok(entry.term),
@@ -188,7 +236,7 @@ impl Storage for RaftLog {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base.0 + 1)
+        Ok(self.spilled.base().unwrap_or(self.base).0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

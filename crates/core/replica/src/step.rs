@@ -11,6 +11,7 @@ use proto::error::{self, RpcError};
 use proto::raftpb;
 use storage::fault::{Diagnosis, Fault, FaultKind};
 use storage::planted;
+use storage::wal::Marker;
 
 use crate::disk_health::{DiskHealth, DiskMonitor};
 use crate::duties::{self, Duties};
@@ -22,7 +23,7 @@ use crate::raft_core::{HELD_BYTES_MAX, LogLimits, LogLost, RaftCore, RaftState, 
 use crate::reads::{ReadPurpose, Reads};
 use crate::stalls::{self, StallMonitor};
 use crate::workers::{LogJob, entry_bytes};
-use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, witness};
+use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, snapshots, witness};
 use checkpoints::CheckpointClock;
 use disks::FollowerDisks;
 use installing::Installing;
@@ -188,6 +189,8 @@ pub struct Replica {
     /// Time at which this member learned of its own removal.
     removed_us: Option<u64>,
     checkpoint: CheckpointClock,
+    /// The marker of the last checkpoint of this process.
+    marker: Option<Marker>,
     leases_expired: u64,
     /// A received snapshot whose rows are on disk, and which raft has not seen yet.
     received: Option<Box<raftpb::Message>>,
@@ -251,6 +254,7 @@ impl Replica {
                 index: applied,
                 ..CheckpointClock::default()
             },
+            marker: None,
             leases_expired: 0,
             received: None,
             sending: BTreeMap::new(),
@@ -353,9 +357,13 @@ impl Replica {
             Input::Resized(usage) => self.duties.files_resized(usage),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
             Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
-            Input::Disks(states) => self.stalls.set_states(states),
+            Input::Disks(states) => {
+                self.release_spilled_if_full(states, effects);
+                self.stalls.set_states(states);
+            }
             Input::Checkpointed(marker) => self.checkpointed(marker, effects),
             Input::SnapshotSent { to, is_sent } => self.snapshot_sent(to.0, is_sent),
+            Input::WalRead(read, entries) => self.core.wal_read(&read, entries.as_deref()),
             Input::SnapshotReceived(message) if self.is_doubtful(&message) => {
                 self.ask_past(now, effects);
                 effects.push(Effect::DropSnapshot);
@@ -422,6 +430,7 @@ impl Replica {
         self.expire(now, effects);
         self.expire_orphans(now, effects);
         self.do_duties(now);
+        self.release_unneeded(effects);
         self.start_checkpoint_if_due(now, effects);
     }
 
@@ -594,6 +603,7 @@ impl Replica {
         {
             self.perform(ready, effects);
         }
+        effects.extend(self.core.take_wal_reads().into_iter().map(Effect::ReadWal));
         let call = self.core.take_witness_call();
         effects.extend(call.map(|call| Effect::Witness(Box::new(call))));
     }
@@ -611,6 +621,8 @@ impl Replica {
             match message.r#type() {
                 raftpb::MessageType::MsgSnap => {
                     *self.sending.entry(message.to()).or_default() += 1;
+                    let (index, _) = snapshots::position(&message);
+                    self.core.begin_recovery(message.to(), index);
                 }
                 raftpb::MessageType::MsgHeartbeatResp if is_silent => continue,
                 _ => {}

@@ -8,6 +8,7 @@ mod apply;
 mod log;
 mod store;
 mod wal_hold;
+mod wal_read;
 
 pub(crate) use apply::entry_bytes;
 pub use apply::{
@@ -17,3 +18,5 @@ pub use apply::{
 pub use log::{LogDone, LogJob, LogWorker};
 pub use store::{StoreDone, StoreError, StoreJob, StoreWorker};
 pub use wal_hold::WalHold;
+pub(crate) use wal_read::SLICE_BYTES_MAX;
+pub use wal_read::WalRead;

@@ -28,6 +28,8 @@ pub(super) const CLUSTER_VERSION: &str = "3.7.0";
 /// Room for the entries of two checkpoints. A WAL on its own disk then outlasts a full disk by
 /// recycling its files. On a shared disk the checkpoints would stop too.
 const WAL_RESERVE_BYTES: u64 = 8 << 20;
+/// Most disk space for the entries that a follower needs after its snapshot.
+const RECOVERY_BYTES_MAX: u64 = 8 << 30;
 
 pub(super) fn boot_params(
     config: &Config,
@@ -75,7 +77,13 @@ pub(super) fn boot_params(
             log_limits: LogLimits {
                 spare: memory.share(48, usual.log_limits.spare),
                 lacked: memory.share(8, usual.log_limits.lacked),
-                recovering: memory.share(4, usual.log_limits.recovering),
+                recovering: if memory::is_on_tmpfs(wal_dir) {
+                    memory.share(8, usual.log_limits.recovering)
+                } else {
+                    // Beyond the quota, another snapshot is smaller than the entries.
+                    let quota = config.quota_bytes.unwrap_or(u64::MAX);
+                    quota.clamp(usual.log_limits.recovering, RECOVERY_BYTES_MAX)
+                },
             },
             checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
             held_bytes_max: memory.share(8, usual.held_bytes_max),

@@ -23,6 +23,7 @@
 //! | completed jobs to replica | jobs in flight | (can't be) |
 //! | replica to log, to apply | requests that the replica admits | (can't be) |
 //! | apply to store, to hash | one job | (can't be) |
+//! | replica to WAL reader | one slice for each follower | (can't be) |
 //! | replica to witness | one request | (can't be) |
 //! | readers to scrub | one request for each thread | (can't be) |
 //! | to a peer, per stream | 4096 messages, 64 MiB | drop; raft probes ([`crate::peer::queues`]) |
@@ -39,6 +40,7 @@ mod hub;
 pub mod metered;
 mod scrub;
 pub(crate) mod snapshots;
+mod wal_reader;
 mod witness_driver;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -314,8 +316,15 @@ impl Threads {
             prepare_spares(&spare_inbox, &installer, &spare_alarm)
         })?;
 
+        let (wal_reads, read_inbox) = unbounded();
+        let (disk, reader) = (threads.disk.clone(), replica.clone());
+        threads.spawn("log-read", move || {
+            wal_reader::run(&read_inbox, &disk, &reader)
+        })?;
+
         replica.install(ReplicaDriver {
             replica: core,
+            wal_reads,
             log: log_inbox,
             apply,
             member: around.member,

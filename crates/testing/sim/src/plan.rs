@@ -219,13 +219,13 @@ impl Plan {
         has_quota.then(|| 2 * live_bytes + 4 * self.segment_bytes)
     }
 
-    /// The limits of each member's log in memory.
+    /// The limits of each member's log.
     #[must_use]
     pub fn log_limits(&self) -> replica::LogLimits {
         replica::LogLimits {
             spare: self.log_keep_bytes / 2,
             lacked: self.log_keep_bytes,
-            recovering: self.log_keep_bytes.saturating_mul(8),
+            ..replica::LogLimits::default()
         }
     }
 

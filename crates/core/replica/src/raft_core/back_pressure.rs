@@ -10,6 +10,8 @@ pub const HELD_BYTES_MAX: u64 = 256 << 20;
 /// A log of this size fits into a peer's queue, so the window need not limit its bytes.
 const SHORT_LOG_BYTES: u64 = 32 << 20;
 const WIDE_INFLIGHT_MAX: usize = 512;
+/// The window for spilled entries, which occupy memory only while they are in flight: 8 MiB.
+const SPILLED_INFLIGHT_MAX: usize = 16;
 
 impl RaftCore {
     /// Widens the window of in-flight messages while the log is short. Raft's window counts
@@ -26,8 +28,16 @@ impl RaftCore {
         } else {
             INFLIGHT_MAX
         };
+        let spilled_to = self.node.store().spilled.boundary_before(u64::MAX);
+        let has_spilled = self.node.store().spilled.bytes() > 0;
         for (_, progress) in self.node.raft.mut_prs().iter_mut() {
-            progress.ins.set_cap(window);
+            progress
+                .ins
+                .set_cap(if has_spilled && progress.matched < spilled_to {
+                    SPILLED_INFLIGHT_MAX
+                } else {
+                    window
+                });
         }
     }
 

@@ -4,7 +4,7 @@ use storage::wal::Marker;
 
 use super::{Config, Replica};
 use crate::workers::LogJob;
-use crate::{Effect, Now};
+use crate::{DiskState, Disks, Effect, Now};
 
 /// Progress since the last checkpoint.
 #[derive(Debug, Default)]
@@ -62,7 +62,38 @@ impl Replica {
         let keep_from = marker.index.saturating_sub(self.config.log_keep_entries);
         self.core
             .cut_log(keep_from, marker.index, &self.config.log_limits);
+        self.marker = Some(marker);
+        self.release_wal(effects);
+    }
 
+    /// Releases the spilled entries that no follower needs any more. An idle member makes no
+    /// checkpoint that would do so.
+    pub(super) fn release_unneeded(&mut self, effects: &mut Vec<Effect>) {
+        let first = self.core.first_index();
+        self.core.tick_recoveries(&self.config.log_limits);
+        if self.core.first_index() > first {
+            self.release_wal(effects);
+        }
+    }
+
+    /// New data matters more than a recovering follower, and a checkpoint may wait for this room.
+    pub(super) fn release_spilled_if_full(
+        &mut self,
+        disks: Disks<DiskState>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let first = self.core.first_index();
+        if [disks.wal, disks.data].contains(&DiskState::Full) {
+            self.core.drop_spilled();
+        }
+        if self.core.first_index() > first {
+            self.release_wal(effects);
+        }
+    }
+
+    /// Lets the WAL drop the entries that the last checkpoint covers and Raft does not retain.
+    fn release_wal(&self, effects: &mut Vec<Effect>) {
+        let marker = self.marker.clone().expect("only a checkpoint cuts the log");
         let release = self.core.first_index().saturating_sub(1).min(marker.index);
         effects.push(Effect::Persist(LogJob {
             release: Some(Box::new((marker, release))),

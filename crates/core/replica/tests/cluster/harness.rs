@@ -27,6 +27,7 @@ pub const ELECTION_TICKS: u64 = 10;
 pub const TICK_US: u64 = 100_000;
 
 pub struct Node {
+    pub disk: MemDisk,
     pub replica: Replica,
     pub log: LogWorker,
     pub scheduler: Scheduler,
@@ -56,6 +57,7 @@ pub enum Worker {
     Log,
     Apply,
     Store,
+    WalReader,
 }
 
 pub struct Cluster {
@@ -143,6 +145,7 @@ pub fn open_with(disk: &MemDisk, params: Params) -> Node {
     } = booted;
     let view = apply.published().view;
     Node {
+        disk: disk.clone(),
         replica,
         log,
         scheduler: Scheduler::new(apply, 0, SWEEP_VERSIONS),
@@ -257,6 +260,7 @@ impl Cluster {
             Effect::Persist(_) => Some(Worker::Log),
             Effect::Apply(_) => Some(Worker::Apply),
             Effect::Checkpoint => Some(Worker::Store),
+            Effect::ReadWal(_) => Some(Worker::WalReader),
             _ => None,
         };
         match worker {
@@ -327,6 +331,10 @@ impl Cluster {
                     Some(held) => held.push((id, outgoing)),
                     None => self.deliver_snapshot(id, to.0, &mut outgoing),
                 }
+            }
+            Effect::ReadWal(read) => {
+                let entries = read.run(&node.disk, &Layout::new("data", None).wal_dir());
+                node.inbox.push_back(Input::WalRead(read, entries.ok()));
             }
             Effect::InstallSnapshot => node.must_own(housekeeping::Input::Install),
             Effect::DropSnapshot => node.must_own(housekeeping::Input::DropReceived),

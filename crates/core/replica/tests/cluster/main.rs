@@ -7,6 +7,7 @@ mod failover;
 mod founding;
 mod harness;
 mod lagging;
+mod outpaced;
 mod restarts;
 mod stalls;
 mod wal_upkeep;

@@ -22,6 +22,7 @@ use metrics::{Heartbeats, Metrics};
 use proto::error::{self, RpcError};
 use proto::raftpb::{Entry, Message, MessageType};
 use replica::duties::LeaseCheckpoints;
+use replica::workers::WalRead;
 use replica::{Disks, Effect, Input, MemberId, Replica, Reply, Ticket, housekeeping};
 use state::membership::id_to_hex;
 
@@ -347,6 +348,7 @@ fn weight_of(input: &Input) -> usize {
 pub(super) struct ReplicaDriver {
     pub replica: Replica,
     pub log: Arc<Inbox<LogInput>>,
+    pub wal_reads: crossbeam_channel::Sender<WalRead>,
     pub apply: Arc<ApplyHandle>,
     pub member: Arc<Member>,
     pub mailboxes: Vec<Arc<Mailbox>>,
@@ -455,6 +457,8 @@ impl ReplicaDriver {
                         next_inputs.push(Input::SnapshotSent { to, is_sent: false });
                     }
                 }
+                // The reading thread lives as long as this sender.
+                Effect::ReadWal(read) => _ = self.wal_reads.send(read),
                 Effect::InstallSnapshot => {
                     self.apply
                         .send(ApplyInput::Work(housekeeping::Input::Install));

@@ -37,7 +37,7 @@ pub fn take_io_stats() -> IoStats {
 
 /// A disk whose writes and syncs are measured.
 pub struct MeteredDisk {
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) dirs: Disks<PathBuf>,
     pub(super) activity: Disks<Arc<DiskActivity>>,
     /// Finished writes and syncs of all threads. Each open file shares it.

@@ -16,17 +16,12 @@ use super::edge::listed;
 use crate::checker::history::{Change, MemberList, Revision, V2Change};
 use crate::trace::hash_of;
 
-/// The fixed size of an entry under `LogLimits`. Must match `size` in the replica's `raft_log`.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
-
 /// Facts about all members together.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     leaders: BTreeMap<u64, usize>,
     /// Hash of the entry at each index, from 1.
     entries: Vec<u64>,
-    /// Size of the same entries, as the log in memory counts it.
-    entry_sizes: Vec<u64>,
     log: Vec<Revision>,
     /// Hash of the changes at each revision, from 2.
     changes: Vec<u64>,
@@ -223,11 +218,7 @@ impl Ledger {
         let content = hash_of(&entry.encode_to_vec());
         let place = index as usize - 1;
         match self.entries.get(place) {
-            None if place == self.entries.len() => {
-                self.entries.push(content);
-                self.entry_sizes
-                    .push(entry.data().len() as u64 + ENTRY_OVERHEAD_BYTES);
-            }
+            None if place == self.entries.len() => self.entries.push(content),
             Some(known) if *known == content => {}
             Some(_) => {
                 return Err(format!(
@@ -290,11 +281,6 @@ impl Ledger {
     /// The last entry applied by any member.
     pub fn index_last(&self) -> u64 {
         self.entries.len() as u64
-    }
-
-    /// Size of the applied entries after `index`.
-    pub fn bytes_after(&self, index: u64) -> u64 {
-        self.entry_sizes.iter().skip(index as usize).sum()
     }
 
     /// The canonical log so far.

@@ -15,7 +15,7 @@ use replica::housekeeping::{self, Scheduler};
 use replica::ids::RequestIds;
 use replica::snapshots::Incoming;
 use replica::watch::{self, Hub};
-use replica::workers::{LogDone, LogJob, LogWorker, StoreJob, StoreWorker};
+use replica::workers::{LogDone, LogJob, LogWorker, StoreJob, StoreWorker, WalRead};
 use replica::{Config, Effect, Input, MemberId, Now, Replica, Status, Ticket};
 use state::membership::Member;
 use state::quota;
@@ -122,6 +122,7 @@ pub(super) struct Life {
     pub log_waiting: Vec<LogJob>,
     pub log_running: Option<Vec<LogJob>>,
     pub spare: Option<SpareJob>,
+    pub wal_reads: VecDeque<WalRead>,
     /// Inputs that wait for the owner of the state.
     pub work: Vec<housekeeping::Input>,
     /// A turn of the owner of the state is scheduled or running.
@@ -307,6 +308,7 @@ impl World {
             log_waiting: Vec::new(),
             log_running: None,
             spare: None,
+            wal_reads: VecDeque::new(),
             work: Vec::new(),
             is_working: false,
             store_running: None,
@@ -445,6 +447,7 @@ impl World {
             Moment::Logged => self.logged(member),
             Moment::LogRetry => self.log_retry(member),
             Moment::SpareReady => self.spare_ready(member),
+            Moment::WalRead => self.read_wal(member),
             Moment::Turn => self.owner_turn(member),
             Moment::Sweep => self.owner_sweeps(member),
             Moment::HubRetry => self.wake_owner(member),
@@ -594,6 +597,11 @@ impl World {
             }
             Effect::Checkpoint => self.owner_input(member, housekeeping::Input::Checkpoint),
             Effect::SendSnapshot(_, message) => self.send_snapshot(member, *message),
+            Effect::ReadWal(read) => {
+                self.life(member).wal_reads.push_back(read);
+                let delay = self.rng.snapshots.delay(20, 1_000);
+                self.after(member, delay, Moment::WalRead);
+            }
             Effect::InstallSnapshot => self.owner_input(member, housekeeping::Input::Install),
             Effect::DropSnapshot => {
                 self.note(member, "snapshot dropped", 0, 0);
@@ -706,6 +714,18 @@ impl World {
             }
             Err(fault) => self.stopped(member, &fault),
         }
+    }
+
+    fn read_wal(&mut self, member: usize) {
+        let read = self.life(member).wal_reads.pop_front();
+        let read = read.expect("a read is running");
+        let dir = Layout::new("data", None).wal_dir();
+        let entries = read.run(&self.machines[member].disk, &dir).ok();
+        self.links.count(match entries {
+            Some(_) => "entries sent from the WAL",
+            None => "entries missing from the WAL",
+        });
+        self.input(member, Input::WalRead(read, entries));
     }
 
     fn prepare_spare(&mut self, member: usize) {

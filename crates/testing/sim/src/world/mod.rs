@@ -120,6 +120,8 @@ enum Moment {
     Logged,
     LogRetry,
     SpareReady,
+    /// The oldest read of the WAL for a follower ends.
+    WalRead,
     /// The owner of the state handles its waiting inputs.
     Turn,
     /// The owner of the state sweeps a slice of the index after a compaction.

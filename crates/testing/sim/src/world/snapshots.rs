@@ -10,7 +10,7 @@ use proto::raftpb;
 use replica::snapshots::{Outgoing, ends_member};
 use replica::{Input, MemberId, housekeeping};
 use state::BUCKETS;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use storage::fault::Fault;
 
 use super::{Event, World};
@@ -26,9 +26,6 @@ pub(super) struct Streams {
     /// Snapshots sent completely, and snapshots installed.
     pub sent: u64,
     pub installed: u64,
-    /// Machines that need another snapshot, because more was written during their last one than a
-    /// leader retains.
-    outpaced: BTreeSet<usize>,
 }
 
 struct Stream {
@@ -36,8 +33,6 @@ struct Stream {
     /// The life of the sender.
     life: u64,
     to: usize,
-    /// The last entry that the snapshot contains.
-    index: u64,
     outgoing: Outgoing,
     /// Slices sent.
     step: u64,
@@ -63,7 +58,6 @@ impl World {
     pub(super) fn send_snapshot(&mut self, from: usize, message: raftpb::Message) {
         let to = message.to() as usize - 1;
         let life = self.machines[from].lives;
-        let index = self.life(from).view.applied().0;
         let outgoing = Outgoing::new(self.life(from).view.clone(), message);
         let announced = outgoing.message().clone();
         let is_etcd = self.sends_as_etcd(from);
@@ -74,7 +68,6 @@ impl World {
             from,
             life,
             to,
-            index,
             outgoing,
             step: 0,
             is_ending: false,
@@ -255,36 +248,6 @@ impl World {
         self.end_stream(id, false);
     }
 
-    /// Runs while the condition holds. A leader's log is bounded, so a member that the writes outpace
-    /// can catch up only when they slow down. If that explains all members that the caller waits
-    /// for, they get the same time again without new calls.
-    pub(super) fn run_while_catching_up(
-        &mut self,
-        most_us: u64,
-        condition: impl Fn(&World) -> bool,
-        awaited: impl Fn(&World) -> Vec<usize>,
-    ) {
-        self.snapshots.outpaced.clear();
-        if self.run_while(most_us, &condition) {
-            return;
-        }
-
-        let awaited = awaited(self);
-        let is_outpaced = |member| self.snapshots.outpaced.contains(member);
-        if awaited.is_empty() || !awaited.iter().all(is_outpaced) {
-            return;
-        }
-
-        self.links.count("writes paused for a snapshot");
-        self.workload.is_over = true;
-        self.run_while(most_us, condition);
-
-        self.workload.is_over = false;
-        for client in 0..self.plan.clients {
-            self.schedule(0, Event::Next { client });
-        }
-    }
-
     fn end_stream(&mut self, id: u64, is_sent: bool) {
         let stream = self.snapshots.streams.remove(&id);
         let stream = stream.expect("the stream is open");
@@ -292,13 +255,6 @@ impl World {
         let machine = &self.machines[from];
         if machine.lives != life || machine.life.is_none() {
             return;
-        }
-
-        let written = self.ledger.bytes_after(stream.index);
-        if is_sent && written > self.plan.log_limits().recovering {
-            self.snapshots.outpaced.insert(to);
-        } else {
-            self.snapshots.outpaced.remove(&to);
         }
 
         self.snapshots.sent += u64::from(is_sent);

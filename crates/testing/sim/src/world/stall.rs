@@ -95,7 +95,7 @@ impl World {
     /// Gives the withdrawn members time to return under load.
     fn wait_for_return(&mut self) {
         let is_recovering = |world: &World| !world.withdrawn().is_empty();
-        self.run_while_catching_up(RETURN_US, is_recovering, World::withdrawn);
+        self.run_while(RETURN_US, is_recovering);
     }
 
     fn expect_withdrawn(&mut self, expected: &[usize]) {

@@ -83,20 +83,10 @@ impl World {
     }
 
     fn wait_until_ready(&mut self) -> Option<[usize; 2]> {
-        let is_not_ready = |world: &World| world.ready_pair().is_none();
-        self.run_while_catching_up(READY_US, is_not_ready, World::followers);
-
-        self.require(0, "the members do not become ready", |world| {
+        self.require(READY_US, "the members do not become ready", |world| {
             world.ready_pair().is_some()
         })?;
         self.ready_pair()
-    }
-
-    /// The current members that do not lead, whether they run or not.
-    fn followers(&self) -> Vec<usize> {
-        let known = self.newest_members().unwrap_or_default();
-        let members = known.members.keys().map(|id| *id as usize - 1);
-        members.filter(|at| !self.machines[*at].leads()).collect()
     }
 
     /// The two voters, if both report that they are ready and no removal is pending.
