@@ -37,6 +37,7 @@ mod misplaced_data;
 mod older_clients;
 mod one_cluster;
 mod operations;
+mod outpaced;
 mod peer_access;
 mod peers;
 mod peers_mixed;
