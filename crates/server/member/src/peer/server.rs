@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use state::membership::{id_from_hex, id_to_hex};
+use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 use tokio::sync::Semaphore;
 use transport::dial;
 use transport::listen::{Accepted, Listener, Remote, Security, SocketOptions, Stream};
@@ -104,6 +104,8 @@ impl Ports {
 /// State shared by the connections of one listener.
 struct Port {
     member: Arc<Member>,
+    /// See [`super::Options::known`].
+    known: Vec<ClusterMember>,
     raft: rafthttp::Handlers,
     write_timeout: Duration,
     connections: Semaphore,
@@ -115,12 +117,14 @@ pub(crate) async fn accept_for_ever(
     listener: Listener,
     url: Url,
     member: Arc<Member>,
+    known: Vec<ClusterMember>,
     raft: rafthttp::Handlers,
     write_timeout: Duration,
 ) {
     tracing::info!(address = listener.address(), url = %url, "serving peer traffic");
     let port = Rc::new(Port {
         member,
+        known,
         raft,
         write_timeout,
         connections: Semaphore::new(CONNECTIONS_MAX),
@@ -273,7 +277,14 @@ impl Port {
         let certified = certified.map(|own| own.member_id);
         let response = match (route, access) {
             (_, routes::Access::Member) => {
-                let caller = identify(member, request.headers()).await?;
+                // An added member must be able to report why it has not got the member list yet.
+                let is_blank = member.view.load().members().members.is_empty();
+                let known = if is_blank && route == Route::Report {
+                    &self.known[..]
+                } else {
+                    &[]
+                };
+                let caller = identify(member, request.headers(), known).await?;
                 let method = request.method();
                 if route == Route::Repair {
                     let wanted = RepairRequest::parse(path).ok_or_else(not_found)?;
@@ -290,7 +301,12 @@ impl Port {
 }
 
 /// Returns the id of the member that has sent a request with these headers. See [`proof`].
-async fn identify(member: &Member, headers: &HeaderMap) -> Result<u64, Rejection> {
+/// It must be in the member list, or in `known`.
+async fn identify(
+    member: &Member,
+    headers: &HeaderMap,
+    known: &[ClusterMember],
+) -> Result<u64, Rejection> {
     let text = |name| {
         headers
             .get(name)
@@ -306,7 +322,8 @@ async fn identify(member: &Member, headers: &HeaderMap) -> Result<u64, Rejection
     let view = member.view.load_full();
     let id = text(SERVER_FROM).and_then(id_from_hex);
     let id = id.filter(|id| *id != member.member_id);
-    let Some(named) = id.and_then(|id| view.members().get(id)).cloned() else {
+    let find = |id| (view.members().get(id)).or_else(|| known.iter().find(|it| it.id == id));
+    let Some(named) = id.and_then(find).cloned() else {
         return Err(refuse(StatusCode::FORBIDDEN, UNKNOWN_SENDER));
     };
     drop(view);

@@ -110,6 +110,7 @@ async fn run(
             listener,
             url,
             member.clone(),
+            known.clone(),
             raft.handlers(),
             timeouts.write,
         )
