@@ -241,6 +241,11 @@ templates! {
     ConfirmNewMember => "{0} has never taken part, and votes only after the others confirm that it \
         has not lost any data. Start the unreachable members. If they are permanently lost, stop {0}, \
         and run \"quorate status\" again for the steps of a recovery.",
+    ConfirmFirstStart => "The reachable members have never seen {0} take part, and it votes only \
+        after the others confirm that it has not lost any data. Start the unreachable members. If you \
+        cannot, and {0} has never run in this cluster, confirm that with this command on its host. Do \
+        not run it if the data of {0} was ever deleted or replaced since it was added: the cluster \
+        could lose acknowledged writes.",
     CheckClientUrl => "Check that it responds on its own host, then check the firewall and its \
         --advertise-client-urls.",
     Restart => "Check the network, or restart {0} on its own host.",

@@ -260,6 +260,10 @@ pub struct Report {
     pub neighbors: Vec<Neighbor>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Notice>,
+    /// The file that an operator can create to confirm that the member is new, while it waits for
+    /// unreachable members to do so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirmation_file: Option<String>,
     /// The options that should be equal on all members, by variable. Empty if unknown.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,

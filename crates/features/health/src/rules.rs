@@ -266,6 +266,10 @@ impl<'a> Rules<'a> {
                     .map(|it| self.peer_url_updates(it))
                     .unwrap_or_default();
             }
+            ConfirmFirstStart => {
+                let file = member.and_then(confirmation_file).unwrap_or_default();
+                &[&format!("touch -- {}", shell_quote(file))]
+            }
             StartOrRemove => &[&format!("etcdctl member remove {id}")],
             Promote => &[&format!("etcdctl member promote {id}")],
             ReplaceAndDisarm => &["etcdctl endpoint hashkv --cluster", disarm],
@@ -293,15 +297,17 @@ impl<'a> Rules<'a> {
     }
 
     /// A new voter that the quorum needs, and that waits for an unreachable one (decision 0010).
-    fn unconfirmed_voter(&self) -> Option<String> {
+    fn unconfirmed_voter(&self) -> Option<&'a Member> {
         let has_started = |voter: &Member| !voter.client_urls.is_empty();
         let voters = || self.voters.iter().copied();
         let established =
             Voters::count(voters().map(|voter| has_started(voter) && voter.report.is_some()));
         let is_one_lost = voters().any(|voter| has_started(voter) && voter.report.is_none());
 
-        let new = voters().find(|voter| !has_started(voter) && voter.report.is_some())?;
-        (is_one_lost && !established.has_quorum()).then(|| new.label())
+        // Of several, name one that still awaits the operator.
+        let new = voters().filter(|voter| !has_started(voter) && voter.report.is_some());
+        let new = new.min_by_key(|voter| confirmation_file(voter).is_none())?;
+        (is_one_lost && !established.has_quorum()).then_some(new)
     }
 
     fn quorum(&mut self) {
@@ -318,7 +324,15 @@ impl<'a> Rules<'a> {
             self.result.failures_tolerated = Some(voters.failures_tolerated());
         } else if reachable.has_quorum() || self.can_witness_vote() {
             match self.unconfirmed_voter() {
-                Some(name) => self.add((Critical, NoLeader, ConfirmNewMember), None, &[&name]),
+                Some(new) if confirmation_file(new).is_some() && !self.is_split() => {
+                    let rule = (Critical, NoLeader, ConfirmFirstStart);
+                    self.add(rule, Some(new), &[&new.label()]);
+                }
+                Some(new) => self.add(
+                    (Critical, NoLeader, ConfirmNewMember),
+                    None,
+                    &[&new.label()],
+                ),
                 None => self.add((Critical, NoLeader, CheckPeerNetwork), None, &[]),
             }
         } else {
@@ -686,4 +700,8 @@ fn critical_if(stops_writes: bool) -> Severity {
 fn percent(used: Option<u64>, limit: Option<u64>) -> u64 {
     let percent = || used?.saturating_mul(100).checked_div(limit?);
     percent().unwrap_or_default()
+}
+
+fn confirmation_file(member: &Member) -> Option<&str> {
+    member.report.as_ref()?.confirmation_file.as_deref()
 }

@@ -71,6 +71,14 @@ fn an_election_that_needs_an_unconfirmed_member_names_it() {
 }
 
 #[test]
+fn the_command_that_confirms_a_new_member_comes_with_its_risk() {
+    let members = r#"{"leader":"0"},null,{"leader":"0","clientURLs":[],"confirmationFile":"/a b"}"#;
+    let finding = &assess(cluster(members), NOW).assessment.findings[0];
+    assert_eq!(finding.commands, ["touch -- '/a b'"]);
+    assert!(finding.advice.contains("Do not run it if the data of m3"));
+}
+
+#[test]
 fn no_suggested_update_names_a_peer_url_that_is_still_listed() {
     // The members are listed at a, b and c. An empty address stands for a stopped member.
     for (addresses, expected) in [

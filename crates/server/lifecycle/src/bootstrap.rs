@@ -12,12 +12,13 @@
 //! Source: upstream `server/etcdserver/bootstrap.go`, `cluster_util.go`,
 //! `api/membership/cluster.go` (`ValidateClusterAndAssignIDs`).
 
+mod confirmation;
 mod discover;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::startup::{PriorMembership, prior_membership};
+use cluster::startup::{PriorMembership, may_confirm_as_new, prior_membership};
 use cluster::{RemoteCluster, Survey};
 use config::Config;
 use member::cluster::addresses;
@@ -31,6 +32,8 @@ use storage::datadir::Layout;
 use storage::disk::Disk;
 use storage::wal::{Identity, Wal};
 use transport::url::Url;
+
+use confirmation::Confirmation;
 
 /// Time limit per peer URL for the member list of the cluster to join. Source: upstream
 /// `GetClusterFromRemotePeers`.
@@ -286,6 +289,7 @@ async fn survey_others(peer_client: &PeerClient, me: u64, members: &[Member]) ->
 /// Asks `remotes` until a membership is applied, and runs for the life of the member.
 pub(crate) async fn answer_prior_membership(member: Arc<member::Member>, remotes: Vec<Member>) {
     let identity = member.identity();
+    let confirmation = Confirmation::new(&member.settings().member_dir);
     loop {
         member.until_prior_membership_wanted().await;
         let applied = member.view.load().members().list();
@@ -298,7 +302,15 @@ pub(crate) async fn answer_prior_membership(member: Arc<member::Member>, remotes
         // A member that has missed a restore lists this one as started in the old history.
         let survey = survey_others(&member.peer_client, member.member_id, members).await;
         let survey = survey.within_history(&own_status(&member).process());
-        let past = prior_membership(identity, members, &survey);
+        let may_confirm = may_confirm_as_new(identity, members, &survey);
+        let is_confirmed = may_confirm && confirmation.take();
+        member.set_confirmation_file((may_confirm && !is_confirmed).then(|| confirmation.file()));
+
+        let past = if is_confirmed {
+            PriorMembership::Nothing
+        } else {
+            prior_membership(identity, members, &survey)
+        };
         member.report(Input::PriorMembership(past));
     }
 }

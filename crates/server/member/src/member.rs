@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use audit_log::AuditLog;
 use auth::Credentials;
 use cluster::Voters;
@@ -266,6 +266,7 @@ pub struct Member {
     pub tls: Arc<TlsIdentities>,
     /// See [`Member::until_prior_membership_wanted`].
     pub(crate) prior_membership_wanted: Notify,
+    pub(crate) confirmation_file: ArcSwapOption<String>,
     /// Log of the clients' calls. `None` if auditing is disabled.
     pub audit: Option<Arc<AuditLog>>,
     /// `None` if backups are disabled.
@@ -322,6 +323,7 @@ impl Member {
             removed: Notify::new(),
             tls: parts.tls,
             prior_membership_wanted: Notify::new(),
+            confirmation_file: ArcSwapOption::empty(),
             audit: parts.audit,
             backups: parts.backups,
             stages: Stages::default(),
@@ -742,6 +744,11 @@ impl Member {
     /// answer to [`Member::report`] as [`Input::PriorMembership`].
     pub async fn until_prior_membership_wanted(&self) {
         self.prior_membership_wanted.notified().await;
+    }
+
+    /// Sets [`health::Report::confirmation_file`].
+    pub fn set_confirmation_file(&self, file: Option<String>) {
+        self.confirmation_file.store(file.map(Arc::new));
     }
 
     /// Makes the header of a response.

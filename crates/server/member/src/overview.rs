@@ -127,6 +127,7 @@ pub fn report(member: &Member) -> Report {
         },
         neighbors: neighbors.collect(),
         notices: notices(member),
+        confirmation_file: member.confirmation_file.load().as_deref().cloned(),
         settings: member.settings().shared.clone(),
         is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),

@@ -34,7 +34,7 @@ pub use force::{Ignored, Partner};
 pub use guard::{Guard, Observation, Probe, Reply};
 pub use machine::{Beginning, Input, OpenFailure, Request, Startup};
 pub use markers::{Circumstances, Fence, LastKnown, Mark, Markers, Restores};
-pub use prior::{PriorMembership, prior_membership};
+pub use prior::{PriorMembership, may_confirm_as_new, prior_membership};
 
 /// Time for which an empty founder listens for the members of a cluster that it may have lost. They
 /// dial it at least every 500 ms.

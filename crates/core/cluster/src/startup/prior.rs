@@ -32,6 +32,16 @@ pub fn prior_membership(me: Identity, members: &[Member], survey: &Survey) -> Pr
     judge(me.member_id, &answers.collect::<Vec<_>>())
 }
 
+/// Whether an operator may settle [`PriorMembership::Unknown`]: a voter lists this member as never
+/// started, and no member contradicts it. Only the silent members could know better.
+pub fn may_confirm_as_new(me: Identity, members: &[Member], survey: &Survey) -> bool {
+    let mut voters = members
+        .iter()
+        .filter(|it| it.id != me.member_id && !it.is_learner);
+    prior_membership(me, members, survey) == PriorMembership::Unknown
+        && voters.any(|voter| survey.of(voter).any(|status| expects(me, status)))
+}
+
 /// During its replay, a peer's list can show that a member has started, but not that it has not.
 fn is_evidence(me: Identity, found: &RemoteCluster) -> bool {
     let is_current = found.log.is_none_or(|log| !log.is_replaying);
@@ -96,14 +106,16 @@ pub(super) fn former_self<'a>(
 
 /// Whether `member` has no data, or belongs to a new cluster that still expects `me`.
 pub(super) fn has_no_record_of(me: Identity, member: &Member, survey: &Survey) -> bool {
+    survey
+        .of(member)
+        .any(|status| matches!(status, PeerStatus::Applicant(_)) || expects(me, status))
+}
+
+/// Whether a member of this cluster lists `me` as not started.
+fn expects(me: Identity, status: &PeerStatus) -> bool {
     let is_expected = |listed: &Member| listed.id == me.member_id && listed.client_urls.is_empty();
-    survey.of(member).any(|status| match status {
-        PeerStatus::Applicant(_) => true,
-        PeerStatus::Member(found) => {
-            is_evidence(me, found) && found.members.iter().any(is_expected)
-        }
-        _ => false,
-    })
+    matches!(status, PeerStatus::Member(found)
+        if is_evidence(me, found) && found.members.iter().any(is_expected))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `quorate status` against real clusters. The crate `health` has the tables of its rules.
 
 mod advice;
+mod first_start;
 mod histories;
 mod outages;
 
