@@ -18,6 +18,8 @@ pub struct Caller {
     pub remote: Remote,
     /// Requests of this connection that wait for the member. The handler counts them.
     pub requests: Cell<u32>,
+    /// Held until the connection ends, so that the handler can count connections by references.
+    pub counted: OnceCell<std::sync::Arc<()>>,
     address: OnceCell<Box<str>>,
     is_behind: Cell<bool>,
     is_disconnected: Cell<bool>,
@@ -37,6 +39,7 @@ impl Caller {
             protocols,
             remote,
             requests: Cell::new(0),
+            counted: OnceCell::new(),
             address: OnceCell::new(),
             is_behind: Cell::new(false),
             is_disconnected: Cell::new(false),

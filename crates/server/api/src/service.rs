@@ -112,6 +112,10 @@ impl Handler for Service {
             });
         }
 
+        if caller.counted.get().is_none() && head.uri.path() != "/metrics" {
+            let _ = caller.counted.set(self.0.member.clients.clone());
+        }
+
         let shard = self.0.clone();
         match (caller.protocols, is_grpc(&head)) {
             (Protocols::Both | Protocols::Grpc, true) => {

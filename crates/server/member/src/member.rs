@@ -243,6 +243,8 @@ pub struct Member {
     pub raft: RaftStatus,
     pub metrics: Metrics,
     pub long_calls: LongCalls,
+    /// Each open connection that has asked for more than the metrics holds a reference.
+    pub clients: Arc<()>,
     /// Passwords and tokens of users.
     pub credentials: Credentials,
     /// Queues for messages to the other members.
@@ -296,6 +298,7 @@ impl Member {
             raft: RaftStatus::default(),
             metrics: Metrics::default(),
             long_calls: LongCalls::default(),
+            clients: Arc::default(),
             credentials: Credentials::new(&parts.settings.auth),
             links: Arc::new(PeerQueues::new(
                 parts.member_id,

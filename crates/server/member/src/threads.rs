@@ -327,7 +327,7 @@ impl Threads {
             wal_reads,
             log: log_inbox,
             apply,
-            member: around.member,
+            member: around.member.clone(),
             mailboxes: around.mailboxes,
             alarm: alarm.clone(),
             clock,
@@ -341,19 +341,20 @@ impl Threads {
         threads.spawn("replica", move || replica.run(around.tick, &disk, &alarm))?;
 
         if around.probes_disks {
-            threads.spawn_probes()?;
+            threads.spawn_probes(&around.member)?;
         }
         Ok(threads)
     }
 
     /// Each directory needs its own thread, because a probe may hang.
-    fn spawn_probes(&mut self) -> std::io::Result<()> {
+    fn spawn_probes(&mut self, member: &Arc<Member>) -> std::io::Result<()> {
         let dirs = self.disk.dirs.clone();
         for (dir, period, needs_space) in [
             (dirs.wal, disk_probe::WAL_PERIOD, false),
             (dirs.data, disk_probe::DATA_PERIOD, true),
         ] {
             let probe = DiskProbe {
+                member: Arc::downgrade(member),
                 disk: self.disk.clone(),
                 dir,
                 period,

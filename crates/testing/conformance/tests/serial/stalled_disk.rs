@@ -20,6 +20,7 @@ use serde_json::json;
 const SUITE: &str = "stalled disks";
 const LIMIT: Duration = Duration::from_secs(20);
 const PUT: &str = r#"{"key":"YQ=="}"#;
+const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 
 fn start(plan: Plan) -> Cluster {
     plan.disk(Disk::Ext4(256)).start().unwrap()
@@ -162,11 +163,7 @@ fn json_v2_and_dns_clients_get_errors_until_the_disk_has_recovered() {
     let (stalled, dns) = (cluster.address(0), cluster[0].dns_socket());
     let resolves = || resolve(dns, "web") == Ok(Resolved::Addresses(Vec::new()));
     wait::until(LIMIT, "DNS", resolves);
-    let json = open_watch(
-        stalled,
-        "POST /v3/watch",
-        &format!(r#"{{"create_request":{PUT}}}"#),
-    );
+    let json = open_watch(stalled, "POST /v3/watch", WATCH);
     let v2 = open_watch(stalled, "GET /v2/keys/a?wait=true", "");
 
     let frozen = cluster.freeze_disk(0).unwrap();
@@ -251,17 +248,52 @@ fn etcdctl_and_the_proxies_move_to_another_member() {
 }
 
 #[test]
-fn a_sole_member_reports_the_stall_of_an_idle_disk_and_keeps_serving_reads() {
+fn a_sole_member_reports_a_stall_and_keeps_serving_reads() {
     let cluster = start(Plan::with(Parameters::plain(1)).flags(["--disk-stall-timeout=1s"]));
     let member = cluster.address(0);
     let _frozen = cluster.freeze_disk(0).unwrap();
-    cluster.wait_log(0, "the disk of the WAL is stalled");
-    cluster.wait_status(0, "is stalled");
-    admin::get(member, "a").unwrap();
-
     std::thread::spawn(move || http(member, "POST", "/v3/kv/put", PUT));
     wait::until(LIMIT, "a failed health check", || {
         http_get(member, "/health").unwrap().status == 503
+    });
+    cluster.wait_log(0, "the disk of the WAL is stalled");
+    cluster.wait_status(0, "is stalled");
+    admin::get(member, "b").unwrap();
+}
+
+#[test]
+fn an_idle_member_with_a_client_detects_a_stall() {
+    let cluster = start(Plan::with(Parameters::plain(3)).flags(["--disk-stall-timeout=1s"]));
+    let _watch = open_watch(cluster.address(0), "POST /v3/watch", WATCH);
+    let probe = cluster.data_dir(0).join("member/wal/disk-probe");
+    wait::until(LIMIT, "the probe's file", || probe.exists());
+
+    let _frozen = cluster.freeze_disk(0).unwrap();
+    cluster.wait_log(0, "the disk of the WAL is stalled");
+}
+
+#[test]
+fn a_sole_member_and_members_without_clients_let_their_disks_rest() {
+    let [sole, three] = [1, 3].map(|size| Plan::with(Parameters::plain(size)).start().unwrap());
+    let _watch = open_watch(sole.address(0), "POST /v3/watch", WATCH);
+    let mut scraper = TcpStream::connect(three.address(0)).unwrap();
+    write!(scraper, "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    scraper.read_exact(&mut [0; 12]).unwrap();
+
+    let dirs = [(&sole, 0), (&three, 0), (&three, 1), (&three, 2)]
+        .map(|(cluster, member)| cluster.data_dir(member).join("member"));
+    let last_write = || {
+        let parts = dirs
+            .iter()
+            .flat_map(|dir| [dir.join("wal"), dir.join("store")]);
+        let files = parts.flat_map(|dir| fs::read_dir(dir).unwrap().flatten());
+        let times = files.filter_map(|file| file.metadata().ok()?.modified().ok());
+        times.max().unwrap()
+    };
+    // Longer than the period of either probe.
+    let rest = Duration::from_secs(7);
+    wait::until(2 * LIMIT, "the disks rest", || {
+        last_write().elapsed().is_ok_and(|idle| idle > rest)
     });
 }
 
