@@ -17,6 +17,7 @@ mod defragmentation;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use proto::etcdserverpb::AlarmType;
 use proto::raftpb;
 use state::{HashDone, HashJob, ReadView};
 use storage::fault::{Fault, FaultKind};
@@ -34,6 +35,8 @@ use defragmentation::Defragmentation;
 pub const SWEEP_VERSIONS: usize = 2_000;
 /// A sealed segment is rewritten when at most this share of its bytes is live.
 const REWRITE_SHARE: f64 = 0.5;
+/// The same during a defragmentation, and while the files are near the quota.
+const EAGER_SHARE: f64 = 0.95;
 /// Time between two [`Input::Tend`].
 pub const TEND_EVERY_US: u64 = 5_000_000;
 /// Number of [`Input::Tend`] for which compression waits while segments fill quickly. Many segments
@@ -219,7 +222,17 @@ impl Scheduler {
         self.slices += 1;
 
         if !swept.more || !swept.answers.is_empty() {
-            self.republish(effects);
+            let usage = self.republish(effects);
+            // The sweep alone may have made enough room to end an alarm.
+            if self
+                .apply
+                .published()
+                .view
+                .alarms()
+                .is_on(AlarmType::Nospace)
+            {
+                effects.push(Effect::Report(crate::Input::Resized(usage)));
+            }
             effects.push(Effect::Swept);
             answer(swept.answers, effects);
         } else if self.slices.is_multiple_of(SLICES_PER_VIEW) {
@@ -377,8 +390,8 @@ impl Scheduler {
     }
 
     /// Publishes a new view of the same keys after background work. The previous view, and those of
-    /// the hubs, still hold the memory and the files that the work has freed. Returns the size of
-    /// the files.
+    /// the hubs, still hold the memory and the files that the work has freed. Returns the size
+    /// that the quota counts.
     fn republish(&mut self, effects: &mut Vec<Effect>) -> state::quota::Usage {
         let published = self.apply.published();
         let view = published.view.clone();
@@ -426,9 +439,6 @@ impl Scheduler {
     /// to release.
     fn next_store_job(&mut self) -> Option<StoreJob> {
         assert!(!self.apply.is_storing(), "the store worker has a job");
-        if !self.is_sweeping {
-            self.defragmentation.free_room(self.apply.state());
-        }
 
         if std::mem::take(&mut self.install_wanted) {
             self.apply.install(&mut self.received)
@@ -454,11 +464,20 @@ impl Scheduler {
     /// replaced. An idle member would otherwise never write that checkpoint.
     fn rewrite(&mut self) -> Option<StoreJob> {
         let has_retired = |apply: &ApplyWorker| apply.state().segments().has_retired();
-        if !self.is_short_of_room
-            && !has_retired(&self.apply)
-            && let Some(job) = self.apply.rewrite(REWRITE_SHARE, self.ripe_below)
-        {
-            return Some(job);
+        if !self.is_short_of_room && !has_retired(&self.apply) {
+            let is_crowded = self.apply.state().is_crowded();
+            let share = if is_crowded {
+                EAGER_SHARE
+            } else {
+                REWRITE_SHARE
+            };
+            if let Some(job) = self.apply.rewrite(share, self.ripe_below) {
+                return Some(job);
+            }
+            // A small quota may be smaller than one segment.
+            if is_crowded && !has_retired(&self.apply) && self.apply.seal_sparse(share) {
+                return self.apply.checkpoint();
+            }
         }
         has_retired(&self.apply).then(|| self.apply.checkpoint())?
     }

@@ -1,11 +1,12 @@
-//! The quota on the size of a member's files.
+//! The quota on the size of a member's data.
 //!
 //! A write that exceeds the quota is applied anyway, because the other members may have room. But
 //! its response is "no space", and the member proposes an alarm, which then blocks such writes on
 //! all members. Source of the rules: upstream `server/storage/quota.go`, `apply/quota.go`.
 //!
-//! The alarm ends by itself once space has come back ([`Usage::is_healed`]). Meanwhile the member
-//! frees all the space that compactions have left.
+//! Dead records do not count ([`counted_bytes`]): the member removes them eagerly once its files come
+//! near the quota ([`is_crowded`]). The alarm ends by itself once space has come back
+//! ([`Usage::is_healed`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,7 +57,7 @@ pub fn v2_cost(request: &pb::Request) -> u64 {
     KV_OVERHEAD + request.path().len() as u64 + request.val().len() as u64
 }
 
-/// The size that the quota limits: the history of v3, and the keys and values of v2.
+/// The history of v3, and the keys and values of v2.
 pub(crate) fn file_bytes(state: &State) -> u64 {
     state.store.segments.total_bytes() + state.v2.as_view().bytes()
 }
@@ -64,6 +65,18 @@ pub(crate) fn file_bytes(state: &State) -> u64 {
 /// [`file_bytes`] without dead records.
 pub(crate) fn live_bytes(state: &State) -> u64 {
     state.store.segments.live_bytes() + state.v2.as_view().bytes()
+}
+
+/// The size that the quota limits: the live data. If rewrites fail or fall behind, the amount by
+/// which the files exceed the quota counts instead, so that they end at twice the quota.
+pub(crate) fn counted_bytes(state: &State) -> u64 {
+    let quota = state.params.quota_bytes.unwrap_or(u64::MAX);
+    live_bytes(state).max(file_bytes(state).saturating_sub(quota))
+}
+
+/// Whether the files have reached 95% of the quota.
+pub(crate) fn is_crowded(state: &State) -> bool {
+    (state.params.quota_bytes).is_some_and(|quota| file_bytes(state) >= quota - quota / 20)
 }
 
 /// A tenth below this size. An alarm that ends there does not come back with the next write.
@@ -76,23 +89,23 @@ pub fn healed_bytes(bytes: u64) -> u64 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The size that the quota limits.
-    pub file_bytes: u64,
+    pub counted_bytes: u64,
     /// That size when the alarm began. `None`: no alarm is on, the quota has been raised since, or
     /// the files come from a snapshot.
     pub alarm_bytes: Option<u64>,
 }
 
 impl Usage {
-    /// Whether the files have at most `bytes_max`, and have shrunk by a tenth since the alarm began.
+    /// Whether the data has at most `bytes_max`, and has shrunk by a tenth since the alarm began.
     /// A request that is large beside the quota raises the alarm far below `bytes_max`.
     #[must_use]
     pub fn is_healed(self, bytes_max: u64) -> bool {
         let shrunk = self.alarm_bytes.map_or(u64::MAX, healed_bytes);
-        self.file_bytes <= bytes_max.min(shrunk)
+        self.counted_bytes <= bytes_max.min(shrunk)
     }
 }
 
-/// The size of this member's files at the alarm. It differs between members.
+/// This member's [`counted_bytes`] at the alarm. It differs between members.
 #[derive(Clone, Default)]
 pub(crate) struct AlarmLevel {
     alarm_bytes: Option<u64>,
@@ -145,7 +158,7 @@ impl ReadView {
             "the level ends with the last alarm"
         );
         Usage {
-            file_bytes: self.file_bytes,
+            counted_bytes: self.counted_bytes,
             alarm_bytes: self.small.alarm_level.alarm_bytes,
         }
     }
@@ -153,7 +166,7 @@ impl ReadView {
     /// Notes that the quota has no room for a request. Call it before proposing the alarm.
     pub fn note_lack_of_room(&self) {
         let rejected_bytes = &self.small.alarm_level.rejected_bytes;
-        rejected_bytes.store(self.file_bytes, Ordering::Relaxed);
+        rejected_bytes.store(self.counted_bytes, Ordering::Relaxed);
     }
 }
 
@@ -163,8 +176,10 @@ pub(crate) fn alarms_changed(state: &mut State, is_raised: bool) {
     let alarm_bytes = if is_raised {
         assert!(state.small.alarms.is_on(pb::AlarmType::Nospace));
         let rejected_bytes = level.rejected_bytes.load(Ordering::Relaxed);
-        let file_bytes = file_bytes(state);
-        level.alarm_bytes.max(Some(rejected_bytes.max(file_bytes)))
+        let counted_bytes = counted_bytes(state);
+        level
+            .alarm_bytes
+            .max(Some(rejected_bytes.max(counted_bytes)))
     } else if state.small.alarms.is_on(pb::AlarmType::Nospace) {
         return;
     } else {
@@ -183,16 +198,16 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
     let Some(quota) = state.params.quota_bytes else {
         return false;
     };
-    let is_healed_at = |file_bytes| {
+    let is_healed_at = |counted_bytes| {
         let alarm_bytes = state.small.alarm_level.alarm_bytes;
         let usage = Usage {
-            file_bytes,
+            counted_bytes,
             alarm_bytes,
         };
         usage.is_healed(healed_bytes(quota))
     };
     state.small.alarms.is_on(pb::AlarmType::Nospace)
-        && !is_healed_at(file_bytes(state))
+        && !is_healed_at(counted_bytes(state))
         && is_healed_at(live_bytes(state))
 }
 
@@ -201,7 +216,8 @@ pub(crate) fn is_blocked_by_dead_records(state: &State) -> bool {
 pub(crate) fn fits_quota(state: &State, cost: u64) -> bool {
     match state.params.quota_bytes {
         Some(quota) if cost > 0 && !state.small.alarm_level.is_suspended => {
-            file_bytes(state) + cost < quota
+            // The first test implies the second, and need not visit each segment.
+            file_bytes(state) + cost < quota || counted_bytes(state) + cost < quota
         }
         _ => true,
     }
@@ -219,7 +235,7 @@ pub(crate) fn answer(
     }
     if !state.small.alarms.is_on(pb::AlarmType::Nospace) {
         let rejected_bytes = &state.small.alarm_level.rejected_bytes;
-        rejected_bytes.store(file_bytes(state), Ordering::Relaxed);
+        rejected_bytes.store(counted_bytes(state), Ordering::Relaxed);
         outputs.facts.push(Fact::QuotaExceeded);
     }
     reject(&error::NO_SPACE)

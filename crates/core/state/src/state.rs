@@ -211,6 +211,7 @@ impl State {
             segments: self.store.segments.view(),
             file_bytes: quota::file_bytes(self),
             live_bytes: quota::live_bytes(self),
+            counted_bytes: quota::counted_bytes(self),
             footprint: Footprint::of(self),
             revision: self.store.revision,
             compacted: self.store.compacted,
@@ -238,6 +239,12 @@ impl State {
     #[must_use]
     pub fn is_blocked_by_dead_records(&self) -> bool {
         quota::is_blocked_by_dead_records(self)
+    }
+
+    /// Whether the files are so near the quota that even a few dead records are worth a rewrite.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        quota::is_crowded(self)
     }
 
     /// Whether [`State::maintain`] has anything to do.
@@ -336,6 +343,11 @@ impl State {
     /// space after the next checkpoint.
     pub fn seal_early(&mut self) {
         self.store.segments.seal_early();
+    }
+
+    /// See [`Segments::seal_sparse`].
+    pub fn seal_sparse(&mut self, live_share_max: f64) -> bool {
+        self.store.segments.seal_sparse(live_share_max)
     }
 
     /// Replaces a segment by its rewritten version. The next checkpoint removes the old file.

@@ -36,6 +36,7 @@ pub struct ReadView {
     pub(crate) segments: SegmentsView,
     pub(crate) file_bytes: u64,
     pub(crate) live_bytes: u64,
+    pub(crate) counted_bytes: u64,
     pub(crate) footprint: Footprint,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
@@ -102,11 +103,16 @@ impl ReadView {
         self.segments.open_files()
     }
 
-    /// Bytes of the history and of the v2 keys, including those not yet written to disk. The quota
-    /// limits this.
+    /// Bytes of the history and of the v2 keys, including those not yet written to disk.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.file_bytes
+    }
+
+    /// The size that the quota limits: [`ReadView::live_bytes`], unless the files are far above it.
+    #[must_use]
+    pub fn counted_bytes(&self) -> u64 {
+        self.counted_bytes
     }
 
     /// The memory that this state needs.

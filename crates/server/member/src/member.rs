@@ -788,11 +788,11 @@ impl Member {
         self.may_raise_nospace.load(Ordering::Relaxed)
     }
 
-    /// Whether the files and `cost` more bytes are smaller than the quota.
+    /// Whether the data and `cost` more bytes are smaller than the quota.
     pub(crate) fn is_below_quota(&self, cost: u64) -> bool {
         self.limits
             .quota_bytes
-            .is_none_or(|quota| self.view.load().file_bytes() + cost < quota)
+            .is_none_or(|quota| self.view.load().counted_bytes() + cost < quota)
     }
 }
 

@@ -38,7 +38,7 @@ pub fn sample(member: &Member) -> Sample {
         writes: metrics.puts.get() + metrics.deletes.get(),
         syncs: total(&metrics.wal_fsync),
         round_trips: round_trips.fold((0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1)),
-        size: member.view.load().file_bytes(),
+        size: member.view.load().counted_bytes(),
         memory: member.settings().memory.used(),
     }
 }

@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: WAL syncs take more than 500 ms.
       - alert: QuorateQuotaNearlyReached
-        expr: etcd_mvcc_db_total_size_in_bytes{job='quorate'} / etcd_server_quota_backend_bytes{job='quorate'} > 0.8
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job='quorate'} / etcd_server_quota_backend_bytes{job='quorate'} > 0.8
         for: 1m
         labels: {severity: warning}
         annotations:

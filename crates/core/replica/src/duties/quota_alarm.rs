@@ -1,4 +1,4 @@
-//! Raises this member's alarm NOSPACE when its files exceed the quota, and ends it when they have
+//! Raises this member's alarm NOSPACE when its data exceeds the quota, and ends it when that has
 //! become smaller.
 //!
 //! The alarm ends 10% below the quota and below the size at which it began ([`Usage::is_healed`]),
@@ -19,7 +19,7 @@ use crate::{MemberId, Now};
 #[derive(Debug)]
 pub(super) struct QuotaAlarm {
     me: u64,
-    /// Size of the files in bytes above which the alarm stays. `None`: an operator ends it.
+    /// Size of the data in bytes above which the alarm stays. `None`: an operator ends it.
     heals_at_bytes: Option<u64>,
     usage: Usage,
     /// Members with the alarm.
@@ -123,9 +123,9 @@ mod tests {
         }
     }
 
-    fn usage(file_bytes: u64, alarm_bytes: u64) -> Usage {
+    fn usage(counted_bytes: u64, alarm_bytes: u64) -> Usage {
         Usage {
-            file_bytes,
+            counted_bytes,
             alarm_bytes: Some(alarm_bytes),
         }
     }
@@ -134,8 +134,8 @@ mod tests {
     fn an_alarm_that_began_far_below_the_quota_ends_only_when_the_files_have_shrunk() {
         let mut alarm = QuotaAlarm::new(MemberId(1), Some(90));
         alarm.observe(&raised(1));
-        for (file_bytes, ends) in [(50, false), (46, false), (45, true)] {
-            alarm.resized(usage(file_bytes, 50));
+        for (counted_bytes, ends) in [(50, false), (46, false), (45, true)] {
+            alarm.resized(usage(counted_bytes, 50));
             assert_eq!(alarm.tick(Now::at(0), false).is_some(), ends);
         }
     }

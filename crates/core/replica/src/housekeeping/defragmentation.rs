@@ -5,17 +5,11 @@
 //! data, and writes a checkpoint, which removes the old files. It ends in bounded time under any
 //! load: it waits only for earlier compactions, and the number of its rewrites is fixed at their
 //! start.
-//!
-//! A member also defragments by itself while the alarm NOSPACE blocks writes only because of dead
-//! data.
 
-use state::State;
 use storage::planted;
 
+use super::EAGER_SHARE;
 use crate::workers::{ApplyWorker, StoreJob};
-
-/// A sealed segment is rewritten when at most this share of its bytes is live.
-const SHARE: f64 = 0.95;
 
 /// The requests, and the pass that serves them.
 #[derive(Default)]
@@ -25,11 +19,6 @@ pub(super) struct Defragmentation {
     /// All requests up to this one are answered.
     answered: u64,
     pass: Option<Pass>,
-    /// Dead data blocks writes, so the member wants a pass without a request.
-    is_blocked: bool,
-    /// Bytes of live data at the last such pass, while the alarm is on. Another pass can free more
-    /// space only after the live data has shrunk.
-    live_bytes: Option<u64>,
 }
 
 struct Pass {
@@ -56,20 +45,7 @@ impl Defragmentation {
     }
 
     pub fn is_wanted(&self) -> bool {
-        self.asked > self.answered || self.is_blocked
-    }
-
-    /// Asks for a pass if dead data is the reason why writes are blocked.
-    pub fn free_room(&mut self, state: &State) {
-        if !state.is_blocked_by_dead_records() {
-            self.live_bytes = None;
-            return;
-        }
-        let live_bytes = state.segments().live_bytes();
-        if self.live_bytes.is_none_or(|before| live_bytes < before) {
-            self.live_bytes = Some(live_bytes);
-            self.is_blocked = true;
-        }
+        self.asked > self.answered
     }
 
     /// The next job of the pass, for an idle store worker. `may_rewrite` is false while the disk
@@ -94,7 +70,7 @@ impl Defragmentation {
             Stage::Rewrite { left } => {
                 if *left > 0
                     && may_rewrite
-                    && let Some(job) = apply.rewrite(SHARE, 0)
+                    && let Some(job) = apply.rewrite(EAGER_SHARE, 0)
                 {
                     *left -= 1;
                     return Some(job);
@@ -116,7 +92,6 @@ impl Defragmentation {
             "a pass for request {number}"
         );
         self.answered = number;
-        self.is_blocked = false;
         planted!(DefragmentationForgotten => self.answered = self.asked);
         Some(number)
     }

@@ -1,3 +1,5 @@
+mod quota;
+
 use std::path::Path;
 
 use prost::Message as _;
@@ -31,17 +33,21 @@ struct Driver {
 
 impl Driver {
     fn new(sweep_versions: usize) -> Driver {
+        Driver::with(sweep_versions, state::Params::default(), 4 << 10)
+    }
+
+    fn with(sweep_versions: usize, params: state::Params, segment_bytes: u64) -> Driver {
         let disk = MemDisk::new();
         disk.create_dir_all("data".as_ref()).expect("a directory");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (catalog, _) = Catalog::open(shared.clone(), Path::new("data")).expect("an empty disk");
         let options = SegmentsOptions {
-            segment_bytes: 4 << 10,
+            segment_bytes,
             hot_bytes: 4 << 10,
             cache_bytes: 4 << 10,
             ..SegmentsOptions::default()
         };
-        let state = State::create(state::Params::default(), shared, "data", options);
+        let state = State::create(params, shared, "data", options);
         let apply = ApplyWorker::new(state.expect("an empty disk"));
         Driver {
             scheduler: Scheduler::new(apply, 1, sweep_versions),

@@ -445,6 +445,11 @@ impl ApplyWorker {
         self.state.tend();
     }
 
+    /// See [`State::seal_sparse`].
+    pub fn seal_sparse(&mut self, live_share_max: f64) -> bool {
+        self.state.seal_sparse(live_share_max)
+    }
+
     /// See [`State::seal_corrupt`].
     pub fn seal_corrupt(&mut self) -> bool {
         self.state.seal_corrupt()

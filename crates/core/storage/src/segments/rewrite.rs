@@ -85,6 +85,21 @@ impl Segments {
         is_corrupt
     }
 
+    /// Seals the open segment if its live share is at most `live_share_max`, so that it can be
+    /// rewritten after the next flush. Returns whether it did. A corrupt one is left to
+    /// [`Segments::seal_corrupt`].
+    pub fn seal_sparse(&mut self, live_share_max: f64) -> bool {
+        let bytes = self.unsealed().record_bytes() + self.open_bytes as u64;
+        let dead = self.ledgers[self.ledgers.len() - 1].dead_bytes;
+        let is_sparse = dead > 0
+            && (bytes - dead) as f64 / bytes as f64 <= live_share_max
+            && self.unsealed().file.corruption.get().is_none();
+        if is_sparse {
+            self.seal();
+        }
+        is_sparse
+    }
+
     /// Whether segments have left the store since the last flush. Only a commit lets their files go.
     pub fn has_retired(&self) -> bool {
         !self.obsolete_rows.is_empty()

@@ -40,9 +40,9 @@ pub(super) fn is_too_small(member: &Member) -> bool {
     let view = member.view.load();
     // With equal quotas, a read replica may reach its own just before the voters do.
     let bytes = if member.is_read_replica() {
-        healed_bytes(view.file_bytes())
+        healed_bytes(view.counted_bytes())
     } else {
-        view.file_bytes()
+        view.counted_bytes()
     };
     member
         .limits
@@ -86,7 +86,7 @@ pub async fn watch(member: &Member) -> String {
         if is_accepted || !is_too_small(member) {
             is_defragmented = false;
         } else if !is_defragmented {
-            // The log may have a compaction, and the files may have dead records.
+            // The log may have a compaction whose space is not free yet.
             is_defragmented = member.ask(replica::Request::ReadBarrier).await.is_ok()
                 && member.defragment().await.is_ok();
         } else if own.is_learner || is_dispensable(member).await {
@@ -117,7 +117,7 @@ fn advice(member: &Member) -> String {
     format!(
         "the cluster's data ({}) exceeds this member's quota ({}). Restart it with the \
          --quota-backend-bytes of the other members, or run `etcdctl member remove {:x}`",
-        human::size(member.view.load().file_bytes()),
+        human::size(member.view.load().counted_bytes()),
         human::size(member.settings().quota_shown),
         member.member_id
     )

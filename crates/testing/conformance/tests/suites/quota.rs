@@ -139,6 +139,28 @@ fn delete_and_compact(member: SocketAddr) -> i64 {
 }
 
 #[test]
+fn compacted_overwrites_raise_no_alarm_near_the_quota() {
+    let program = &need!(SUITE, programs::quorate());
+    let flags = ["--quota-backend-bytes=5000000", "--nospace-alarm=manual"];
+    let server = Launch::new(program).flags(flags).start();
+    let member = server.socket();
+    for turn in 0..300 {
+        by_put(member, turn * 37 % 90, 50_000).expect("there is room");
+        if turn % 4 == 3 {
+            let compaction = pb::CompactionRequest {
+                revision: admin::revision(member).expect("a revision"),
+                physical: true,
+            };
+            must::<_, pb::CompactionResponse>(member, grpc::COMPACT, &compaction);
+        }
+    }
+    assert_eq!(alarms(member), []);
+    wait::until(TIMEOUT, "the files fit into the quota", || {
+        admin::status(member).is_ok_and(|status| status.db_size < 5_000_000)
+    });
+}
+
+#[test]
 fn the_alarm_ends_only_after_space_came_back() {
     let program = &need!(SUITE, programs::quorate());
     let cases: [(&str, usize, Write, usize, Signal); 4] = [
