@@ -1,6 +1,7 @@
 //! Tests whole members on disks in memory. Every effect is carried out at once, in order, and the
 //! test moves the time. The simulator tests faults; these tests state what must hold without them.
 
+mod bit_rot;
 mod costs;
 mod duties;
 mod failover;

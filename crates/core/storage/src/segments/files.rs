@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 
+use super::format::KeyMeta;
 use crate::disk::{Disk, File, Open};
 use crate::fault::Fault;
 
@@ -36,6 +37,8 @@ pub(super) struct Handle {
     pub corruption: OnceLock<Fault>,
     /// Number of the first corrupt record that a reader has needed.
     pub needed: OnceLock<u32>,
+    /// The keys of the records that were corrupt at the start, by number, if there was no footer.
+    pub identified: OnceLock<BTreeMap<u32, KeyMeta>>,
 }
 
 impl Files {
@@ -56,6 +59,7 @@ impl Files {
             is_obsolete: AtomicBool::new(false),
             corruption: OnceLock::new(),
             needed: OnceLock::new(),
+            identified: OnceLock::new(),
         });
         let before = self.lock().by_path.insert(path, Arc::downgrade(&handle));
         assert!(

@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use prost::Message;
 
+use super::block::Block;
 use super::files::Files;
 use super::format::{FooterWriter, HEADER_BYTES, KeyMeta, SegmentId};
 use super::ledger::{self, Ledger};
@@ -383,19 +384,39 @@ pub(super) fn poisoned(poison: &OnceLock<Fault>, fault: Fault) -> Fault {
 fn build_footer(segment: &Segment, ledger: &Ledger) -> Result<Vec<u8>, Fault> {
     let mut footer = FooterWriter::new(segment.header);
     for block in &segment.blocks {
-        let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
-        let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
-        let mut metas = vec![KeyMeta::default(); block.len()];
-        let _ = segment.read(block, &live, OnCorruption::Wait, &mut |at, record| {
-            metas[at] = decode_meta(segment, block.offset + block.span(at).0 as u64, &record)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        for (at, meta) in metas.iter().enumerate() {
+        for (at, meta) in live_metas(segment, block, ledger)?.into_iter().enumerate() {
+            let meta = meta.unwrap_or_default();
             let (revision, tombstone) = block.revision(at);
             footer.push(&meta.as_meta(revision, tombstone), block.payload(at));
         }
     }
     Ok(footer.finish(&[]))
+}
+
+/// What the key index needs of each record in a block of a segment without a footer. `None` for
+/// dead ones.
+pub(super) fn live_metas(
+    segment: &Segment,
+    block: &Block,
+    ledger: &Ledger,
+) -> Result<Vec<Option<KeyMeta>>, Fault> {
+    let mut metas = vec![None; block.len()];
+    let mut unknown = Vec::new();
+    for (at, ordinal) in (0..block.len()).zip(block.ordinal..) {
+        let identified = segment.file.identified.get();
+        match identified.and_then(|all| all.get(&ordinal)) {
+            _ if ledger.is_dead(ordinal) => {}
+            Some(meta) => metas[at] = Some(meta.clone()),
+            None => unknown.push(at),
+        }
+    }
+
+    let _ = segment.read(block, &unknown, OnCorruption::Wait, &mut |at, record| {
+        let offset = block.offset + block.span(at).0 as u64;
+        metas[at] = Some(decode_meta(segment, offset, &record)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(metas)
 }
 
 /// Decodes the parts of a record's payload that the key index needs.

@@ -219,13 +219,25 @@ pub(super) fn decode_record(
     if checksum != u32_at(bytes, 0) {
         return Err("checksum mismatch");
     }
+    claimed_head(bytes).ok_or("a revision is out of range")
+}
+
+/// The header of the record at the beginning of `bytes`, without checking the checksum. `None`
+/// unless `bytes` has the whole record.
+pub(super) fn claimed_head(bytes: &[u8]) -> Option<RecordHead> {
+    let payload_bytes = peek_record_bytes(bytes)? - RECORD_HEADER_BYTES;
     let (sub, tombstone) = unpack_sub(u32_at(bytes, 16));
-    let main = i64::try_from(u64_at(bytes, 8)).map_err(|_| "a revision is out of range")?;
-    Ok(RecordHead {
+    let main = i64::try_from(u64_at(bytes, 8)).ok()?;
+    Some(RecordHead {
         revision: Revision { main, sub },
         tombstone,
         payload_bytes,
     })
+}
+
+/// The bits in which the stored checksum of this whole record differs from the computed one.
+pub(super) fn checksum_error(record: &[u8], seed: u32, offset: u64) -> u32 {
+    record_crc(seed, offset, &record[4..]) ^ u32_at(record, 0)
 }
 
 /// Bytes of this record according to its length field, without checking the checksum.

@@ -25,6 +25,7 @@ mod files;
 mod flush;
 mod format;
 mod frames;
+mod identify;
 mod ledger;
 mod nonblocking;
 mod open;
@@ -273,7 +274,8 @@ impl Segments {
     /// ends are cut: no checkpoint covers them, and the raft log still has them.
     ///
     /// For sealed segments, only the footers are read. The unsealed segment is read and checked
-    /// completely. `each` gets the description of every record that is not dead, in revision order.
+    /// completely. A corrupt record there is marked for repair if it is dead, or if its checksum
+    /// still identifies it. `each` gets the description of every record that is not dead, in revision order.
     ///
     /// # Errors
     /// A [`Fault`] that names the file, and the record if possible, if something that the commit

@@ -1,18 +1,20 @@
 //! Opens a store as the catalog describes it. For sealed segments it reads the footers, for the
 //! unsealed one every record.
 
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Buf as _;
+
 use super::block::{Block, BlockBuilder};
 use super::files::Handle;
-use super::flush::decode_meta;
+use super::flush::{decode_meta, live_metas};
 use super::format::{
     self, FOOTER_HEADER_BYTES, HEADER_BYTES, HeaderError, RECORD_HEADER_BYTES, SegmentId,
 };
+use super::identify::{Identity, identify, skip_dead};
 use super::ledger::{self, Ledger};
-use super::repair::OnCorruption;
 use super::segment::Segment;
 use super::view::OpenBlock;
 use super::{Record, RecordMeta, Revision, SegmentEnd, Segments, SegmentsOptions, Shared};
@@ -72,9 +74,10 @@ pub(super) fn open(
         let mut reader = Reader::open(&shared, &dir, end)?;
         check_salt(&reader.segment, options.salt)?;
         let marks = tables.get(Table::Local, &ledger::row_key(id_of(end)));
+        let marks = marks.unwrap_or_default();
         let (mut ledger, mut ordinal) = (Ledger::new(end.sealed), 0);
         let mut each = |meta: &RecordMeta, payload_bytes: usize| {
-            if ledger::is_marked(marks.unwrap_or_default(), ordinal) {
+            if ledger::is_marked(marks, ordinal) {
                 ledger.mark(ordinal, (RECORD_HEADER_BYTES + payload_bytes) as u64);
             } else {
                 each(meta);
@@ -84,7 +87,7 @@ pub(super) fn open(
         if end.sealed {
             reader.read_sealed(segments.last, &mut each)?;
         } else {
-            reader.read_unsealed(segments.last, &mut each)?;
+            reader.read_unsealed(segments.last, marks, &mut each)?;
             reader.cut()?;
         }
         let mut segment = reader.segment;
@@ -139,14 +142,12 @@ impl Segments {
                 continue;
             }
             for block in &segment.blocks {
-                let is_live = |at: &usize| !ledger.is_dead(block.ordinal + *at as u32);
-                let live: Vec<usize> = (0..block.len()).filter(is_live).collect();
-                let _ = segment.read(block, &live, OnCorruption::Wait, &mut |at, record| {
-                    let offset = block.offset + block.span(at).0 as u64;
-                    let meta = decode_meta(segment, offset, &record)?;
-                    each(&meta.as_meta(record.revision, record.tombstone));
-                    Ok(ControlFlow::Continue(()))
-                })?;
+                for (at, meta) in live_metas(segment, block, ledger)?.iter().enumerate() {
+                    let (revision, tombstone) = block.revision(at);
+                    if let Some(meta) = meta {
+                        each(&meta.as_meta(revision, tombstone));
+                    }
+                }
             }
         }
         let (segment, ledger) = (self.unsealed(), &self.ledgers[self.ledgers.len() - 1]);
@@ -361,38 +362,69 @@ impl Reader {
         Ok(())
     }
 
-    /// Builds the blocks of an unsealed segment from its records, and checks them.
+    /// Builds the blocks of an unsealed segment from its records, and checks them. All were synced
+    /// before the catalog named them, so a mismatch is corruption, and never a torn write.
     fn read_unsealed(
         &mut self,
         mut last: Option<Revision>,
+        marks: &[u8],
         each: &mut impl FnMut(&RecordMeta, usize),
     ) -> Result<(), Fault> {
         let segment = &self.segment;
         let mut blocks: Vec<Arc<Block>> = Vec::new();
         let mut builder = BlockBuilder::new(0, HEADER_BYTES);
         let mut window = bytes::Bytes::new();
+        let mut identified = BTreeMap::new();
         while builder.end() < self.end.end {
             let (offset, ordinal) = (builder.end(), builder.next_ordinal());
             if format::peek_record_bytes(&window).is_none() {
                 window = self.window(offset, last)?;
             }
-            let head = format::decode_record(&window, segment.header.seed, offset)
-                .map_err(|what| self.corrupt_record(what, offset, ordinal, last))?;
+            let seed = segment.header.seed;
+            let found = match format::decode_record(&window, seed, offset) {
+                Ok(head) => {
+                    let record = Record {
+                        revision: head.revision,
+                        tombstone: head.tombstone,
+                        kv: window.slice(RECORD_HEADER_BYTES..head.record_bytes()),
+                    };
+                    Identity {
+                        head,
+                        payload: format::payload_of(&record.kv),
+                        meta: decode_meta(segment, offset, &record)?,
+                    }
+                }
+                Err(what) => {
+                    let corruption = self.corrupt_record(what, offset, ordinal, last);
+                    // Its length may be wrong, so it may end anywhere.
+                    let left = (self.end.end - offset) as usize;
+                    if window.len() < left {
+                        window = segment.read_range(offset, left, last.unwrap_or_default())?;
+                    }
+                    let is_dead = ledger::is_marked(marks, ordinal);
+                    let found = identify(&window, seed, offset)
+                        .or_else(|| skip_dead(&window, seed, offset).filter(|_| is_dead));
+                    let Some(found) = found else {
+                        return Err(corruption);
+                    };
+                    segment.note_corruption(&corruption);
+                    identified.insert(ordinal, found.meta.clone());
+                    found
+                }
+            };
+
+            let Identity {
+                head,
+                payload,
+                meta,
+            } = found;
             if last >= Some(head.revision) {
                 let what = "a revision is out of order";
                 return Err(self.corrupt_record(what, offset, ordinal, last));
             }
             last = Some(head.revision);
-            let record = Record {
-                revision: head.revision,
-                tombstone: head.tombstone,
-                kv: window
-                    .split_to(head.record_bytes())
-                    .split_off(RECORD_HEADER_BYTES),
-            };
-            let payload = format::payload_of(&record.kv);
+            window.advance(head.record_bytes());
             builder.push_cold((head.revision, head.tombstone), payload, &mut blocks);
-            let meta = decode_meta(segment, offset, &record)?;
             each(&meta.as_meta(head.revision, head.tombstone), payload.0);
         }
         assert_eq!(builder.end(), self.end.end, "the blocks cover the file");
@@ -407,6 +439,7 @@ impl Reader {
                 ),
             ));
         }
+        let _ = segment.file.identified.set(identified);
         self.segment.blocks = blocks;
         Ok(())
     }

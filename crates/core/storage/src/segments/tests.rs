@@ -1,5 +1,6 @@
 //! Tests of segments on an in-memory disk that loses unsynced data.
 
+mod identify;
 mod repair;
 mod rewrite;
 

@@ -78,9 +78,13 @@ impl SegmentsView {
     }
 
     /// Lets this store and its successors replace corrupt records from `donor`. Only the first call
-    /// has an effect.
+    /// has an effect. It reports the corruption that the start has found.
     pub fn repair_from(&self, donor: Arc<dyn Donor>) {
-        let _ = self.shared().donor.set(donor);
+        if self.shared().donor.set(donor.clone()).is_ok() {
+            let files = self.frozen.iter().map(|segment| &segment.file);
+            let found = files.filter_map(|file| file.corruption.get());
+            found.for_each(|corruption| donor.corrupt(corruption));
+        }
     }
 
     fn shared(&self) -> &Shared {

@@ -342,10 +342,16 @@ fn expect_refusal_or_everything(what: &str, server: Server) {
 }
 
 /// Two results are right: the process ends by itself with a message and an exit code other than 0,
-/// or it serves all data.
+/// at its start or at the read of a corrupt record, or it serves all data.
 fn refused_or_everything(mut server: Server) -> Result<(), String> {
     match server.wait_ready() {
-        Ok(()) => check(&server),
+        Ok(()) => match check(&server) {
+            Err(why) if why.contains("no corrupt data was served") => {
+                let has_failed = !server.wait_end()?.success();
+                has_failed.then_some(()).ok_or("exit code 0".into())
+            }
+            checked => checked,
+        },
         Err(_) if server.is_running() => Err("neither serves nor ends".into()),
         Err(_) => {
             let status = server.exit_status().ok_or("its exit status is not known")?;

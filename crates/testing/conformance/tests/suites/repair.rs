@@ -133,6 +133,19 @@ fn a_flipped_byte_on_every_member_stops_none() {
 }
 
 #[test]
+fn a_flipped_byte_in_the_newest_segment_of_every_member_stops_none() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
+    for member in 0..3 {
+        scene.cluster.stop(member).expect("an exit");
+        scene.damage_value(member, "/seg-", 3 + 7 * member as u64);
+    }
+    scene.start_all_to_repair_one_file();
+    for member in 0..3 {
+        assert!(!scene.cluster.log(member).contains("copied the store"));
+    }
+}
+
+#[test]
 fn headers_and_footers_need_no_other_member() {
     let mut scene = Scene::new(&need!(SUITE, programs::quorate()), LARGE, &[]);
     for member in 0..3 {

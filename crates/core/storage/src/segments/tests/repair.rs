@@ -4,7 +4,7 @@ use super::*;
 use crate::disk::Open;
 
 /// Members that answer in this order.
-struct Others(Vec<SegmentsView>);
+pub(super) struct Others(pub Vec<SegmentsView>);
 
 impl Donor for Others {
     fn corrupt(&self, _: &Fault) {}
@@ -31,7 +31,7 @@ fn scrub(view: &SegmentsView) {
 }
 
 /// Does what the owner of a store does about marked files. Returns the number of repairs.
-fn repair(disk: &MemDisk, segments: &mut Segments) -> Result<usize, Fault> {
+pub(super) fn repair(disk: &MemDisk, segments: &mut Segments) -> Result<usize, Fault> {
     if segments.seal_corrupt() {
         flush(disk, segments);
     }

@@ -1,0 +1,94 @@
+//! Members that start with corrupt records in their newest segments.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use replica::housekeeping::Input;
+use storage::catalog::Catalog;
+use storage::disk::{self, Disk as _, MemDisk, Open};
+use storage::fault::Fault;
+use storage::segments::{self, Donor, Record, Revision, SegmentsView};
+
+use crate::harness::*;
+
+const STORE: &str = "data/member/store";
+
+/// The stores of the other members.
+struct Peers(Vec<SegmentsView>);
+
+impl Donor for Peers {
+    fn corrupt(&self, _: &Fault) {}
+
+    fn fetch(
+        &self,
+        from: Revision,
+        to: Revision,
+        _: bool,
+        take: &mut dyn FnMut(Vec<Record>) -> bool,
+    ) {
+        let mut peers = self.0.iter();
+        let _ = peers.any(|peer| take(peer.donate(from, to, usize::MAX)));
+    }
+}
+
+/// Flips a bit of `text` in the only segment.
+fn flip(disk: &MemDisk, text: &str) {
+    let names = disk.list(Path::new(STORE)).expect("a store");
+    let name = names.iter().find(|name| name.starts_with("seg-"));
+    let path = PathBuf::from(STORE).join(name.expect("a segment"));
+    let file = disk.open(&path, Open::Read).expect("a file");
+    let mut bytes = vec![0; file.len().expect("a length") as usize];
+    disk::read_exact_at(&*file, 0, &mut bytes).expect("readable");
+
+    let mut windows = bytes.windows(text.len());
+    let at = windows.position(|found| found == text.as_bytes());
+    assert!(disk.flip_bit(&path, at.expect("it is stored") as u64, 1));
+}
+
+fn corruption(disk: &MemDisk) -> Vec<Fault> {
+    let store = Catalog::inspect(disk, Path::new(STORE)).expect("a catalog");
+    let ends = store.expect("a checkpoint").segments;
+    segments::verify(Arc::new(disk.clone()), Path::new(STORE), &ends, 0, |_| {}).corruption
+}
+
+#[test]
+fn three_members_with_different_corrupt_records_start_and_repair_each_other() {
+    let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
+    let mut cluster = Cluster::new(&disks, 1);
+    let leader = cluster.elect();
+    for number in 0..3 {
+        cluster.put(
+            leader,
+            &format!("key-{number}"),
+            &format!("value-{number}"),
+            0,
+        );
+    }
+    cluster.tick(30);
+    drop(cluster);
+    for (disk, text) in disks.iter().zip(["value-0", "key-1", "value-2"]) {
+        flip(disk, text);
+        assert_eq!(corruption(disk).len(), 1);
+    }
+
+    let mut cluster = Cluster::new(&disks, 2);
+    for (id, node) in &cluster.nodes {
+        let others = cluster.nodes.iter().filter(|(other, _)| *other != id);
+        let stores = others.map(|(_, other)| other.view.segments().clone());
+        let peers = Peers(stores.collect());
+        node.view.segments().repair_from(Arc::new(peers));
+    }
+    cluster.elect();
+    for (id, disk) in (1..).zip(&disks) {
+        cluster
+            .nodes
+            .get_mut(&id)
+            .expect("a member")
+            .must_own(Input::Tend);
+        assert_eq!(corruption(disk), []);
+        for number in 0..3 {
+            let value = cluster.get(id, &format!("key-{number}"));
+            assert_eq!(value, Some(format!("value-{number}")));
+        }
+    }
+}
