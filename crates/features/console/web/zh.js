@@ -623,7 +623,7 @@ export const findings = {
   'rejoin': '请在其主机上用集群的数据替换它的数据。仅它才有的写入将丢失，只在 aside.N 中保留副本。若它是手动启动的，请先停止它，并在命令未指明时加上其参数或文件。若剩余成员不足法定人数，请先在幸存的成员上运行 "quorate recover"。',
   'compare-then-rejoin': '请比较各成员的哈希值，参见 docs/corruption.md。仅当此成员与多数不一致时才替换其数据。旧数据保留在 aside.N 中。',
   'remove-fence': '若您是有意取代其他成员所在的集群，请改为停止该集群的所有成员，并移除隔离标记。',
-  'restore-data': '若其他成员都没有数据，请从快照或备份恢复，参见 docs/disaster-recovery.md。',
+  'restore-data': '若其他成员都没有数据，请从快照或备份恢复，参见 docs/disaster-recovery.md。若两者都没有，可用 "quorate verify DIR --salvage FILE" 保存完好的键。',
   'put-data-back': '若该目录仍然存在，请将其放回并启动成员。否则它必须重新加入。',
   'override-restore': '若那次恢复是误操作，请保留此成员的数据：停止被恢复的成员，或在其主机上结束等待。',
   'keep-member-data': '若要保留此成员的数据，请停止另一集群的成员，并放回它们丢失的数据目录。仅当此后仍没有法定人数时，才从此成员恢复。',

@@ -293,7 +293,8 @@ templates! {
     RemoveFence => "If instead you have replaced the other members' cluster on purpose, stop \
         all its members, and remove the fence.",
     RestoreData => "If no other member has the data, restore from a snapshot or a backup: \
-        see docs/disaster-recovery.md.",
+        see docs/disaster-recovery.md. Without one, \"quorate verify DIR --salvage FILE\" saves the \
+        intact keys.",
     PutDataBack => "If the directory still exists, put it back and start the member. \
         Otherwise it must rejoin.",
     OverrideRestore => "If that restore was a mistake, keep this member's data: stop the \

@@ -17,6 +17,7 @@ mod in_place;
 mod new_cluster;
 mod opened;
 mod rollback;
+mod salvage;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use distributions::{DISTRIBUTIONS, Distribution};
 pub use in_place::migrate_in_place;
 pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, Target, roll_back};
+pub use salvage::{Salvaged, salvage};
 pub use source::{Size, Source};
 
 /// Gets the bytes done so far and in all. An error ends the work, and leaves the directory as it was.

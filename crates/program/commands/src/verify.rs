@@ -4,6 +4,8 @@
 //! also finds what would stop a start: a missing part, or a log and a store that do not belong
 //! together.
 
+mod salvage;
+
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
@@ -24,16 +26,25 @@ pub(crate) const ROW: Row = Row {
     usage: "[--data-dir] DIR [flags]",
     description: "\
 Reads the whole data directory, verifies its checksums, and reports corruption by file and
-offset. It changes no data. Stop the member first, or verify a copy.",
+offset. It changes no data. Stop the member first, or verify a copy.
+
+`--salvage` instead saves all intact keys to a snapshot file, and lists what is lost. Use it if
+neither another member nor a backup has the data. It needs free space for two copies beside FILE.",
     flags,
     usage_status: 2,
     syntax: Syntax::Strict,
-    examples: &[(
-        "Check a data directory",
-        "quorate verify --data-dir /var/lib/etcd/default.etcd",
-    )],
+    examples: &[
+        (
+            "Check a data directory",
+            "quorate verify --data-dir /var/lib/etcd/default.etcd",
+        ),
+        (
+            "Save the intact keys of a sole member that cannot start",
+            "quorate verify --data-dir /var/lib/etcd/default.etcd --salvage intact.db",
+        ),
+    ],
     exit_statuses: &[
-        (0, "The data is intact"),
+        (0, "The data is intact, or --salvage has written its file"),
         (1, "The data is corrupt, unreadable or in use"),
         (2, "Invalid command line"),
     ],
@@ -48,6 +59,8 @@ fn flags() -> Vec<Arg> {
             .value_name("DIR")
             .conflicts_with("DATA-DIR"),
         cli::flags::text("wal-dir", "WAL directory, if separate").value_name("DIR"),
+        cli::flags::text("salvage", "save the intact keys to this new snapshot file")
+            .value_name("FILE"),
     ];
     dirs.map(|dir| dir.value_parser(value_parser!(PathBuf)))
         .into()
@@ -58,6 +71,9 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let data_dir = dir("DATA-DIR").or_else(|| dir("data-dir"));
     let layout = Layout::new(data_dir.expect("one is required"), dir("wal-dir"));
     let _held = reserve(&layout)?;
+    if let Some(file) = dir("salvage") {
+        return Ok(salvage::run(&layout, &file)?);
+    }
 
     let mut corruption = Vec::new();
     let log = note(&mut corruption, Wal::verify(&OsDisk, &layout.wal_dir()));
@@ -86,7 +102,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
     if !corruption.is_empty() {
         say!(
-            "A member repairs most corruption from its peers: start it while they are running. Follow the advice above only if that fails."
+            "A member repairs most corruption from its peers: start it while they are running. Follow the advice above only if that fails. Without peers or a backup, --salvage FILE saves the intact keys."
         );
     }
     match corruption.len() {

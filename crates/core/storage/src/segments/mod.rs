@@ -34,6 +34,7 @@ mod record_set;
 mod repair;
 mod rewrite;
 mod rewrite_job;
+mod salvage;
 mod scrub;
 mod segment;
 #[cfg(test)]
@@ -67,6 +68,7 @@ pub use rebuild_metadata::rebuild_metadata;
 pub use record_set::RecordSet;
 pub use repair::Donor;
 pub use rewrite_job::{RewriteJob, Rewritten};
+pub use salvage::{Lost, salvage};
 pub use scrub::Scrubbed;
 pub use verify::{Verified, verify};
 pub use view::SegmentsView;

@@ -240,6 +240,21 @@ impl Reader {
         Reader::of(shared, handle, end)
     }
 
+    /// Opens the file as if it had this header. Checks nothing.
+    pub(super) fn assuming(
+        shared: &Arc<Shared>,
+        path: PathBuf,
+        end: &SegmentEnd,
+        header: format::Header,
+    ) -> Option<Reader> {
+        let handle = shared.files.handle(path);
+        Some(Reader {
+            file: handle.file().ok()?,
+            segment: Segment::new(header, handle, shared),
+            end: *end,
+        })
+    }
+
     /// Checks what a start would: that the file of a running store is there, with its header, its length
     /// and its footer.
     pub(super) fn check(segment: &Segment) -> Result<(), Fault> {

@@ -3,6 +3,7 @@
 mod identify;
 mod repair;
 mod rewrite;
+mod salvage;
 
 use std::ops::ControlFlow;
 use std::path::Path;

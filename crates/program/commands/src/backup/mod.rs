@@ -8,7 +8,7 @@ mod new_cluster;
 mod owner;
 mod restore;
 pub(crate) mod scratch;
-mod snapshot;
+pub(crate) mod snapshot;
 pub(crate) mod source;
 pub(crate) mod times;
 mod undo;

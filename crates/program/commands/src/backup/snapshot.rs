@@ -20,7 +20,7 @@ use storage::fault::Fault;
 use super::scratch::Scratch;
 use super::source::{Source, local, share};
 
-pub(super) fn refuse_used(file: &Path) -> Result<(), String> {
+pub(crate) fn refuse_used(file: &Path) -> Result<(), String> {
     match file.symlink_metadata() {
         Ok(_) => Err(format!(
             "{} exists; remove it, or choose another file",
@@ -38,9 +38,26 @@ pub(super) fn write(
 ) -> Result<(), String> {
     let scratch = Scratch::new(parent_of(file))?;
     let restored = source.restore(plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
-    let new = scratch.dir.join("snapshot");
     let bump = request.bump(&restored.origin(&source.inventory, plan.timeline));
-    write_rows(&restored.view(), bump, &new).map_err(|fault| local(&fault))?;
+    write_view(&restored.view(), bump, &scratch, file)?;
+
+    super::new_cluster::say_bump(restored.at.revision, bump);
+    say!(
+        "Wrote {}. Use `etcdutl snapshot restore` to create a data directory from it.",
+        file.display()
+    );
+    Ok(())
+}
+
+/// Builds the file in `scratch`, which must be on the same file system, and then renames it.
+pub(crate) fn write_view(
+    view: &ReadView,
+    bump: u64,
+    scratch: &Scratch,
+    file: &Path,
+) -> Result<(), String> {
+    let new = scratch.dir.join("snapshot");
+    write_rows(view, bump, &new).map_err(|fault| local(&fault))?;
 
     refuse_used(file)?;
     let finish = || {
@@ -51,14 +68,7 @@ pub(super) fn write(
         new_file.sync_all()?;
         atomic_file::rename(&new, file).map_err(io::Error::from)
     };
-    finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))?;
-
-    super::new_cluster::say_bump(restored.at.revision, bump);
-    say!(
-        "Wrote {}. Use `etcdutl snapshot restore` to create a data directory from it.",
-        file.display()
-    );
-    Ok(())
+    finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))
 }
 
 fn write_rows(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {

@@ -55,6 +55,7 @@ mod repair;
 mod resolver;
 mod rollback;
 mod root_password;
+mod salvage;
 mod secure;
 mod services;
 mod snapshot;

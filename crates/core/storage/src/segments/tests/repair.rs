@@ -47,7 +47,7 @@ pub(super) fn repair(disk: &MemDisk, segments: &mut Segments) -> Result<usize, F
 }
 
 /// A compressed file, a plain one and the open one.
-fn store(disk: &MemDisk) -> (Segments, Vec<Record>, Vec<PathBuf>) {
+pub(super) fn store(disk: &MemDisk) -> (Segments, Vec<Record>, Vec<PathBuf>) {
     let (mut segments, records) = mixed_store(disk);
     let job = segments.pack(u64::MAX).unwrap();
     segments.rewritten(job.run().unwrap());
@@ -152,7 +152,7 @@ fn a_corrupt_record_that_is_dead_needs_no_copy() {
 }
 
 /// The bytes of a file.
-fn content(disk: &MemDisk, path: &Path) -> Vec<u8> {
+pub(super) fn content(disk: &MemDisk, path: &Path) -> Vec<u8> {
     let file = disk.open(path, Open::Read).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     crate::disk::read_exact_at(&*file, 0, &mut bytes).unwrap();

@@ -1,0 +1,138 @@
+//! A sole member with corrupt files: when it starts, and what `quorate verify --salvage` saves.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use conformance::cluster::{Cluster, Parameters, Plan, admin};
+use conformance::process;
+
+fn sole_member(writes: &[&str]) -> Cluster {
+    let cluster = Plan::with(Parameters::plain(1)).start().unwrap();
+    write(&cluster, writes);
+    cluster
+}
+
+fn write(cluster: &Cluster, lines: &[&str]) {
+    for line in lines {
+        cluster[0].ok(&format!(
+            "etcdctl {line} --endpoints {}",
+            cluster.address(0)
+        ));
+    }
+}
+
+fn files(cluster: &Cluster) -> BTreeMap<PathBuf, Vec<u8>> {
+    let dirs = ["member/store", "member/wal"].map(|dir| cluster.data_dir(0).join(dir));
+    let files = dirs
+        .iter()
+        .flat_map(|dir| fs::read_dir(dir).unwrap().flatten());
+    files
+        .map(|file| (file.path(), fs::read(file.path()).unwrap()))
+        .collect()
+}
+
+/// Inverts a bit in each of the first `count` bytes of `text`, in the file whose path has this part.
+fn damage(cluster: &Cluster, part: &str, text: &str, count: usize) {
+    let found = files(cluster).into_iter().find_map(|(path, bytes)| {
+        let at = bytes
+            .windows(text.len())
+            .position(|found| found == text.as_bytes())?;
+        path.to_string_lossy()
+            .contains(part)
+            .then_some((path, bytes, at))
+    });
+    let (path, mut bytes, at) = found.expect(text);
+    bytes[at..at + count].iter_mut().for_each(|byte| *byte ^= 4);
+    fs::write(path, bytes).unwrap();
+}
+
+/// Salvages the member and starts it with the result. Returns the report, and the keys.
+fn salvage(cluster: &mut Cluster) -> (String, Vec<String>) {
+    let (before, file) = (files(cluster), cluster[0].path("intact.db"));
+    let (dir, file) = (cluster.data_dir(0), file.display());
+    let line = format!("verify {} --salvage {file}", dir.display());
+    let report = cluster[0].ok(&line);
+    assert!(files(cluster) == before, "the original has changed");
+    let again = process::run(&mut cluster[0].quorate(&line));
+    assert!(again.code == 1 && again.err.contains("exists"), "{again:?}");
+
+    let line = format!("recover --yes --snapshot-file {file}");
+    let recovered = cluster.run_with_options(0, &line, &[]);
+    assert_eq!(recovered.code, 0, "{recovered:?}");
+    cluster.start_again(0).unwrap();
+    let keys = admin::keys_at(cluster.address(0), 0).unwrap().into_iter();
+    let keys = keys.map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
+    (report, keys.collect())
+}
+
+#[test]
+fn a_flipped_bit_in_the_newest_segment_costs_only_its_key() {
+    let mut cluster = sole_member(&["put a outdated", "put a current", "put b damaged"]);
+    let member = cluster.address(0);
+    admin::compact_all(member).unwrap();
+    cluster.stop(0).unwrap();
+    damage(&cluster, "/seg-", "outdated", 1);
+    damage(&cluster, "/seg-", "damaged", 1);
+
+    cluster.start_again(0).unwrap();
+    assert_eq!(admin::get(member, "a").unwrap().unwrap(), "current");
+    assert!(admin::get(member, "b").is_err());
+    assert_eq!(cluster.wait_end(0), Ok(1));
+
+    cluster.start_again(0).unwrap();
+    write(&cluster, &["put b new"]);
+    assert_eq!(admin::get(member, "b").unwrap().unwrap(), "new");
+}
+
+#[test]
+fn a_member_that_cannot_start_names_the_command_that_saves_its_intact_keys() {
+    let mut cluster = sole_member(&[
+        "put a intact",
+        "put b destroyed",
+        "put c older",
+        "put c flipped",
+        "put d superseded",
+        "put d newer",
+        "put e short-lived",
+        "del e",
+    ]);
+    cluster.stop(0).unwrap();
+    cluster.start_again(0).unwrap();
+    write(&cluster, &["put f logged"]);
+    cluster.kill(0);
+    damage(&cluster, "/seg-", "destroyed", 9);
+    for text in ["flipped", "superseded", "short-lived"] {
+        damage(&cluster, "/seg-", text, 1);
+    }
+    cluster.start(0).unwrap();
+    assert_eq!(cluster.wait_end(0), Ok(1));
+    cluster.wait_log(0, "quorate verify DIR --salvage FILE");
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["a=intact", "d=newer", "f=logged"]);
+    for line in [
+        "changes to unknown keys between revision 2 and revision 4",
+        "\"c\" at revision 5; the key is not in the file",
+        "\"d\" at revision 6; its current value is saved",
+        "\"e\" at revision 8",
+        "Saved 3 keys at revision 10",
+    ] {
+        assert!(report.contains(line), "{report}");
+    }
+}
+
+#[test]
+fn a_truncated_log_leaves_the_keys_of_the_last_checkpoint() {
+    let mut cluster = sole_member(&["put a 1", "put b 2"]);
+    cluster.stop(0).unwrap();
+    for path in files(&cluster).into_keys() {
+        if path.extension().is_some_and(|end| end == "wal") {
+            fs::write(path, "").unwrap();
+        }
+    }
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["a=1", "b=2"]);
+    assert!(report.contains("any writes after revision 3"), "{report}");
+}
