@@ -9,7 +9,8 @@ use conformance::cluster::{Cluster, TIMEOUT, admin};
 use conformance::programs::{self, Program};
 use conformance::server::metric;
 use conformance::values::noise;
-use conformance::{need, wait};
+use conformance::{grpc, need, wait};
+use proto::etcdserverpb as pb;
 
 const SUITE: &str = "repair";
 /// So many values of this size fill one segment, and begin the next.
@@ -142,6 +143,50 @@ fn a_flipped_byte_in_the_newest_segment_of_every_member_stops_none() {
     scene.start_all_to_repair_one_file();
     for member in 0..3 {
         assert!(!scene.cluster.log(member).contains("copied the store"));
+    }
+}
+
+/// Neither can apply its log without the other, so each must provide a copy while it waits for one.
+#[test]
+fn two_members_that_each_need_a_record_of_the_other_for_their_log_both_start() {
+    let mut scene = Scene::new(&need!(SUITE, programs::quorate()), SMALL, &[]);
+    // A stop writes the values to the store.
+    for member in 0..2 {
+        scene.cluster.stop(member).expect("an exit");
+        scene.cluster.start_again(member).expect("it starts");
+    }
+    scene.cluster.kill(2);
+
+    let reads_value = |number: u64| pb::Compare {
+        key: format!("{number:04}").into(),
+        target: pb::compare::CompareTarget::Value as i32,
+        target_union: Some(pb::compare::TargetUnion::Value(
+            noise(number, SMALL.1).into(),
+        )),
+        ..Default::default()
+    };
+    let put = grpc::put_request("0000".to_owned(), noise(0, SMALL.1));
+    let request = pb::TxnRequest {
+        compare: vec![reads_value(3), reads_value(4)],
+        success: vec![pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(put)),
+        }],
+        ..Default::default()
+    };
+    let socket = scene.cluster.address(0);
+    let txn = || admin::call::<_, pb::TxnResponse>(socket, grpc::TXN, &request);
+    assert!(admin::persist(TIMEOUT, txn).expect("a response").succeeded);
+    scene.put(0);
+    (0..2).for_each(|member| scene.cluster.kill(member));
+
+    for member in 0..2 {
+        scene.damage_value(member, "/seg-", 3 + member as u64);
+        scene.cluster.start(member).expect("it starts");
+        scene.cluster.wait_log(member, "found a corrupt file");
+    }
+    for member in 0..2 {
+        scene.cluster.wait_ready(member).expect("ready");
+        scene.has_all(member);
     }
 }
 
