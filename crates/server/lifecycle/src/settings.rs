@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use auth::TokenKind;
 use config::Config;
+use limits::Share;
 use limits::memory::{self, Memory};
 use member::Settings;
 use replica::boot;
@@ -49,7 +50,7 @@ pub(super) fn boot_params(
     // Files on tmpfs take memory, and are allocated, rewritten and freed as a whole.
     let file_bytes = |dir: &Path, usual| {
         if memory::is_on_tmpfs(dir) {
-            memory.share(64, usual).max(1 << 20)
+            memory.share(Share::TmpfsFile).min(usual).max(1 << 20)
         } else {
             usual
         }
@@ -75,18 +76,18 @@ pub(super) fn boot_params(
                 .map(|timeout| u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)),
             log_keep_entries: config.raft.snapshot_catchup_entries,
             log_limits: LogLimits {
-                spare: memory.share(48, usual.log_limits.spare),
-                lacked: memory.share(8, usual.log_limits.lacked),
+                spare: memory.share(Share::LogSpare),
+                lacked: memory.share(Share::LogLacked),
                 recovering: if memory::is_on_tmpfs(wal_dir) {
-                    memory.share(8, usual.log_limits.recovering)
+                    memory.share(Share::TmpfsRecovering)
                 } else {
                     // Beyond the quota, another snapshot is smaller than the entries.
                     let quota = config.quota_bytes.unwrap_or(u64::MAX);
                     quota.clamp(usual.log_limits.recovering, RECOVERY_BYTES_MAX)
                 },
             },
-            checkpoint_bytes: memory.share(24, usual.checkpoint_bytes),
-            held_bytes_max: memory.share(8, usual.held_bytes_max),
+            checkpoint_bytes: memory.share(Share::Checkpoint),
+            held_bytes_max: memory.share(Share::HeldWrites),
             duties: duties::Config {
                 member,
                 name: config.name.clone(),
@@ -126,7 +127,7 @@ pub(super) fn boot_params(
         wal: wal::Options {
             segment_bytes: file_bytes(wal_dir, wal.segment_bytes),
             spares_max: if memory::is_on_tmpfs(wal_dir) {
-                let affordable = memory.fatal_limit() / 64 / wal.segment_bytes;
+                let affordable = Share::TmpfsSpares.of(memory.fatal_limit()) / wal.segment_bytes;
                 affordable.clamp(2, wal.spares_max as u64) as usize
             } else {
                 wal.spares_max
@@ -136,14 +137,16 @@ pub(super) fn boot_params(
         },
         segments: SegmentsOptions {
             // Rewrites and startup load a whole footer, which can be as large as its segment.
-            segment_bytes: file_bytes(&config.data_dir, memory.share(40, segments.segment_bytes)),
+            segment_bytes: file_bytes(&config.data_dir, memory.share(Share::Segment)),
             salt: identity.member_id as u32,
-            hot_bytes: memory.share(48, segments.hot_bytes),
+            hot_bytes: memory.share(Share::RecentWrites),
             // The cache grows slowly with the limit, because the page cache holds the rest in less
             // memory.
-            cache_bytes: memory.share(8, segments.cache_bytes + memory.limit() / 128),
+            cache_bytes: memory
+                .share(Share::Cache)
+                .min(segments.cache_bytes + memory.share(Share::CacheGrowth)),
             // Writing these tombstones takes about three times their size, because of the footer.
-            spill_bytes: memory.share(256, segments.spill_bytes).max(1 << 20),
+            spill_bytes: memory.share(Share::Tombstones),
             open_files: file_limit().map_or(1, |files| (files / 8).min(4_096) as usize),
             ..segments
         },
@@ -186,7 +189,7 @@ pub(super) fn settings(
     notices: Arc<member::notices::Notices>,
     state: Arc<member::PublishedState>,
 ) -> Settings {
-    let token_bytes = memory.share(32, auth::Options::default().token_bytes);
+    let token_bytes = memory.share(Share::Tokens);
     Settings {
         memory,
         roster,
@@ -249,8 +252,7 @@ pub(super) const FRAGMENT_BYTES_MAX: usize = 2 << 20;
 pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
     let usual = watch::Limits::default();
     watch::Limits {
-        total_bytes: usize::try_from(memory.share(16, usual.total_bytes as u64))
-            .unwrap_or(usual.total_bytes),
+        total_bytes: memory.share_usize(Share::QueuedEvents),
         message_bytes: (config.limits.request_bytes_max + (512 << 10)).min(FRAGMENT_BYTES_MAX),
         progress_interval_us: u64::try_from(config.monitoring.watch_progress.as_micros())
             .unwrap_or(0),
@@ -268,8 +270,8 @@ pub(super) fn transport_options(
     memory: &Memory,
 ) -> transport::Options {
     // etcd's receive window grows up to 16 MiB.
-    let receive_window = memory.share(64, 16 << 20).max(64 << 10);
-    let streams_max = memory.share(8, u64::MAX) / STREAM_BYTES;
+    let receive_window = memory.share(Share::ReceiveWindow);
+    let streams_max = memory.share(Share::ConnectionStreams) / STREAM_BYTES;
     let streams_max = u32::try_from(streams_max).unwrap_or(u32::MAX);
 
     transport::Options {

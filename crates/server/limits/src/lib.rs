@@ -1,6 +1,7 @@
 //! The limits that all threads of a member share, and the errors with which requests fail.
 //!
 //! Start with [`Overload`], which lists every limit. `api::admission` applies them to requests.
+//! [`Share`] lists every part of the memory limit.
 
 #![warn(unreachable_pub)]
 
@@ -8,5 +9,7 @@ mod error;
 pub mod fair_budget;
 pub mod long_calls;
 pub mod memory;
+mod shares;
 
 pub use error::{Error, Overload};
+pub use shares::Share;

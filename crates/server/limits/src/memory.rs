@@ -1,7 +1,7 @@
 //! The memory that this program may use.
 //!
 //! The limit is `--memory-limit`, else the cgroup's limit, else the machine's memory. Caches and
-//! queues get fixed shares of it ([`Memory::share`]), and never more than they use on a large
+//! queues get fixed shares of it ([`Share`]), and never more than they use on a large
 //! machine. The state and open connections have no fixed size, so the member also measures its own
 //! usage, and knows what its state would need at a restart ([`Footprint`]). When either is near the
 //! limit, the member rejects requests that need more memory, before the kernel kills it.
@@ -14,17 +14,19 @@ pub use machine::memory::is_on_tmpfs;
 use state::Footprint;
 use tokio::sync::watch;
 
+use crate::Share;
+
 /// How near the program is to its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     #[default]
     None,
-    /// Above 56% (9/16). The shares for messages begin to shrink.
+    /// Above [`Share::Raised`]. The shares for messages begin to shrink.
     Raised,
-    /// Above 75%. Calls that wait for memory give up, and stalled clients are disconnected.
+    /// Above [`Share::Tight`]. Calls that wait for memory give up, and stalled clients are disconnected.
     Tight,
-    /// Above 87.5%, counting the reserve for deletions. Requests that need more memory are
-    /// rejected.
+    /// Above [`Share::Short`], counting the reserve for deletions. Requests that need more memory
+    /// are rejected.
     Short,
 }
 
@@ -82,12 +84,11 @@ impl Memory {
             .store(footprint.removal_bytes(), Ordering::Relaxed);
     }
 
-    /// Bytes that are kept free for deletions. Deletions may also use 3/4 of the last eighth of the
-    /// limit, so that amount is subtracted.
+    /// Bytes that are kept free for deletions, beyond [`Share::Deletions`].
     fn reserve(&self) -> u64 {
         self.removal
             .load(Ordering::Relaxed)
-            .saturating_sub(self.limit() / 32 * 3)
+            .saturating_sub(self.share(Share::Deletions))
     }
 
     /// Bytes that are in use or that a start would need, whichever is more.
@@ -101,21 +102,30 @@ impl Memory {
         self.limits.subscribe()
     }
 
-    /// One of `parts` equal parts of the limit, but at most `usual`.
-    pub fn share(&self, parts: u64, usual: u64) -> u64 {
-        usual.min(self.limit() / parts)
+    /// The bytes of a share, under the current limit and pressure.
+    #[inline]
+    pub fn share(&self, share: Share) -> u64 {
+        share.under(self.limit(), self.pressure())
+    }
+
+    /// Like [`Memory::share`], for sizes of buffers.
+    pub fn share_usize(&self, share: Share) -> usize {
+        usize::try_from(self.share(share)).unwrap_or(usize::MAX)
+    }
+
+    #[inline]
+    fn pressure(&self) -> Pressure {
+        match self.pressure.load(Ordering::Relaxed) {
+            0 => Pressure::None,
+            1 => Pressure::Raised,
+            2 => Pressure::Tight,
+            _ => Pressure::Short,
+        }
     }
 
     /// Notifies the receiver of each change of the pressure.
     pub fn pressures(&self) -> watch::Receiver<Pressure> {
         self.pressures.subscribe()
-    }
-
-    /// One of `parts` equal parts of the limit, for messages in transit. It is halved at each level
-    /// of pressure, because the full shares would not fit beside a large state.
-    pub fn share_for_messages(&self, parts: u64) -> u64 {
-        let halvings = self.pressure.load(Ordering::Relaxed);
-        (self.limit() / parts) >> halvings
     }
 
     /// Bytes in use at the last measurement, including files on tmpfs.
@@ -125,7 +135,8 @@ impl Memory {
 
     /// Additional bytes that can be used before memory is short.
     pub fn headroom(&self) -> u64 {
-        (self.limit() / 8 * 7).saturating_sub(self.needed() + self.reserve())
+        self.share(Share::Short)
+            .saturating_sub(self.needed() + self.reserve())
     }
 
     #[inline]
@@ -203,13 +214,16 @@ impl Memory {
             let was_short = *pressure == Pressure::Short;
 
             // Hysteresis: with a single threshold, each request could change the pressure.
-            let short_above = if was_short { 13 } else { 14 };
-            let sixteenth = limit / 16;
-            let now = if self.needed() + self.reserve() > sixteenth * short_above {
+            let short_above = if was_short {
+                Share::Recovered
+            } else {
+                Share::Short
+            };
+            let now = if self.needed() + self.reserve() > short_above.of(limit) {
                 Pressure::Short
-            } else if used > sixteenth * 12 {
+            } else if used > Share::Tight.of(limit) {
                 Pressure::Tight
-            } else if used > sixteenth * 9 {
+            } else if used > Share::Raised.of(limit) {
                 Pressure::Raised
             } else {
                 Pressure::None
@@ -266,10 +280,10 @@ mod tests {
         assert!(!short_at(1_200) && !memory.is_tight());
         assert!(!short_at(1_400) && memory.is_tight());
         assert!(short_at(1_401));
-        assert_eq!(memory.share_for_messages(4), 50);
+        assert_eq!(memory.share(Share::Responses), 50);
         assert!(short_at(1_301));
         assert!(!short_at(1_300));
-        assert_eq!([memory.share(4, 1_000), memory.share(4, 10)], [400, 10]);
+        assert_eq!(memory.share(Share::V2Keys), 600);
         assert!(short_at(1_500));
         memory.set_limit(3_200);
         assert!(!short_at(1_500) && !memory.is_tight());

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use limits::Share;
 use limits::fair_budget::FairBudget;
 use limits::long_calls::DISK_READS_AT_ONCE;
 use limits::memory::Memory;
@@ -17,16 +18,8 @@ use super::{Cost, FREE_BYTES, WRITE_BYTES, watcher_bytes};
 /// Maximum weight of the writes in flight on all threads. More writes would not improve the
 /// batching of the log, and a later client would wait for all of them.
 const WRITES_WEIGHT_MAX: usize = 2_048;
-/// Writes in flight may use the memory limit divided by this. Every member copies them.
-const WRITES_PARTS: u64 = 128;
 /// Maximum weight of the changes in flight to the small tables. Each change copies the tables.
 const TABLES_WEIGHT_MAX: usize = 32;
-/// One copy of the small tables may use the memory limit divided by this. While memory is short,
-/// the larger divisor applies: adding a member or a user must stay possible.
-const TABLES_PARTS: u64 = 64;
-const TABLES_PARTS_SHORT: u64 = 1_024;
-/// Memory is measured each time the received requests add up to the limit divided by this.
-const UNMEASURED_PARTS: u64 = 128;
 /// A thread reports received bytes in steps of this size, so that small requests do not contend for
 /// a shared counter.
 const UNREPORTED_BYTES_MAX: u64 = 16 << 10;
@@ -89,20 +82,15 @@ impl Budgets {
     }
 
     fn resize(&self, member: &Member) {
-        let share =
-            |parts, usual: u32| member.settings().memory.share(parts, usual.into()) as usize;
+        let share = |share| member.settings().memory.share_usize(share);
 
         let least = member.limits.message_bytes_max().saturating_mul(16);
-        self.bodies.resize(share(8, 256 << 20).max(least));
-        self.waiting.resize(share(8, 64 << 20));
-        self.watchers.resize(share(32, 256 << 20));
-        self.arriving.resize(share(32, 256 << 20));
+        self.bodies.resize(share(Share::Bodies).max(least));
+        self.waiting.resize(share(Share::WaitingCalls));
+        self.watchers.resize(share(Share::Watchers));
+        self.arriving.resize(share(Share::Arriving));
 
-        let responses = member
-            .settings()
-            .memory
-            .share_for_messages(4)
-            .min(u32::MAX.into()) as usize;
+        let responses = share(Share::Responses);
         self.response_max.store(responses / 6, Ordering::Relaxed);
         self.responses.resize(responses);
     }
@@ -134,9 +122,7 @@ impl Limits {
             disk_reads: Gate::new(&budgets.disk_reads, DISK_READS_AT_ONCE),
             budgets,
             refusals: Refusals::default(),
-            write_bytes: memory
-                .share(WRITES_PARTS * WRITES_WEIGHT_MAX as u64, WRITE_BYTES)
-                .max(1),
+            write_bytes: (memory.share(Share::Writes) / WRITES_WEIGHT_MAX as u64).max(1),
             unreported: Cell::new(0),
         }
     }
@@ -200,7 +186,7 @@ impl Limits {
         let bytes = self.unreported.take();
         let unmeasured = &self.budgets.unmeasured;
         let since_measurement = unmeasured.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if since_measurement > memory.limit() / UNMEASURED_PARTS {
+        if since_measurement > memory.share(Share::Unmeasured) {
             unmeasured.store(0, Ordering::Relaxed);
             memory.look();
         }
@@ -213,10 +199,10 @@ impl Limits {
         // The bytes count twice, because another large change may not be in the view yet. Further
         // changes wait, and are then checked again.
         let needed = member.view.load().footprint().tables() + 2 * bytes;
-        if needed > memory.limit() / TABLES_PARTS {
+        if needed > memory.share(Share::Tables) {
             return Err(Overload::Tables);
         }
-        if needed > memory.limit() / TABLES_PARTS_SHORT && memory.is_short() {
+        if needed > memory.share(Share::TablesShort) && memory.is_short() {
             return Err(Overload::Memory);
         }
         Ok(())
@@ -232,8 +218,12 @@ impl Limits {
 
         // Small writes may exceed the share, so that they can push large values out of the history.
         let whole_history = V2_COPIES * v2::HISTORY_MAX * bytes;
-        let checkpoint = needed.min(whole_history).min(memory.share(4, 128 << 20));
-        if needed > memory.limit() / 8 * 3 && stored + whole_history > memory.limit() / 2 {
+        let checkpoint = needed
+            .min(whole_history)
+            .min(memory.share(Share::V2Checkpoint));
+        if needed > memory.share(Share::V2Keys)
+            && stored + whole_history > memory.share(Share::V2SmallWrites)
+        {
             return Err(Overload::V2Keys);
         }
         if memory.is_short() || memory.headroom() < checkpoint {

@@ -180,7 +180,11 @@ fn service_prefixes(exchange: &Exchange<'_>) -> Result<Prefixes, Status> {
 /// No memory is reserved for reading services, so the limits shrink as memory fills.
 fn service_limits(shard: &Shard) -> Limits {
     let memory = &shard.member.settings().memory;
-    Limits::within((memory.limit() / 2).min(memory.headroom()))
+    Limits::within(
+        memory
+            .share(limits::Share::ServiceListing)
+            .min(memory.headroom()),
+    )
 }
 
 /// Drains or undrains an instance. Each write is admitted as a transaction of the visitor.

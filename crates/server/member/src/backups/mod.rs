@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use archive::{Archive, Location, log_messages};
 use backup::{Now, Options, Policy, Sizes, Uploader, UploaderEvent};
 use contain::Boundary;
+use limits::Share;
 use limits::memory::Memory;
 use proto::raftpb::Entry;
 use replica::workers::WalHold;
@@ -77,8 +78,6 @@ pub(crate) fn random() -> u32 {
 impl Backups {
     /// Creates the backups of a member that starts with `view`.
     pub fn new(settings: Settings, cluster_id: u64, view: ReadView, memory: &Memory) -> Arc<Self> {
-        let usual = Sizes::default();
-        let share = |parts, usual: usize| memory.share(parts, usual as u64) as usize;
         let location = settings.archive.location();
         let timeline_file = TimelineFile::new(&settings.member_dir, location);
         let options = Options {
@@ -89,10 +88,10 @@ impl Backups {
             previous_timeline: timeline_file.read(),
             settings: settings.uploader,
             sizes: Sizes {
-                tail_bytes: share(16, usual.tail_bytes),
-                segment_bytes: share(64, usual.segment_bytes),
-                part_bytes: share(128, usual.part_bytes),
-                ..usual
+                tail_bytes: memory.share_usize(Share::BackupTail),
+                segment_bytes: memory.share_usize(Share::BackupSegment),
+                part_bytes: memory.share_usize(Share::BackupPart),
+                ..Sizes::default()
             },
         };
 

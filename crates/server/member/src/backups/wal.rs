@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use backup::{LocalLog, Point};
+use limits::Share;
 use limits::memory::{self, Memory};
 use proto::raftpb::Entry;
 use replica::workers::WalHold;
@@ -11,13 +12,12 @@ use storage::disk::{Disk as _, OsDisk};
 
 /// With less free disk space, no segment is kept for the backups.
 const DISK_RESERVE: u64 = 256 << 20;
-/// Memory for the entries between two waypoints, which are far apart only after a power failure.
-const READ_BYTES_MAX: u64 = 128 << 20;
 
 pub(crate) struct RetainedWal {
     pub(super) hold: Arc<WalHold>,
     dir: PathBuf,
     budget_bytes: u64,
+    /// Memory for the entries between two waypoints, which are far apart only after a power failure.
     read_bytes_max: usize,
 }
 
@@ -26,7 +26,7 @@ impl RetainedWal {
     pub(super) fn new(dir: PathBuf, budget_bytes: u64, memory: &Memory) -> RetainedWal {
         // On tmpfs, the retained segments occupy memory.
         let budget_bytes = if memory::is_on_tmpfs(&dir) {
-            memory.share(32, budget_bytes)
+            memory.share(Share::BackupWalOnTmpfs).min(budget_bytes)
         } else {
             budget_bytes
         };
@@ -34,7 +34,7 @@ impl RetainedWal {
         let wal = RetainedWal {
             hold: Arc::default(),
             budget_bytes,
-            read_bytes_max: memory.share(16, READ_BYTES_MAX) as usize,
+            read_bytes_max: memory.share_usize(Share::BackupWalRead),
             dir,
         };
         wal.keep_from(0);

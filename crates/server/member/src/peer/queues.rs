@@ -139,7 +139,7 @@ impl PeerQueues {
     pub(crate) fn new(local: u64, memory_limit: u64) -> PeerQueues {
         PeerQueues {
             local,
-            append_bytes_max: (memory_limit / 8).min(QUEUE_BYTES_MAX as u64) as usize,
+            append_bytes_max: limits::Share::PeerQueue.of(memory_limit) as usize,
             links: Mutex::default(),
             members_changed: Notify::new(),
         }

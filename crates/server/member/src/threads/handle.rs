@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use cluster::state::{Cause, Reason};
+use limits::Share;
 use machine::allocator_trim;
 use metrics::stages::Stage;
 use metrics::{Heartbeats, Metrics};
@@ -40,10 +41,6 @@ use crate::peer::codec;
 
 /// Maximum bytes of queued peer messages. Further ones are dropped, and Raft sends them again.
 const PEER_BYTES_MAX: usize = 64 << 20;
-/// The replica's backlog gets the memory limit divided by this, and less under memory pressure.
-const BACKLOG_PARTS: u64 = 16;
-/// Larger than one read from a peer, so that an empty backlog can always accept that read.
-const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 /// With more free memory than this, usage is measured once a second instead of at every tick.
 const AMPLE_BYTES: u64 = 2 << 30;
@@ -66,7 +63,7 @@ impl Default for ReplicaHandle {
         ReplicaHandle {
             inbox: Inbox::new(INBOX_MAX),
             peer_bytes: AtomicUsize::new(0),
-            backlog_room: AtomicU64::new(BACKLOG_BYTES_MIN),
+            backlog_room: AtomicU64::new(Share::Backlog.of(0)),
             driver: Mutex::new(None),
         }
     }
@@ -314,8 +311,8 @@ impl ReplicaHandle {
 
     fn step(&self, driver: &mut ReplicaDriver, inputs: impl IntoIterator<Item = Input>) {
         let memory = &driver.member.settings().memory;
-        let limit = memory.share_for_messages(BACKLOG_PARTS);
-        driver.replica.limit_backlog(limit.max(BACKLOG_BYTES_MIN));
+        // Its minimum exceeds one read from a peer, so an empty backlog can always accept that read.
+        driver.replica.limit_backlog(memory.share(Share::Backlog));
         driver.turn(inputs);
         let room = driver.replica.backlog_room();
         self.backlog_room.store(room, Ordering::Relaxed);

@@ -11,8 +11,6 @@ use crate::Member;
 use crate::calls::hubs::{HubInput, Hubs, RunningHub};
 use crate::calls::watching::Sink;
 
-/// The events that wait for watchers may have one of this many parts of the memory.
-const MEMORY_PARTS: u64 = 8;
 /// Time for which small batches gather at a hub without streams, which only has to free them.
 const DOZE: Duration = Duration::from_secs(1);
 
@@ -90,8 +88,7 @@ impl HubDriver {
             .member
             .settings()
             .memory
-            .share_for_messages(MEMORY_PARTS);
-        let hard = usize::try_from(hard).unwrap_or(usize::MAX);
+            .share_usize(limits::Share::Events);
         hub.set_hard_bytes((hard / in_use).max(1));
         hub.set_total_bytes(self.total_bytes / in_use);
     }

@@ -253,6 +253,28 @@ fn core_crates_name_no_clock_thread_socket_file_or_random_order() {
     assert!(wrong.is_empty(), "in core crates:\n{}", wrong.join("\n"));
 }
 
+#[test]
+fn only_the_table_of_shares_divides_the_memory_limit_of_a_member() {
+    let mut wrong = Vec::new();
+    for name in ["limits", "auth", "member", "api", "lifecycle"] {
+        for file in rust_files(&in_crate(name, "src")) {
+            for (number, line) in file.code_lines() {
+                if ["limit() /", "memory_limit /"]
+                    .iter()
+                    .any(|it| line.contains(it))
+                {
+                    wrong.push(format!("{}:{number}", file.name));
+                }
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "add a row to `limits::Share` instead:\n{}",
+        wrong.join("\n")
+    );
+}
+
 /// In the static binary that could crash: decision 0012.
 #[test]
 fn no_name_is_looked_up_by_the_c_library() {
