@@ -15,20 +15,8 @@ use state::Footprint;
 use tokio::sync::watch;
 
 use crate::Share;
-
-/// How near the program is to its limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
-    #[default]
-    None,
-    /// Above [`Share::Raised`]. The shares for messages begin to shrink.
-    Raised,
-    /// Above [`Share::Tight`]. Calls that wait for memory give up, and stalled clients are disconnected.
-    Tight,
-    /// Above [`Share::Short`], counting the reserve for deletions. Requests that need more memory
-    /// are rejected.
-    Short,
-}
+pub use crate::decision::Pressure;
+use crate::decision::{Totals, Usage};
 
 /// The limit, and whether the program is near it.
 #[derive(Debug)]
@@ -84,17 +72,27 @@ impl Memory {
             .store(footprint.removal_bytes(), Ordering::Relaxed);
     }
 
-    /// Bytes that are kept free for deletions, beyond [`Share::Deletions`].
-    fn reserve(&self) -> u64 {
-        self.removal
-            .load(Ordering::Relaxed)
-            .saturating_sub(self.share(Share::Deletions))
+    fn totals(&self) -> Totals {
+        Totals {
+            limit: self.limit(),
+            used: self.used(),
+            at_start: self.footprint.load(Ordering::Relaxed) + self.tmpfs.load(Ordering::Relaxed),
+            removal: self.removal.load(Ordering::Relaxed),
+        }
+    }
+
+    /// The input of [`crate::decision::decide`].
+    #[inline]
+    pub fn usage(&self) -> Usage {
+        Usage {
+            limit: self.limit(),
+            pressure: self.pressure(),
+        }
     }
 
     /// Bytes that are in use or that a start would need, whichever is more.
     pub fn needed(&self) -> u64 {
-        let at_start = self.footprint.load(Ordering::Relaxed) + self.tmpfs.load(Ordering::Relaxed);
-        self.used().max(at_start)
+        self.totals().needed()
     }
 
     /// Notifies the receiver of each new limit.
@@ -135,8 +133,7 @@ impl Memory {
 
     /// Additional bytes that can be used before memory is short.
     pub fn headroom(&self) -> u64 {
-        self.share(Share::Short)
-            .saturating_sub(self.needed() + self.reserve())
+        self.totals().headroom()
     }
 
     #[inline]
@@ -209,26 +206,9 @@ impl Memory {
 
     fn note(&self, used: u64) {
         self.used.store(used, Ordering::Relaxed);
-        let limit = self.limit();
         self.pressures.send_if_modified(|pressure| {
             let was_short = *pressure == Pressure::Short;
-
-            // Hysteresis: with a single threshold, each request could change the pressure.
-            let short_above = if was_short {
-                Share::Recovered
-            } else {
-                Share::Short
-            };
-            let now = if self.needed() + self.reserve() > short_above.of(limit) {
-                Pressure::Short
-            } else if used > Share::Tight.of(limit) {
-                Pressure::Tight
-            } else if used > Share::Raised.of(limit) {
-                Pressure::Raised
-            } else {
-                Pressure::None
-            };
-
+            let now = self.totals().pressure(*pressure);
             self.pressure.store(now as u8, Ordering::Relaxed);
             if was_short != (now == Pressure::Short) {
                 self.log_change(!was_short);
@@ -245,7 +225,7 @@ impl Memory {
                 "memory-used-mib" = used_mib,
                 "files-on-tmpfs-mib" = self.tmpfs.load(Ordering::Relaxed) >> 20,
                 "needed-at-start-mib" = self.footprint.load(Ordering::Relaxed) >> 20,
-                "kept-for-deletions-mib" = self.reserve() >> 20,
+                "kept-for-deletions-mib" = self.totals().reserve() >> 20,
                 "memory-limit-mib" = limit_mib,
                 "memory is short: rejecting puts, transactions and new leases. Raise the memory limit, or delete keys and compact"
             );

@@ -3,7 +3,7 @@
 //! The shares add up to more than the limit, because no load fills all of them. The measured usage
 //! is the backstop: see [`Pressure`].
 
-use crate::memory::Pressure;
+use crate::decision::Pressure;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;

@@ -1,19 +1,19 @@
-//! The sizes of the queues and budgets, and the rules for a member whose memory is nearly used up.
+//! The sizes of the queues and budgets, and the facts that the decision about memory needs.
 
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use limits::Share;
+use limits::decision::{Budget, Decision, Demand, decide};
 use limits::fair_budget::FairBudget;
 use limits::long_calls::DISK_READS_AT_ONCE;
 use limits::memory::Memory;
 use member::{Member, Overload};
-use state::v2;
 
 use super::gate::{Gate, MemberGate};
 use super::refusals::Refusals;
-use super::{Cost, FREE_BYTES, WRITE_BYTES, watcher_bytes};
+use super::{Cost, WRITE_BYTES, watcher_bytes};
 
 /// Maximum weight of the writes in flight on all threads. More writes would not improve the
 /// batching of the log, and a later client would wait for all of them.
@@ -23,8 +23,6 @@ const TABLES_WEIGHT_MAX: usize = 32;
 /// A thread reports received bytes in steps of this size, so that small requests do not contend for
 /// a shared counter.
 const UNREPORTED_BYTES_MAX: u64 = 16 << 10;
-/// Copies of a new v2 value: in the tree, and in a checkpoint for its key and its event.
-const V2_COPIES: u64 = 3;
 
 /// The budgets that the connection threads share.
 pub(crate) struct Budgets {
@@ -144,35 +142,56 @@ impl Limits {
         }
     }
 
-    /// Refuses what would take the member past its memory limit.
-    pub(super) fn check_memory(&self, member: &Member, cost: Cost) -> Result<(), Overload> {
+    /// Refuses what would take the member past its memory limit. Otherwise returns the bytes that a
+    /// budget must cover, if any.
+    pub(super) fn check_memory(
+        &self,
+        member: &Member,
+        cost: Cost,
+    ) -> Result<Option<(Budget, usize)>, Overload> {
         let memory = &member.settings().memory;
-        let needs_memory = match cost {
-            Cost::Received(bytes) | Cost::Body(bytes) => {
-                self.arrived(memory, bytes);
-                bytes > FREE_BYTES
-            }
-            Cost::Watcher(bytes) => {
-                self.arrived(memory, watcher_bytes(bytes));
-                false
-            }
-            Cost::Tables(bytes) => return self.check_tables(member, bytes),
-            Cost::V2Write(bytes @ 1..) => return self.check_v2(member, bytes),
-            Cost::Write(1..) | Cost::Lease => true,
-            _ => false,
-        };
-
-        // Without this exception, a member that is full of deleted keys could never free them. It
-        // ends as soon as a write is applied.
-        let unblocks_compaction = || {
-            matches!(cost, Cost::Write(bytes) if bytes <= FREE_BYTES as u64)
-                && member.view.load().needs_revision_to_compact()
-        };
-
-        if needs_memory && memory.is_short() && !unblocks_compaction() {
-            return Err(Overload::Memory);
+        let demand = self.demand(member, cost);
+        if let Demand::Received(bytes) | Demand::Body(bytes) | Demand::Watcher(bytes) = demand {
+            self.arrived(memory, bytes);
         }
-        Ok(())
+        match decide(memory.usage(), demand) {
+            Decision::Admit => Ok(None),
+            Decision::Charge(budget, bytes) => Ok(Some((budget, bytes))),
+            Decision::Reject(why) => Err(why),
+        }
+    }
+
+    /// Loads the view only for the demands that depend on it.
+    fn demand(&self, member: &Member, cost: Cost) -> Demand {
+        let memory = &member.settings().memory;
+        match cost {
+            Cost::Received(bytes) => Demand::Received(bytes),
+            Cost::Body(bytes) => Demand::Body(bytes),
+            Cost::Watcher(bytes) => Demand::Watcher(watcher_bytes(bytes)),
+            Cost::Lease => Demand::Lease,
+            Cost::Write(added @ 1..) => Demand::Write {
+                added,
+                unblocks_compaction: memory.is_short()
+                    && member.view.load().needs_revision_to_compact(),
+            },
+            Cost::V2Write(added @ 1..) => Demand::V2Write {
+                added,
+                stored: member.view.load().v2().memory_bytes(),
+                in_flight: self.budgets.writes.weight() as u64 * self.write_bytes,
+                headroom: memory.headroom(),
+            },
+            Cost::Tables(added) => Demand::Tables {
+                added,
+                stored: member.view.load().footprint().tables(),
+            },
+            Cost::Write(0)
+            | Cost::V2Write(0)
+            | Cost::Request
+            | Cost::LongCall
+            | Cost::LongRange
+            | Cost::DiskRead
+            | Cost::Response { .. } => Demand::Nothing,
+        }
     }
 
     /// Counts received bytes, and measures the memory early if they add up: more can arrive within
@@ -190,45 +209,5 @@ impl Limits {
             unmeasured.store(0, Ordering::Relaxed);
             memory.look();
         }
-    }
-
-    /// Limits the small tables to a share of the memory, because they exist in several copies and
-    /// each change makes more.
-    fn check_tables(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
-        let memory = &member.settings().memory;
-        // The bytes count twice, because another large change may not be in the view yet. Further
-        // changes wait, and are then checked again.
-        let needed = member.view.load().footprint().tables() + 2 * bytes;
-        if needed > memory.share(Share::Tables) {
-            return Err(Overload::Tables);
-        }
-        if needed > memory.share(Share::TablesShort) && memory.is_short() {
-            return Err(Overload::Memory);
-        }
-        Ok(())
-    }
-
-    /// Limits the estimated size of the v2 keys to a share of the memory, because a checkpoint
-    /// copies the changed keys long after they were accepted.
-    fn check_v2(&self, member: &Member, bytes: u64) -> Result<(), Overload> {
-        let memory = &member.settings().memory;
-        let stored = member.view.load().v2().memory_bytes();
-        let in_flight = self.budgets.writes.weight() as u64 * self.write_bytes;
-        let needed = stored + V2_COPIES * (bytes + in_flight);
-
-        // Small writes may exceed the share, so that they can push large values out of the history.
-        let whole_history = V2_COPIES * v2::HISTORY_MAX * bytes;
-        let checkpoint = needed
-            .min(whole_history)
-            .min(memory.share(Share::V2Checkpoint));
-        if needed > memory.share(Share::V2Keys)
-            && stored + whole_history > memory.share(Share::V2SmallWrites)
-        {
-            return Err(Overload::V2Keys);
-        }
-        if memory.is_short() || memory.headroom() < checkpoint {
-            return Err(Overload::Memory);
-        }
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Only a permit lets a request reach the replica, or a large message stay in memory. A new limit on
 //! clients is a variant of [`Cost`], its rule in [`try_admit`], and a row of [`Overload`].
+//! The rules about memory are in `limits::decision`.
 //!
 //! | cost | limit | at the limit |
 //! |---|---|---|
@@ -31,6 +32,7 @@ pub(crate) mod quota;
 mod refusals;
 mod waiting;
 
+use ::limits::decision::{Budget, FREE_BYTES};
 use futures_util::future::Either;
 use member::{Error, Overload};
 
@@ -42,14 +44,9 @@ pub(crate) use refusals::note as refused;
 
 /// Bytes of a write that cost as much as the write itself.
 const WRITE_BYTES: u64 = 4 << 10;
-/// Smaller requests and responses need no memory of a budget. `transport` has a bound for them.
-const FREE_BYTES: usize = 64 << 10;
 /// Replaces `FREE_BYTES` for a client that exceeds the transport's bound, so that its writes in
 /// flight still get their responses.
 const FREE_BYTES_BEHIND: usize = 1 << 10;
-/// Replaces `FREE_BYTES` for requests while memory is short. The transport's bound is per
-/// connection, so a few hundred unfinished requests could use all the memory that is left.
-const FREE_BYTES_SHORT: usize = 4 << 10;
 /// Requests of one connection that may wait for the replica.
 const REQUESTS_MAX: u32 = 100_000;
 
@@ -156,40 +153,26 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
     let limits = &client.shard().limits;
     let caller = client.caller();
     let refuse = |why| refusals::note(client, why);
-    limits
-        .check_memory(&client.shard().member, cost)
-        .map_err(refuse)?;
+    let charge = limits.check_memory(&client.shard().member, cost);
+    if let Some((budget, bytes)) = charge.map_err(refuse)? {
+        let budgets = &limits.budgets;
+        let (budget, id, why) = match budget {
+            Budget::Arriving => (&budgets.arriving, client.address_id(), Overload::Memory),
+            Budget::Bodies => (&budgets.bodies, client.address_id(), Overload::Bodies),
+            Budget::Watchers => (&budgets.watchers, client.id(), Overload::Memory),
+        };
+        let part = budget.take(id, bytes).ok_or_else(|| refuse(why))?;
+        return Ok(Some(Permit(Held::Memory(part))));
+    }
 
-    let is_short = || client.shard().member.settings().memory.is_short();
     let held = match cost {
-        // The request may be a read or a deletion, so some are admitted however much data there is.
-        Cost::Received(bytes) | Cost::Body(bytes) if bytes > FREE_BYTES_SHORT && is_short() => {
-            let part = limits.budgets.arriving.take(client.address_id(), bytes);
-            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Memory))?))
-        }
-        Cost::Received(_) | Cost::Body(..=FREE_BYTES) => Some(Held::Nothing),
-        Cost::Body(bytes) => {
-            let part = limits
-                .budgets
-                .bodies
-                .take(client.address_id(), bytes - FREE_BYTES);
-            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Bodies))?))
-        }
+        Cost::Received(_) | Cost::Body(_) | Cost::Watcher(_) => Some(Held::Nothing),
         Cost::Request | Cost::LongCall | Cost::Lease => {
             if caller.requests.get() >= REQUESTS_MAX {
                 return Err(refuse(Overload::Requests));
             }
             Some(Held::request(caller, matches!(cost, Cost::LongCall)))
         }
-        // Watches are reads, so some are admitted however much data there is.
-        Cost::Watcher(bytes) if is_short() => {
-            let part = limits
-                .budgets
-                .watchers
-                .take(client.id(), watcher_bytes(bytes));
-            Some(Held::Memory(part.ok_or_else(|| refuse(Overload::Memory))?))
-        }
-        Cost::Watcher(_) => Some(Held::Nothing),
         // A client that does not read its responses must wait until it has caught up.
         Cost::Write(_) | Cost::V2Write(_) | Cost::Tables(_) | Cost::LongRange | Cost::DiskRead
             if caller.is_behind() =>
