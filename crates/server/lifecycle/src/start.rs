@@ -137,7 +137,8 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let disk = disk(&config);
     let dialer = dial::to_members(&config, tls.members.clone());
     let peer_client = PeerClient::new(dialer.clone()).advertising(&config.urls.advertise_peer);
-    let memory = Arc::new(Memory::new(config.memory_limit));
+    let memory = Memory::new(config.memory_limit);
+    let memory = Arc::new(memory.with_data_in(&config.data_dir, config.wal_dir.as_deref()));
     // The periodic measurements begin a second later, and reports would show 0 until then.
     memory.look();
     let notices = Arc::new(Notices::default());

@@ -5,12 +5,16 @@
 //! machine. The state and open connections have no fixed size, so the member also measures its own
 //! usage, and knows what its state would need at a restart ([`Footprint`]). When either is near the
 //! limit, the member rejects requests that need more memory, before the kernel kills it.
+//!
+//! Memory that others hold in the same cgroup is subtracted from the limit, and the shares refer to
+//! the rest. As usage it would stop even an empty member, because the margins are shares too.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use machine::memory::Group;
 pub use machine::memory::is_on_tmpfs;
+use machine::memory::{Group, Unreclaimable};
 use state::Footprint;
 use tokio::sync::watch;
 
@@ -27,11 +31,16 @@ pub struct Memory {
     /// [`Footprint::bytes`] and [`Footprint::removal_bytes`].
     footprint: AtomicU64,
     removal: AtomicU64,
-    /// The cgroup that has a limit, and the bytes of its files on tmpfs, which are part of `used`.
+    /// The cgroup that has a limit.
     group: Mutex<Option<Group>>,
+    /// Whether the cgroup's files on tmpfs count as the member's.
+    has_data_on_tmpfs: bool,
+    /// Bytes of the member's files on tmpfs, which are part of `used`.
     tmpfs: AtomicU64,
+    /// See [`Memory::foreign`].
+    foreign: AtomicU64,
     pressure: AtomicU8,
-    /// Copies of `limit` and `pressure`, for tasks that wait for a change.
+    /// Copies of the available bytes and of `pressure`, for tasks that wait for a change.
     limits: watch::Sender<u64>,
     pressures: watch::Sender<Pressure>,
 }
@@ -47,14 +56,35 @@ impl Memory {
             footprint: AtomicU64::new(0),
             removal: AtomicU64::new(0),
             group: Mutex::new(machine::memory::group()),
+            has_data_on_tmpfs: false,
             tmpfs: AtomicU64::new(0),
+            foreign: AtomicU64::new(0),
             pressure: AtomicU8::new(Pressure::None as u8),
             limits: watch::Sender::new(limit),
             pressures: watch::Sender::default(),
         }
     }
 
-    /// Bytes that the program may use.
+    /// Names the directories of the member's data, which take memory if they are on tmpfs.
+    #[must_use]
+    pub fn with_data_in(mut self, data_dir: &Path, wal_dir: Option<&Path>) -> Memory {
+        self.has_data_on_tmpfs = is_on_tmpfs(data_dir) || wal_dir.is_some_and(is_on_tmpfs);
+        self
+    }
+
+    /// Bytes of the limit that other processes and files on tmpfs hold, in whole MiB.
+    #[inline]
+    pub fn foreign(&self) -> u64 {
+        self.foreign.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of the limit that others leave to this program.
+    #[inline]
+    fn available(&self) -> u64 {
+        self.limit().saturating_sub(self.foreign())
+    }
+
+    /// The limit in bytes, including [`Memory::foreign`].
     #[inline]
     pub fn limit(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
@@ -74,7 +104,7 @@ impl Memory {
 
     fn totals(&self) -> Totals {
         Totals {
-            limit: self.limit(),
+            limit: self.available(),
             used: self.used(),
             at_start: self.footprint.load(Ordering::Relaxed) + self.tmpfs.load(Ordering::Relaxed),
             removal: self.removal.load(Ordering::Relaxed),
@@ -85,7 +115,7 @@ impl Memory {
     #[inline]
     pub fn usage(&self) -> Usage {
         Usage {
-            limit: self.limit(),
+            limit: self.available(),
             pressure: self.pressure(),
         }
     }
@@ -95,7 +125,7 @@ impl Memory {
         self.totals().needed()
     }
 
-    /// Notifies the receiver of each new limit.
+    /// Notifies the receiver whenever the bytes that the shares divide change.
     pub fn limits(&self) -> watch::Receiver<u64> {
         self.limits.subscribe()
     }
@@ -103,7 +133,7 @@ impl Memory {
     /// The bytes of a share, under the current limit and pressure.
     #[inline]
     pub fn share(&self, share: Share) -> u64 {
-        share.under(self.limit(), self.pressure())
+        share.under(self.available(), self.pressure())
     }
 
     /// Like [`Memory::share`], for sizes of buffers.
@@ -126,7 +156,7 @@ impl Memory {
         self.pressures.subscribe()
     }
 
-    /// Bytes in use at the last measurement, including files on tmpfs.
+    /// Bytes in use at the last measurement, including the member's files on tmpfs.
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
@@ -158,21 +188,26 @@ impl Memory {
     /// Measures the bytes in use. Call this periodically, and after receiving much data.
     pub fn look(&self) -> Option<u64> {
         let own = machine::memory::used()?;
-        if let Some(tmpfs) = self.tmpfs_bytes() {
+        if let Some(Beside { tmpfs, foreign }) = self.beside(own) {
             self.tmpfs.store(tmpfs, Ordering::Relaxed);
+            if self.foreign.swap(foreign, Ordering::Relaxed) != foreign {
+                self.limits.send_replace(self.available());
+            }
         }
         self.note(own + self.tmpfs.load(Ordering::Relaxed));
         Some(own)
     }
 
-    /// Bytes of tmpfs files that count against the limit. They first fill whatever the cgroup
-    /// allows beyond a configured limit. `None`: the value cannot be read now.
-    fn tmpfs_bytes(&self) -> Option<u64> {
+    /// `None`: the cgroup cannot be read now.
+    fn beside(&self, own: u64) -> Option<Beside> {
         let Some(group) = self.group().clone() else {
-            return Some(0);
+            return Some(Beside::default());
         };
+        let held = group.unreclaimable()?;
+        // Otherwise, what this process has allocated meanwhile would count as foreign.
+        let own = own.max(machine::memory::used()?);
         let beyond = group.limit.saturating_sub(self.limit());
-        Some(group.tmpfs_bytes()?.saturating_sub(beyond))
+        Some(Beside::of(held, own, beyond, self.has_data_on_tmpfs))
     }
 
     fn group(&self) -> MutexGuard<'_, Option<Group>> {
@@ -195,7 +230,7 @@ impl Memory {
     fn set_limit(&self, limit: u64) {
         let before = self.limit.swap(limit, Ordering::Relaxed);
         if before != limit {
-            self.limits.send_replace(limit);
+            self.limits.send_replace(self.available());
             tracing::info!(
                 "memory-limit-mib" = limit >> 20,
                 "before-mib" = before >> 20,
@@ -224,6 +259,7 @@ impl Memory {
             tracing::warn!(
                 "memory-used-mib" = used_mib,
                 "files-on-tmpfs-mib" = self.tmpfs.load(Ordering::Relaxed) >> 20,
+                "used-by-others-mib" = self.foreign() >> 20,
                 "needed-at-start-mib" = self.footprint.load(Ordering::Relaxed) >> 20,
                 "kept-for-deletions-mib" = self.totals().reserve() >> 20,
                 "memory-limit-mib" = limit_mib,
@@ -235,6 +271,29 @@ impl Memory {
                 "memory-limit-mib" = limit_mib,
                 "memory usage is back to normal"
             );
+        }
+    }
+}
+
+/// The bytes of a cgroup that count against the limit, besides the process itself.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Beside {
+    /// The member's files.
+    tmpfs: u64,
+    foreign: u64,
+}
+
+impl Beside {
+    /// `own` is the memory of this process. The others first fill `beyond`, which the cgroup allows
+    /// beyond a configured limit.
+    fn of(group: Unreclaimable, own: u64, beyond: u64, has_data_on_tmpfs: bool) -> Beside {
+        let tmpfs = if has_data_on_tmpfs { group.tmpfs } else { 0 };
+        let foreign = group.anonymous.saturating_sub(own) + group.tmpfs - tmpfs;
+        Beside {
+            tmpfs: tmpfs.saturating_sub(beyond.saturating_sub(foreign)),
+            // The kernel updates the counters of groups and processes in batches, so they differ
+            // slightly.
+            foreign: foreign.saturating_sub(beyond) >> 20 << 20,
         }
     }
 }
@@ -278,6 +337,28 @@ mod tests {
             memory.set_footprint(&footprint);
             memory.note(30 << 20);
             assert_eq!(memory.is_short(), is_short, "{index_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn the_memory_of_a_cgroup_is_divided_between_the_member_and_others() {
+        // The group's heaps and tmpfs, and its room beyond the limit; own tmpfs and foreign.
+        for (mib, has_data_on_tmpfs, expected) in [
+            ([9, 0, 0], false, [0, 0]),
+            ([90, 0, 0], false, [0, 80]),
+            ([10, 900, 0], false, [0, 900]),
+            ([30, 50, 0], true, [50, 20]),
+            ([30, 50, 15], true, [50, 5]),
+            ([30, 50, 30], true, [40, 0]),
+        ] {
+            let [anonymous, tmpfs, beyond] = mib.map(|mib: u64| mib << 20);
+            let group = Unreclaimable { anonymous, tmpfs };
+            let found = Beside::of(group, 10 << 20, beyond, has_data_on_tmpfs);
+            assert_eq!(
+                [found.tmpfs >> 20, found.foreign >> 20],
+                expected,
+                "{mib:?}"
+            );
         }
     }
 

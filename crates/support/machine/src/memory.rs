@@ -4,6 +4,9 @@ use std::path::Path;
 
 use crate::os::{self, read_kernel_file as read};
 
+/// The mount point of the memory controller in version 1 of control groups.
+const V1_ROOT: &str = "/sys/fs/cgroup/memory";
+
 /// The smallest limit of the control groups of this process, and of the machine.
 #[must_use]
 pub fn limit() -> u64 {
@@ -38,21 +41,41 @@ pub struct Group {
 }
 
 impl Group {
-    /// Bytes of the files on tmpfs that are charged to the group. Unlike other files, the kernel cannot
-    /// drop them from memory.
+    /// Bytes of the files on tmpfs that are charged to the group.
     #[must_use]
     pub fn tmpfs_bytes(&self) -> Option<u64> {
-        shmem_bytes(&read(&self.stat)?)
+        Some(self.unreclaimable()?.tmpfs)
+    }
+
+    /// The memory of the group and of all groups below it that the kernel cannot drop.
+    #[must_use]
+    pub fn unreclaimable(&self) -> Option<Unreclaimable> {
+        unreclaimable(&read(&self.stat)?)
     }
 }
 
-/// Version 1 has the sum with all groups below in a line of its own.
-fn shmem_bytes(stat: &str) -> Option<u64> {
-    let value = |name| stat.lines().find_map(|line| line.strip_prefix(name));
-    value("total_shmem ")
-        .or_else(|| value("shmem "))?
-        .parse()
-        .ok()
+/// Bytes that stay in memory under pressure, unlike the page cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unreclaimable {
+    /// The heaps and stacks of all processes.
+    pub anonymous: u64,
+    /// Files on tmpfs, and shared memory.
+    pub tmpfs: u64,
+}
+
+/// Version 1 has the sums with all groups below in lines of their own.
+fn unreclaimable(stat: &str) -> Option<Unreclaimable> {
+    let value = |v1, v2| stat_value(stat, v1).or_else(|| stat_value(stat, v2));
+    Some(Unreclaimable {
+        anonymous: value("total_rss", "anon")?,
+        // Old kernels lack this line.
+        tmpfs: value("total_shmem", "shmem").unwrap_or(0),
+    })
+}
+
+fn stat_value(stat: &str, name: &str) -> Option<u64> {
+    let mut lines = stat.lines();
+    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Whether files at this path take memory. The path need not exist yet.
@@ -103,15 +126,16 @@ fn of_system(read: impl Fn(&str) -> Option<String>) -> (u64, Option<Group>) {
             // Above `memory.high` the kernel slows the process down until it is of no use.
             Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             Some(kinds) if kinds.split(',').any(|kind| kind == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+                (V1_ROOT, &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         // Each group is also under the limits of those above it. In a container, the path may be
         // that of the host, and only the root is there.
         let group = Path::new(fields.next().unwrap_or("/"));
-        for above in group.ancestors().filter_map(Path::to_str) {
-            let folder = format!("{root}{}", above.trim_end_matches('/'));
+        let folders = group.ancestors().filter_map(Path::to_str);
+        let mut folders = folders.map(|above| format!("{root}{}", above.trim_end_matches('/')));
+        for folder in folders.clone() {
             for file in files {
                 if let Some(own) = number(&format!("{folder}/{file}")).filter(|own| *own < limit) {
                     limit = own;
@@ -119,6 +143,20 @@ fn of_system(read: impl Fn(&str) -> Option<String>) -> (u64, Option<Group>) {
                     smallest = Some(Group { limit, stat });
                 }
             }
+        }
+
+        // Version 1 also reports the limit of a parent that is not mounted. This comes last,
+        // because a visible parent with the same limit also shows the usage of its other children.
+        if root == V1_ROOT
+            && let Some((text, stat)) = folders.find_map(|folder| {
+                let stat = format!("{folder}/memory.stat");
+                Some((read(&stat)?, stat))
+            })
+            && let Some(inherited) = stat_value(&text, "hierarchical_memory_limit")
+            && inherited < limit
+        {
+            limit = inherited;
+            smallest = Some(Group { limit, stat });
         }
     }
     (limit, smallest)
@@ -173,21 +211,33 @@ mod tests {
     }
 
     #[test]
-    fn files_on_tmpfs_are_those_of_the_group_with_the_limit() {
+    fn the_limit_of_a_parent_counts_even_if_only_the_child_is_mounted() {
+        let group = ("/proc/self/cgroup", "4:memory:/task/x\n");
+        let inherited = "rss 1\nhierarchical_memory_limit 3000\n";
+        let mounted = ("/sys/fs/cgroup/memory/memory.stat", inherited);
+        assert_eq!(limit(&[group, mounted]), 3_000);
+
+        let own = ("/sys/fs/cgroup/memory/task/x/memory.stat", inherited);
+        let parent = ("/sys/fs/cgroup/memory/task/memory.limit_in_bytes", "3000\n");
+        let limiting = found(&[group, own, parent]).1.expect("a group");
+        assert_eq!(limiting.stat, "/sys/fs/cgroup/memory/task/memory.stat");
+    }
+
+    #[test]
+    fn unreclaimable_memory_is_that_of_the_group_with_the_limit() {
         let meminfo = ("/proc/meminfo", MEMINFO);
         let group = ("/proc/self/cgroup", "0::/a/b\n");
         let above = ("/sys/fs/cgroup/a/memory.max", "5000\n");
         assert_eq!(found(&[meminfo, group]).1, None);
         let limiting = found(&[meminfo, group, above]).1.expect("a group");
         assert_eq!(limiting.stat, "/sys/fs/cgroup/a/memory.stat");
-        assert_eq!(
-            shmem_bytes("anon 1\nshmem 4096\nshmem_thp 0\n"),
-            Some(4_096)
-        );
-        assert_eq!(
-            shmem_bytes("shmem 0\nrss 1\ntotal_shmem 8192\n"),
-            Some(8_192)
-        );
+        for stat in [
+            "anon_thp 9\nanon 1\nfile 7\nshmem 2\nshmem_thp 0\n",
+            "shmem 0\nrss 0\ntotal_cache 7\ntotal_rss_huge 9\ntotal_rss 1\ntotal_shmem 2\n",
+        ] {
+            let found = unreclaimable(stat).map(|it| (it.anonymous, it.tmpfs));
+            assert_eq!(found, Some((1, 2)), "{stat}");
+        }
     }
 
     #[test]

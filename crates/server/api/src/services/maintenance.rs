@@ -65,8 +65,12 @@ fn errors(member: &Member, leader: u64, view: &ReadView) -> Vec<String> {
     if memory.is_short() {
         let used = memory.needed() >> 20;
         let limit = memory.limit() >> 20;
+        let others = match memory.foreign() >> 20 {
+            0 => String::new(),
+            mib => format!(", and others in its cgroup use {mib} MiB"),
+        };
         errors.push(format!(
-            "quorate: memory is short ({used} of {limit} MiB), puts are refused"
+            "quorate: memory is short ({used} of {limit} MiB{others}), puts are refused"
         ));
     }
 

@@ -5,6 +5,7 @@
 //! `--memory-limit`. In both cases its peak is checked.
 
 pub mod capped;
+mod cgroups;
 mod large_effects;
 mod loads;
 

@@ -9,6 +9,9 @@ use conformance::programs::Program;
 use conformance::server::{Launch, Server};
 use rustix::process::Signal;
 
+/// The name of an unlimited cgroup below a [`Group`].
+const CHILD: &str = "child";
+
 pub struct Capped {
     pub server: Server,
     limit: u64,
@@ -42,6 +45,37 @@ impl Capped {
     /// Whether the kernel enforces the limit.
     pub fn has_cgroup(&self) -> bool {
         self.group.is_some()
+    }
+
+    /// A member whose only limit is that of a parent cgroup, which it cannot see, as in a container.
+    /// `None` without cgroup v1 or the permission to create a group.
+    pub fn below_hidden_parent(program: &Program, limit: u64) -> Option<Capped> {
+        let group = Group::new(limit).filter(|it| it.0.join("memory.limit_in_bytes").exists())?;
+        let child = group.0.join(CHILD);
+        fs::create_dir(&child).ok()?;
+        let mount = format!("mount --bind {child:?} /sys/fs/cgroup/memory && exec \"$0\" \"$@\"");
+        let enter = format!(
+            "echo $$ >{child:?}/cgroup.procs && exec unshare --mount /bin/sh -c '{mount}' \"$0\" \"$@\""
+        );
+        Some(Capped {
+            server: behind(&enter, program).start(),
+            limit,
+            group: Some(group),
+        })
+    }
+
+    /// A shell that runs `script` in the member's cgroup.
+    pub fn neighbor(&self, script: &str) -> Command {
+        let Group(folder) = self
+            .group
+            .as_ref()
+            .expect("this user cannot create a cgroup");
+        let mut shell = Command::new("/bin/sh");
+        shell.args([
+            "-c",
+            &format!("echo $$ >{folder:?}/cgroup.procs && {script}"),
+        ]);
+        shell
     }
 
     /// The most memory that this process has had, in bytes.
@@ -126,6 +160,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
+        let _ = fs::remove_dir(self.0.join(CHILD));
         let _ = fs::remove_dir(&self.0);
     }
 }

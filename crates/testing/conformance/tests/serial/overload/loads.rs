@@ -66,6 +66,16 @@ pub fn put(member: SocketAddr, key: &str, bytes: usize) -> Result<pb::PutRespons
     admin::call(member, grpc::PUT, &request)
 }
 
+/// Puts keys of 50 kB until the member rejects one for lack of memory. Returns their number.
+pub fn fill_with_long_keys(member: SocketAddr) -> usize {
+    let key = |number| format!("/long/{number:05}{}", ".".repeat(50_000));
+    let refused =
+        (0..10_000).find_map(|number| Some((number, put(member, &key(number), 0).err()?)));
+    let (accepted, why) = refused.expect("500 MB do not fit");
+    assert_eq!(why.message(), super::TOO_MANY, "after {accepted} keys");
+    accepted
+}
+
 /// Puts keys of 64 bytes, each in an entry of its own.
 pub fn put_small_keys(member: SocketAddr, client: usize, count: usize) {
     grpc::block_on(async {
