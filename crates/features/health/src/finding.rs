@@ -105,6 +105,9 @@ templates! {
     QuotaNearlyFull => "{0} uses {1}% of its storage quota.",
     MemoryExhausted => "{0} is low on memory and rejects puts.",
     MemoryHigh => "{0} uses {1}% of its memory limit.",
+    MemoryShared => "{0} uses {1} MiB, and other processes or files on tmpfs use {2} MiB of its \
+        memory limit of {3} MiB.",
+    MemoryLimitLower => "{0} has a memory limit of {1} MiB, and another member has {2} MiB.",
     SlowDisk => "Disk syncs on {0} take {1} ms on average.",
     SlowNetwork => "Round trips from {0} to its peers take {1} ms on average.",
     CertificateExpired => "A certificate of {0} has expired.",
@@ -342,6 +345,11 @@ templates! {
         Compaction discards the key history, so first find the cause with \"quorate top\".",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
         the key history.",
+    RestartForMemory => "It uses far more than its data needs. Give it more memory. If you have \
+        deleted keys and compacted, restart it to return their memory, one member at a time.",
+    SeparateMemory => "Raise the limit of its cgroup, or move the other processes and files out of it.",
+    AlignMemoryLimits => "Give all members the same limit. Only the member that receives a write \
+        checks its memory, so one with a lower limit can be killed.",
     FreeDisk => "Free space on its data volume. The member resumes automatically.",
     CheckLoad => "If this persists, check its disk, CPU load and network.",
     CheckDisk => "Repair is automatic while a peer has an intact copy. Check the disk, and \

@@ -131,7 +131,7 @@ impl Installation {
         use Remedy::*;
         match remedy {
             Restart | RestartOrRejoin | RestartOrReplace | RestartOrEmpty | FixAndRestart
-            | StartAgain | PutDataBack => self.lines(Operation::Restart),
+            | StartAgain | PutDataBack | RestartForMemory => self.lines(Operation::Restart),
             Recover | RecoverPod | StartPeersOrRecover | KeepMemberData | FinishRecovery
             | RecoverManually => self.recover(""),
             RecoverMoved => self.recover(" --moved"),

@@ -201,6 +201,12 @@ pub struct Report {
     pub memory: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_limit: Option<u64>,
+    /// The part of the limit that other processes and files on tmpfs hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_of_others: Option<u64>,
+    /// Usage beyond what the data needs, if that is a large part of the limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_freed_by_restart: Option<u64>,
     pub is_memory_short: bool,
     pub is_disk_full: bool,
     /// A WAL write or sync has been pending for several election timeouts.

@@ -1,6 +1,7 @@
 //! The health rules.
 
 mod certificates;
+mod memory;
 mod neighbors;
 mod peer_urls;
 mod settings;
@@ -25,7 +26,6 @@ use peer_urls::has_moved;
 /// etcd rejects proposals at this gap between committed and applied entries.
 const LAG_MAX: u64 = 5000;
 const QUOTA_PERCENT_MAX: u64 = 80;
-const MEMORY_PERCENT_MAX: u64 = 75;
 /// The default heartbeat interval.
 const LATENCY_SECONDS_MAX: f64 = 0.1;
 /// In addition to the upload interval.
@@ -552,13 +552,7 @@ impl<'a> Rules<'a> {
         if used >= QUOTA_PERCENT_MAX && !cannot_reclaim && !self.has_alarm("NOSPACE") {
             self.add((Warning, QuotaNearlyFull, ReclaimSpace), about, &[&used]);
         }
-        let used = percent(report.memory, report.memory_limit);
-        if report.is_memory_short {
-            let severity = critical_if(self.count_voters(|report| !report.is_memory_short) == 0);
-            self.add((severity, MemoryExhausted, ReclaimMemory), about, &[]);
-        } else if used >= MEMORY_PERCENT_MAX {
-            self.add((Warning, MemoryHigh, ReclaimMemory), about, &[&used]);
-        }
+        self.memory(member, report);
         // Only advice: with suitable timeouts, a cluster that spans continents is healthy.
         for (seconds, kind, remedy) in [
             (report.sync_seconds, SlowDisk, UpgradeDisk),

@@ -187,6 +187,28 @@ fn the_advice_for_different_settings_is_safe_to_follow() {
 }
 
 #[test]
+fn a_member_with_a_much_lower_memory_limit_is_named() {
+    let with_limit = |limit: u64| {
+        let members = format!(r#"{{"memoryLimit":1000}},{{"memoryLimit":{limit}}},{{}}"#);
+        summary(&assess(cluster(&members), NOW))
+    };
+    assert_eq!(with_limit(900), "Healthy 1");
+    assert_eq!(with_limit(500), "Healthy 1 MemoryLimitLower");
+}
+
+#[test]
+fn a_restart_is_advised_only_if_it_returns_memory() {
+    let advises_restart = |member| {
+        let findings = assess(cluster(member), NOW).assessment.findings;
+        findings[0].advice.contains("restart")
+    };
+    assert!(!advises_restart(r#"{"isMemoryShort":true}"#));
+    assert!(advises_restart(
+        r#"{"isMemoryShort":true,"memoryFreedByRestart":9}"#
+    ));
+}
+
+#[test]
 fn each_member_problem_has_its_finding() {
     #[rustfmt::skip]
     let table = [
@@ -195,6 +217,9 @@ fn each_member_problem_has_its_finding() {
         (r#""size":80,"quota":100"#, "Degraded 1 QuotaNearlyFull"),
         (r#""memory":75,"memoryLimit":100"#, "Degraded 1 MemoryHigh"),
         (r#""isMemoryShort":true"#, "Degraded 1 MemoryExhausted"),
+        (r#""memory":5,"memoryOfOthers":60,"memoryLimit":100"#, "Healthy 1"),
+        (r#""memory":5,"memoryOfOthers":80,"memoryLimit":100"#, "Degraded 1 MemoryShared"),
+        (r#""memory":70,"memoryOfOthers":9,"memoryLimit":100"#, "Degraded 1 MemoryHigh"),
         (r#""isDiskFull":true"#, "Degraded 0 DiskFull"),
         (r#""isDiskFull":true,"size":9,"quota":9"#, "Degraded 0 DiskFull"),
         (r#""isDiskStalled":true"#, "Degraded 0 DiskStalled"),

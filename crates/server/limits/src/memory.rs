@@ -125,6 +125,14 @@ impl Memory {
         self.totals().needed()
     }
 
+    /// Bytes in use beyond what the state needs, if they are worth a restart. The allocator cannot
+    /// return a page while one block of it is in use.
+    pub fn freed_by_restart(&self) -> Option<u64> {
+        let Totals { used, at_start, .. } = self.totals();
+        used.checked_sub(at_start)
+            .filter(|bytes| *bytes > self.share(Share::Restart))
+    }
+
     /// Notifies the receiver whenever the bytes that the shares divide change.
     pub fn limits(&self) -> watch::Receiver<u64> {
         self.limits.subscribe()
@@ -337,6 +345,16 @@ mod tests {
             memory.set_footprint(&footprint);
             memory.note(30 << 20);
             assert_eq!(memory.is_short(), is_short, "{index_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_restart_is_worthwhile_only_far_above_the_footprint() {
+        let memory = Memory::new(Some(256 << 20));
+        memory.footprint.store(144 << 20, Ordering::Relaxed);
+        for (used_mib, freed) in [(100, None), (176, None), (198, Some(54 << 20))] {
+            memory.note(used_mib << 20);
+            assert_eq!(memory.freed_by_restart(), freed, "{used_mib} MiB");
         }
     }
 

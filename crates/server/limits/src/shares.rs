@@ -62,6 +62,7 @@ shares! {
     Short 7/8, 0, ANY, FIXED, "Usage above which memory is low, and additions are rejected";
     Recovered 13/16, 0, ANY, FIXED, "Usage at which low memory ends";
     Deletions 3/32, 0, ANY, FIXED, "Memory that deletions may use beyond the level of low memory";
+    Restart 1/8, 0, ANY, FIXED, "Usage beyond the estimate, above which `quorate status` suggests a restart";
     Unmeasured 1/128, 0, ANY, FIXED, "Received bytes after which usage is measured again";
 
     // Requests and responses.

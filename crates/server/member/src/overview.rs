@@ -111,6 +111,8 @@ pub fn report(member: &Member) -> Report {
         quota: Some(member.settings().quota_shown),
         memory: Some(now.memory),
         memory_limit: Some(memory.limit()),
+        memory_of_others: Some(memory.foreign()).filter(|bytes| *bytes > 0),
+        memory_freed_by_restart: memory.freed_by_restart(),
         is_memory_short: memory.is_short(),
         is_disk_full: member.raft.disks().blocking == replica::DiskState::Full,
         can_acknowledge: Some(own_status(member).can_acknowledge()),

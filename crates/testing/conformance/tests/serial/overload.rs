@@ -8,6 +8,7 @@ pub mod capped;
 mod cgroups;
 mod large_effects;
 mod loads;
+mod reports;
 
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -38,6 +38,8 @@ fn a_member_beside_a_large_tmpfs_accepts_the_writes_that_fit() {
     let accepted = fill_with_long_keys(member);
     assert!(accepted > 100, "{accepted} keys");
     capped.check();
+    let report = super::reports::report(&program, member);
+    assert!(report.contains("files on tmpfs use 90"), "{report}");
     assert!(capped.server.log().contains("\"used-by-others-mib\":90"));
 }
 
