@@ -5,19 +5,20 @@
 //! number of others wait, and further ones are refused. Addresses and users share the queue fairly
 //! and take turns, so a client that guesses passwords cannot lock others out.
 //!
-//! Logins with the same user and password run one after another. If the password is right, only the
-//! first one computes a hash. A wrong one costs a hash each time.
+//! Concurrent logins from one address with the same user and password wait for one hash, and take
+//! one place. Those of different addresses run one after another, so a right password costs one hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use limits::fair_budget::FairBudget;
+use limits::fair_budget::{FairBudget, Reservation};
 use limits::{Error, Overload};
 use proto::error;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
+use transport::BoxFuture;
 use transport::client_id::{ClientId, Network};
 
 /// Hashes computed at the same time.
@@ -66,6 +67,21 @@ impl Remembered {
     }
 }
 
+/// A check of a password that logins wait for. It is canceled when the last of them has gone.
+struct Check {
+    network: Network,
+    /// The user and the digest, as in [`Lane::Login`].
+    login: (u64, Digest),
+    result: watch::Receiver<Option<bool>>,
+    task: AbortHandle,
+}
+
+impl Drop for Check {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
 /// Shared by all connection threads.
 pub struct Passwords {
     /// Cost of new hashes.
@@ -77,6 +93,8 @@ pub struct Passwords {
     /// admits [`AT_ONCE`] hashes, so no client has more than that ahead of another one. The queue
     /// of a login admits one.
     lanes: Mutex<BTreeMap<Lane, Weak<Semaphore>>>,
+    /// The unfinished checks. Each has a place.
+    checks: Mutex<Vec<Weak<Check>>>,
     /// Key of the digests in `right`, which makes them useless outside this process.
     key: [u8; 32],
     right: Arc<Remembered>,
@@ -90,6 +108,7 @@ impl Passwords {
             permits: Arc::new(Semaphore::new(AT_ONCE)),
             places: FairBudget::new(PLACES),
             lanes: Mutex::default(),
+            checks: Mutex::default(),
             key: random_key(),
             right: Arc::default(),
         }
@@ -127,8 +146,58 @@ impl Passwords {
             }
             fits
         };
-        self.slow_unless_known(client, Some(digest), remembered, verify)
+
+        let check = self.shared_check(client, digest, remembered, verify)?;
+        let mut result = check.result.clone();
+        let fits = result
+            .wait_for(Option::is_some)
             .await
+            .map(|fits| *fits == Some(true));
+        // Tasks are canceled when their thread ends.
+        Ok(fits.map_err(|_| &error::STOPPED)?)
+    }
+
+    /// The check that answers this login: an equal one of its address, or else a new one. That of
+    /// another address may be behind many guesses, so a login joins it only if it gets no place.
+    fn shared_check(
+        &self,
+        client: ClientId,
+        digest: Digest,
+        known: impl FnOnce() -> Option<bool> + Send + 'static,
+        verify: impl FnOnce() -> bool + Send + 'static,
+    ) -> Result<Arc<Check>, Overload> {
+        let checks = self.checks.lock();
+        let mut checks = checks.expect("no thread panics while it holds the checks");
+        checks.retain(|check| {
+            check
+                .upgrade()
+                .is_some_and(|it| it.result.borrow().is_none())
+        });
+
+        let login = (client.user, digest);
+        let unfinished = checks.iter().filter_map(Weak::upgrade);
+        let mut equal = unfinished.filter(|check| check.login == login);
+        if let Some(check) = equal.clone().find(|it| it.network == client.network) {
+            return Ok(check);
+        }
+        let Some(place) = self.places.take(client, 1) else {
+            return equal.next().ok_or(Overload::Passwords);
+        };
+
+        let turn = self.in_turn(place, self.queues(client, Some(digest)), known, verify);
+        let (sender, result) = watch::channel(None);
+        // A separate task, because a paused call must not block a queue.
+        let task = tokio::spawn(async move {
+            sender.send_replace(turn.await.ok());
+        });
+        let check = Arc::new(Check {
+            network: client.network,
+            login,
+            result,
+            task: task.abort_handle(),
+        });
+        checks.push(Arc::downgrade(&check));
+        Ok(check)
     }
 
     /// The hash to store. `None`: the password is longer than [`PASSWORD_BYTES_MAX`].
@@ -153,26 +222,27 @@ impl Passwords {
         client: ClientId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.slow_unless_known(client, None, || None, work).await
-    }
-
-    /// Waits in the lanes, and then does `work` unless the result is `known` by then.
-    async fn slow_unless_known<T: Send + 'static>(
-        &self,
-        client: ClientId,
-        login: Option<Digest>,
-        known: impl FnOnce() -> Option<T> + Send + 'static,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let place = self.places.take(client, 1);
-        let place = place.ok_or(Overload::Passwords)?;
-        let queues = self.queues(client, login);
-        let of_all = self.permits.clone();
+        let place = self.places.take(client, 1).ok_or(Overload::Passwords)?;
 
         // Wait in a separate task, because a paused call must not block a queue. Dropping the call
         // aborts the task.
         let mut task = JoinSet::new();
-        task.spawn(async move {
+        task.spawn(self.in_turn(place, self.queues(client, None), || None, work));
+        let done = task.join_next().await.expect("one task");
+        // Tasks are canceled when their thread ends.
+        Ok(done.flatten().map_err(|_| &error::STOPPED)?)
+    }
+
+    /// Waits in the lanes, and then does `work` unless the result is `known` by then.
+    fn in_turn<T: Send + 'static>(
+        &self,
+        place: Reservation,
+        queues: Vec<Arc<Semaphore>>,
+        known: impl FnOnce() -> Option<T> + Send + 'static,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, JoinError>> {
+        let of_all = self.permits.clone();
+        Box::pin(async move {
             let mut permits = Vec::new();
             for queue in queues {
                 permits.push(queue.acquire_owned().await.expect("no queue is closed"));
@@ -188,10 +258,7 @@ impl Passwords {
                 work()
             });
             done.await
-        });
-        let done = task.join_next().await.expect("one task");
-        // Tasks are cancelled when their thread ends.
-        Ok(done.flatten().map_err(|_| &error::STOPPED)?)
+        })
     }
 
     /// The lanes that a hash passes, in order. That of the login is last, so that it never waits
@@ -303,6 +370,30 @@ mod tests {
         );
         assert_eq!([wrong, outdated].concat(), vec![Ok(false); 60]);
         assert_eq!(right, vec![Ok(true); 30]);
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_equal_logins_is_not_refused() {
+        let hash = bcrypt::hash("secret", 4).expect("a hash");
+        for (hosts, password) in [(1, "secret"), (1, "guess"), (2 * PLACES, "secret")] {
+            let passwords = Passwords::new(4);
+            let logins = (0..2 * PLACES).map(|number| {
+                let host = number % hosts;
+                let address = remote(&format!("10.0.{}.{}", host / 256, host % 256));
+                passwords.check(user(&address, "ann"), Some(&hash), password)
+            });
+            let mut logins: Vec<_> = logins.map(Box::pin).collect();
+            for login in &mut logins {
+                assert!(futures_util::FutureExt::now_or_never(login).is_none());
+            }
+            let other = passwords.places.take(user(&remote("10.0.0.0"), "ann"), 100);
+            assert_eq!(other.is_some(), hosts == 1, "one address takes one place");
+
+            // The others do not depend on the login that began the check.
+            drop(logins.remove(0));
+            let results = futures_util::future::join_all(logins).await;
+            assert_eq!(results, vec![Ok(password == "secret"); 2 * PLACES - 1]);
+        }
     }
 
     #[tokio::test]

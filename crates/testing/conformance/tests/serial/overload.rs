@@ -270,6 +270,37 @@ fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
 }
 
 #[test]
+fn a_burst_of_logins_with_one_password_is_accepted() {
+    let program = need!(SUITE, programs::quorate());
+    let server = Launch::new(&program).flags(["--bcrypt-cost=12"]).start();
+    let ctl = Ctl::ours(&program, server.address());
+    for command in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        let output = ctl.run(&command.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+
+    grpc::block_on(async {
+        let client = Grpc::connect(server.socket()).await.expect("a connection");
+        let mut logins = tokio::task::JoinSet::new();
+        for client in vec![client; 500] {
+            logins.spawn(async move {
+                let request = pb::AuthenticateRequest {
+                    name: "root".into(),
+                    password: "secret".into(),
+                };
+                let login = client.call::<_, ()>("/etcdserverpb.Auth/Authenticate", &request);
+                login.await.expect("a token");
+            });
+        }
+        logins.join_all().await;
+    });
+}
+
+#[test]
 fn many_small_unfinished_requests_stay_within_the_limit() {
     let program = need!(SUITE, programs::quorate());
     let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
