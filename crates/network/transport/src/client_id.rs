@@ -61,7 +61,7 @@ impl Network {
         }
     }
 
-    fn of_remote(remote: &Remote) -> Network {
+    pub(crate) fn of_remote(remote: &Remote) -> Network {
         Network::of(remote.address.map(|address| address.ip()))
     }
 }

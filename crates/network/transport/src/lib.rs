@@ -34,6 +34,7 @@ pub mod streams;
 mod targets;
 pub mod timed;
 pub mod tls;
+pub mod unfinished;
 pub mod url;
 
 use std::convert::Infallible;

@@ -7,11 +7,9 @@ use state::v2;
 
 use crate::{Overload, Share};
 
-/// Smaller requests and responses need no memory of a budget. `transport` has a bound for them.
+/// Requests up to this size are admitted even while memory is short, and such responses need no
+/// memory of a budget. `transport` has a bound for them.
 pub const FREE_BYTES: usize = 64 << 10;
-/// Replaces `FREE_BYTES` for requests while memory is short. The transport's bound is per
-/// connection, so a few hundred unfinished requests could use all the memory that is left.
-const FREE_BYTES_SHORT: usize = 4 << 10;
 /// Copies of a new v2 value: in the tree, and in a checkpoint for its key and its event.
 const V2_COPIES: u64 = 3;
 
@@ -92,8 +90,6 @@ pub enum Demand {
     Nothing,
     /// This much of a request is in memory.
     Received(usize),
-    /// The same for a body of plain HTTP that has not ended yet.
-    Body(usize),
     /// A new watcher of this size.
     Watcher(usize),
     Lease,
@@ -118,20 +114,12 @@ pub enum Demand {
     },
 }
 
-/// A budget that clients share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Budget {
-    Arriving,
-    Bodies,
-    Watchers,
-}
-
 /// The outcome of [`decide`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Admit,
-    /// Admit it if this many bytes fit into the client's part of the budget.
-    Charge(Budget, usize),
+    /// Admit it if this many bytes fit into the client's part of [`Share::Watchers`].
+    Charge(usize),
     Reject(Overload),
 }
 
@@ -177,28 +165,20 @@ pub fn decide(usage: Usage, demand: Demand) -> Decision {
                 Admit
             }
         }
-        Demand::Body(bytes) if bytes > FREE_BYTES && !is_short => {
-            Charge(Budget::Bodies, bytes - FREE_BYTES)
-        }
         _ if !is_short => Admit,
 
         Demand::Nothing => Admit,
         // The request may be a read or a deletion, so some are admitted however much data there is.
-        Demand::Received(bytes) | Demand::Body(bytes) if bytes <= FREE_BYTES_SHORT => Admit,
-        Demand::Received(bytes) | Demand::Body(bytes) if bytes <= FREE_BYTES => {
-            Charge(Budget::Arriving, bytes)
-        }
+        Demand::Received(..=FREE_BYTES) => Admit,
         // Watches are reads too.
-        Demand::Watcher(bytes) => Charge(Budget::Watchers, bytes),
+        Demand::Watcher(bytes) => Charge(bytes),
         // Without this exception, a member that is full of deleted keys could never free them. It
         // ends as soon as a write is applied.
         Demand::Write {
             added,
             unblocks_compaction: true,
         } if added <= FREE_BYTES as u64 => Admit,
-        Demand::Received(_) | Demand::Body(_) | Demand::Lease | Demand::Write { .. } => {
-            Reject(Overload::Memory)
-        }
+        Demand::Received(_) | Demand::Lease | Demand::Write { .. } => Reject(Overload::Memory),
     }
 }
 
@@ -238,11 +218,9 @@ mod tests {
 
         #[rustfmt::skip]
         let table = [
-            (Demand::Received(4_096), Admit, Admit),
-            (Demand::Received(FREE_BYTES), Admit, Charge(Budget::Arriving, FREE_BYTES)),
+            (Demand::Received(FREE_BYTES), Admit, Admit),
             (Demand::Received(FREE_BYTES + 1), Admit, SHORT),
-            (Demand::Body(FREE_BYTES + 1), Charge(Budget::Bodies, 1), SHORT),
-            (Demand::Watcher(600), Admit, Charge(Budget::Watchers, 600)),
+            (Demand::Watcher(600), Admit, Charge(600)),
             (Demand::Lease, Admit, SHORT),
             (write(1, false), Admit, SHORT),
             (write(1, true), Admit, Admit),
@@ -267,7 +245,7 @@ mod tests {
     fn deletions_and_compactions_are_always_admitted() {
         // The request, its effect, and the write after which a compaction frees the last deletions.
         let steps = [
-            Demand::Received(FREE_BYTES_SHORT),
+            Demand::Received(FREE_BYTES),
             Demand::Nothing,
             Demand::Write {
                 added: 1_000,

@@ -128,7 +128,7 @@ overloads! {
     Responses "responses" REQUEST_TOO_MANY_REQUESTS "large responses that clients have not read have used up the memory budget";
     // After "too many requests", a client would think that its write was not applied.
     ResponseOfWrite "response_of_write" TIMEOUT "a write was applied, but large responses that clients have not read have used up the memory budget";
-    Bodies "bodies" REQUEST_TOO_MANY_REQUESTS "too many concurrent large requests from this client's address";
+    Bodies "bodies" REQUEST_TOO_MANY_REQUESTS "unfinished requests have used up their memory budget, mostly from this client's address";
     LongRanges "long_ranges" REQUEST_TOO_MANY_REQUESTS "too many pending large range requests, mostly from this client";
     LongCalls "long_calls" REQUEST_TOO_MANY_REQUESTS "too many concurrent requests that read all data";
     Passwords "passwords" TOO_MANY_REQUESTS "too many pending password checks, in total or from this client's address";

@@ -68,8 +68,8 @@ shares! {
     // Requests and responses.
     ReceiveWindow 1/64, 64 * KIB, 16 * MIB, FIXED, "Unread request bytes of one HTTP/2 connection";
     ConnectionStreams 1/8, 0, ANY, FIXED, "Concurrent requests of one connection, at 2 KiB each";
-    Bodies 1/8, 0, 256 * MIB, FIXED, "Unfinished HTTP bodies over 64 KiB, but at least 16 of the largest size";
-    Arriving 1/32, 0, 256 * MIB, FIXED, "Unfinished requests of 4 to 64 KiB in low memory";
+    Unfinished 1/2, 0, ANY, SHRINKS, "Requests that have not arrived completely";
+    UnfinishedShort 1/32, 0, ANY, FIXED, "The same in low memory";
     Responses 1/4, 0, 4_096 * MIB, SHRINKS, "Unread responses over 64 KiB";
     WaitingCalls 1/8, 0, 64 * MIB, FIXED, "Requests that wait for the budget of responses";
     Watchers 1/32, 0, 256 * MIB, FIXED, "Watchers that are created in low memory";

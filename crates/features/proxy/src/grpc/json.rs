@@ -19,6 +19,7 @@ use transport::grpc::status::Status;
 use transport::{Caller, Incoming, drain, json, streams};
 
 use super::server::plain;
+use super::unfinished::Reader;
 use super::{Proxy, Requests, calls};
 
 /// Answers a request for `path` below `/v3/`.
@@ -55,6 +56,7 @@ async fn call(
     let (request_schema, schema) = schema::of(method);
     let values = Values {
         body: Some(body),
+        reader: Reader::new(&proxy.unfinished, caller),
         buffer: BytesMut::new(),
         schema: request_schema,
         bytes_max: proxy.options.request_bytes_max(),
@@ -105,6 +107,7 @@ async fn call(
 struct Values {
     /// `None` when it has ended.
     body: Option<Incoming>,
+    reader: Reader,
     buffer: BytesMut,
     schema: &'static Message,
     bytes_max: usize,
@@ -115,7 +118,8 @@ impl Values {
     async fn only(mut self) -> Result<Bytes, Status> {
         let first = self.next().await?;
         if let Some(rest) = self.body {
-            drain::discard(rest).await;
+            let bytes = first.as_ref().map_or(0, Bytes::len) + self.buffer.len();
+            self.reader.during(bytes, drain::discard(rest)).await?;
         }
         Ok(first.unwrap_or_default())
     }
@@ -147,7 +151,12 @@ impl Values {
                     _ => return Err(cut_off()),
                 }
             };
-            match body.frame().await.transpose().map_err(|_| cut_off())? {
+            let frame = match scanned {
+                // A stream may wait for ever between its values.
+                0 => body.frame().await,
+                bytes => self.reader.during(bytes, body.frame()).await?,
+            };
+            match frame.transpose().map_err(|_| cut_off())? {
                 Some(frame) => self
                     .buffer
                     .extend_from_slice(&frame.into_data().unwrap_or_default()),

@@ -2,7 +2,7 @@
 //!
 //! [`server`] and [`json`] make calls of requests, and [`calls`] answers them: through the [`cache`]
 //! and the [`namespace`], with shared watches ([`watch`]) and renewals ([`leases`]). One thread does
-//! all of that, so nothing is locked.
+//! all of that, so no lock is contended.
 //!
 //! Clients share one connection to a member. So every answer is read from it at once, whether its
 //! client reads or not. Source: upstream `server/etcdmain/grpc_proxy.go`, `server/proxy/grpcproxy/`.
@@ -17,6 +17,7 @@ mod namespace;
 mod options;
 mod server;
 mod shared;
+mod unfinished;
 mod watch;
 
 use std::convert::Infallible;
@@ -61,6 +62,7 @@ struct Proxy {
     /// Permits for calls, by the address of their connection's `Caller`.
     permits: shared::Shared<usize, Semaphore>,
     snapshots: Arc<Semaphore>,
+    unfinished: Arc<transport::unfinished::Budget>,
     metrics: monitoring::Metrics,
 }
 
@@ -131,6 +133,7 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
             leases: leases::Leases::default(),
             permits: shared::Shared::default(),
             snapshots: Arc::new(Semaphore::new(calls::SNAPSHOTS_MAX)),
+            unfinished: unfinished::budget(),
             metrics: monitoring::Metrics::default(),
         });
         (proxy.clone(), async move {

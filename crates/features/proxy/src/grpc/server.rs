@@ -14,6 +14,7 @@ use transport::grpc::refusals::{is_grpc, need_grpc, refuse, unknown};
 use transport::grpc::status::Status;
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture};
 
+use super::unfinished::Reader;
 use super::{Proxy, Requests, calls, json, monitoring};
 
 impl Handler for Proxy {
@@ -71,13 +72,14 @@ async fn grpc(
     }
     let metadata = Metadata::accept(&head.headers)?;
     let mut messages = Messages::new(body, proxy.options.request_bytes_max(), metadata.encoding);
+    let mut reader = Reader::new(&proxy.unfinished, caller);
     if info.kind == Kind::Unary {
-        let request = messages.only().await?;
+        let request = reader.only(messages).await?;
         let answer = Box::pin(calls::unary(proxy, caller, method, &metadata, request)).await?;
         return Ok(Body::Unary(frame::prefixed(&answer)));
     }
     let requests: Requests = Box::pin(stream::poll_fn(move |cx| {
-        messages.poll_next(cx).map(Result::transpose)
+        reader.poll_next(&mut messages, cx).map(Result::transpose)
     }));
     let frames = calls::stream(proxy, caller, method, metadata, requests);
     Ok(Body::Stream(Some(frames)))

@@ -1,8 +1,7 @@
 //! Limits the memory and the time that request bodies use while they arrive.
 //!
 //! A request runs only after its body has ended, even if it ignores the body. The sender is not
-//! authenticated yet. So each body must arrive within a minute, and one client cannot use the whole
-//! budget for bodies.
+//! authenticated yet. So each body must arrive within a minute, and is charged while it waits.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -16,20 +15,18 @@ use proto::error::Code;
 use tokio::time::Sleep;
 use transport::Incoming;
 
-use super::{Client, Cost, FREE_BYTES, Permit, admit_now};
+use super::unfinished::{self, Charge};
+use super::{Client, Cost, admit_now};
 
 /// Longest wait for a body. etcd waits for ever.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A body is counted in steps of this many bytes.
-const STEP: usize = 256 << 10;
 
 /// Time and memory of one body.
 pub(crate) struct BodyLimiter {
     timeout: Duration,
     /// Runs while a body arrives.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The size that the body may reach, and the permit for that size.
-    counted: Option<(usize, Permit)>,
+    charge: Charge,
 }
 
 impl Default for BodyLimiter {
@@ -37,34 +34,24 @@ impl Default for BodyLimiter {
         BodyLimiter {
             timeout: TIMEOUT,
             timer: None,
-            counted: None,
+            charge: Charge::default(),
         }
     }
 }
 
 impl BodyLimiter {
-    /// Counts the memory of a body that has not ended yet.
-    ///
-    /// # Errors
-    /// The client's bodies already use its share of the memory.
-    pub(crate) fn hold(&mut self, client: &impl Client, bytes: usize) -> Result<(), Error> {
-        let needs_more = self
-            .counted
-            .as_ref()
-            .is_none_or(|(counted, _)| *counted < bytes);
-        if needs_more {
-            let steps = bytes.saturating_sub(FREE_BYTES).next_multiple_of(STEP);
-            let bytes = bytes.min(FREE_BYTES) + steps;
-
-            // Release the old permit first, so that the body is not counted twice.
-            self.counted = None;
-            self.counted = Some((bytes, admit_now(client, Cost::Body(bytes))?));
+    /// Waits for more of a body of which `bytes` are in memory. Ready when it has timed out or lost
+    /// its memory. The first call starts the timer.
+    pub(crate) fn poll_wait(
+        &mut self,
+        client: &impl Client,
+        bytes: usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<Error> {
+        if let Err(why) = unfinished::wait(&mut self.charge, client, bytes, cx) {
+            return Poll::Ready(why.into());
         }
-        Ok(())
-    }
 
-    /// Ready when the body has timed out. The first call starts the timer.
-    pub(crate) fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
         let timeout = self.timeout;
         let timer = self
             .timer
@@ -77,14 +64,14 @@ impl BodyLimiter {
     /// Stops the timer and releases the memory, at the end of a body.
     pub(crate) fn end(&mut self) {
         self.timer = None;
-        self.counted = None;
+        self.charge = Charge::default();
     }
 }
 
 /// Reads a whole body of up to `bytes_max` bytes. `None`: it is larger.
 ///
 /// # Errors
-/// The body is truncated or times out, or the client sends too many bodies at once.
+/// The body is truncated or times out, or there is no memory for it.
 pub(crate) async fn read(
     body: &mut Incoming,
     client: &impl Client,
@@ -92,32 +79,41 @@ pub(crate) async fn read(
 ) -> Result<Option<Bytes>, Error> {
     let mut limiter = BodyLimiter::default();
     let mut whole = BytesMut::new();
-    while let Some(data) = next(body, &mut limiter).await? {
+    while let Some(data) = next(body, client, whole.len(), &mut limiter).await? {
         if whole.len() + data.len() > bytes_max {
             return Ok(None);
         }
         whole.extend_from_slice(&data);
-        limiter.hold(client, whole.len())?;
     }
+    drop(admit_now(client, Cost::Received(whole.len()))?);
     Ok(Some(whole.freeze()))
 }
 
-/// Waits for the end of a body, and keeps nothing of it.
+/// Waits for the end of a body, and keeps nothing more of it than the `held` bytes.
 ///
 /// # Errors
-/// The body is truncated or times out.
-pub(crate) async fn skip(body: &mut Incoming) -> Result<(), Error> {
+/// The body is truncated or times out, or there is no memory for it.
+pub(crate) async fn skip(
+    body: &mut Incoming,
+    client: &impl Client,
+    held: usize,
+) -> Result<(), Error> {
     let mut limiter = BodyLimiter::default();
-    while next(body, &mut limiter).await?.is_some() {}
+    while next(body, client, held, &mut limiter).await?.is_some() {}
     Ok(())
 }
 
 /// The next part of a body. `None`: it has ended.
-async fn next(body: &mut Incoming, limiter: &mut BodyLimiter) -> Result<Option<Bytes>, Error> {
+async fn next(
+    body: &mut Incoming,
+    client: &impl Client,
+    held: usize,
+    limiter: &mut BodyLimiter,
+) -> Result<Option<Bytes>, Error> {
     let frame = tokio::select! {
         biased;
         frame = body.frame() => frame,
-        late = std::future::poll_fn(|cx| limiter.poll_late(cx)) => return Err(late),
+        late = std::future::poll_fn(|cx| limiter.poll_wait(client, held, cx)) => return Err(late),
     };
     // Go's error text for a body that is shorter than its declared length.
     let broken = |_| Error::new(Code::InvalidArgument, "unexpected EOF");

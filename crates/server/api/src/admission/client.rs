@@ -21,11 +21,6 @@ pub(crate) trait Client: Sized {
         ClientId::of(self.caller(), None)
     }
 
-    /// Like [`Client::id`], but by address alone, for use before authentication.
-    fn address_id(&self) -> ClientId {
-        ClientId::claimed(&self.caller().remote, "")
-    }
-
     /// Size of the request, which stays in memory while it waits.
     fn request_bytes(&self) -> usize {
         0

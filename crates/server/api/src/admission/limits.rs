@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use limits::Share;
-use limits::decision::{Budget, Decision, Demand, decide};
+use limits::decision::{Decision, Demand, decide};
 use limits::fair_budget::FairBudget;
 use limits::long_calls::DISK_READS_AT_ONCE;
 use limits::memory::Memory;
 use member::{Member, Overload};
+use transport::unfinished;
 
 use super::gate::{Gate, MemberGate};
 use super::refusals::Refusals;
@@ -26,15 +27,13 @@ const UNREPORTED_BYTES_MAX: u64 = 16 << 10;
 
 /// The budgets that the connection threads share.
 pub(crate) struct Budgets {
-    /// For bodies of plain HTTP that have not ended yet. A single client gets a third.
-    pub(super) bodies: Arc<FairBudget>,
+    /// For the requests of all protocols that have not arrived completely.
+    pub(crate) unfinished: Arc<unfinished::Budget>,
     /// For large responses that are not sent yet, and for the calls that wait for it.
     pub(super) responses: Arc<FairBudget>,
     pub(super) waiting: Arc<FairBudget>,
     /// For the watchers that are created while memory is short.
     pub(super) watchers: Arc<FairBudget>,
-    /// For the requests that arrive while memory is short.
-    pub(super) arriving: Arc<FairBudget>,
     response_max: AtomicUsize,
     writes: Arc<MemberGate>,
     tables: Arc<MemberGate>,
@@ -47,11 +46,10 @@ pub(crate) struct Budgets {
 impl Budgets {
     pub(crate) fn new(member: &Member) -> Arc<Budgets> {
         let budgets = Budgets {
-            bodies: FairBudget::new(0),
+            unfinished: unfinished::Budget::new(0),
             responses: FairBudget::new(0),
             waiting: FairBudget::new(0),
             watchers: FairBudget::new(0),
-            arriving: FairBudget::new(0),
             response_max: AtomicUsize::new(0),
             writes: MemberGate::new(WRITES_WEIGHT_MAX),
             tables: MemberGate::new(TABLES_WEIGHT_MAX),
@@ -82,15 +80,21 @@ impl Budgets {
     fn resize(&self, member: &Member) {
         let share = |share| member.settings().memory.share_usize(share);
 
-        let least = member.limits.message_bytes_max().saturating_mul(16);
-        self.bodies.resize(share(Share::Bodies).max(least));
+        self.resize_unfinished(&member.settings().memory);
         self.waiting.resize(share(Share::WaitingCalls));
         self.watchers.resize(share(Share::Watchers));
-        self.arriving.resize(share(Share::Arriving));
 
         let responses = share(Share::Responses);
         self.response_max.store(responses / 6, Ordering::Relaxed);
         self.responses.resize(responses);
+    }
+
+    fn resize_unfinished(&self, memory: &Memory) {
+        let share = match memory.is_short() {
+            true => Share::UnfinishedShort,
+            false => Share::Unfinished,
+        };
+        self.unfinished.resize(memory.share_usize(share));
     }
 }
 
@@ -142,21 +146,21 @@ impl Limits {
         }
     }
 
-    /// Refuses what would take the member past its memory limit. Otherwise returns the bytes that a
-    /// budget must cover, if any.
+    /// Refuses what would take the member past its memory limit. Otherwise returns the bytes that
+    /// the budget for watchers must cover, if any.
     pub(super) fn check_memory(
         &self,
         member: &Member,
         cost: Cost,
-    ) -> Result<Option<(Budget, usize)>, Overload> {
+    ) -> Result<Option<usize>, Overload> {
         let memory = &member.settings().memory;
         let demand = self.demand(member, cost);
-        if let Demand::Received(bytes) | Demand::Body(bytes) | Demand::Watcher(bytes) = demand {
+        if let Demand::Received(bytes) | Demand::Watcher(bytes) = demand {
             self.arrived(memory, bytes);
         }
         match decide(memory.usage(), demand) {
             Decision::Admit => Ok(None),
-            Decision::Charge(budget, bytes) => Ok(Some((budget, bytes))),
+            Decision::Charge(bytes) => Ok(Some(bytes)),
             Decision::Reject(why) => Err(why),
         }
     }
@@ -166,7 +170,6 @@ impl Limits {
         let memory = &member.settings().memory;
         match cost {
             Cost::Received(bytes) => Demand::Received(bytes),
-            Cost::Body(bytes) => Demand::Body(bytes),
             Cost::Watcher(bytes) => Demand::Watcher(watcher_bytes(bytes)),
             Cost::Lease => Demand::Lease,
             Cost::Write(added @ 1..) => Demand::Write {
@@ -196,7 +199,7 @@ impl Limits {
 
     /// Counts received bytes, and measures the memory early if they add up: more can arrive within
     /// one tick than there is memory left.
-    fn arrived(&self, memory: &Memory, bytes: usize) {
+    pub(super) fn arrived(&self, memory: &Memory, bytes: usize) {
         self.unreported.update(|sum| sum + bytes as u64);
         if self.unreported.get() < UNREPORTED_BYTES_MAX {
             return;
@@ -208,6 +211,8 @@ impl Limits {
         if since_measurement > memory.share(Share::Unmeasured) {
             unmeasured.store(0, Ordering::Relaxed);
             memory.look();
+            // `Budgets::follow` runs on another thread, which may be too late.
+            self.budgets.resize_unfinished(memory);
         }
     }
 }

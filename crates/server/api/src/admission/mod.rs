@@ -6,8 +6,8 @@
 //!
 //! | cost | limit | at the limit |
 //! |---|---|---|
-//! | [`Cost::Received`] | while memory is short, no large request, and a fair share for the others | refused |
-//! | [`Cost::Body`] | the same, and a fair share of the memory for bodies | refused |
+//! | [`Cost::Received`] | while memory is short, no large request | refused |
+//! | [`unfinished`] | one budget for the requests that are still arriving | the longest silent one is refused |
 //! | [`Cost::Request`], [`Cost::LongCall`] | requests of one connection | refused |
 //! | [`Cost::Lease`] | memory is not short | refused |
 //! | [`Cost::Write`], [`Cost::V2Write`] | memory, unless it only deletes; writes in flight | refused; waits for its turn |
@@ -30,9 +30,10 @@ pub(crate) mod method_costs;
 mod permit;
 pub(crate) mod quota;
 mod refusals;
+pub(crate) mod unfinished;
 mod waiting;
 
-use ::limits::decision::{Budget, FREE_BYTES};
+use ::limits::decision::FREE_BYTES;
 use futures_util::future::Either;
 use member::{Error, Overload};
 
@@ -58,10 +59,8 @@ fn watcher_bytes(key_bytes: usize) -> usize {
 /// What a request is about to use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cost {
-    /// This many bytes of a request are in memory. Keep the permit while more are expected.
+    /// This many bytes of a request are in memory.
     Received(usize),
-    /// The same for a body of plain HTTP that has not ended yet.
-    Body(usize),
     /// A request to the replica that stores nothing for the client, or very little.
     Request,
     /// Like `Request`, but the call may hold a resource that other clients wait for.
@@ -154,19 +153,14 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
     let caller = client.caller();
     let refuse = |why| refusals::note(client, why);
     let charge = limits.check_memory(&client.shard().member, cost);
-    if let Some((budget, bytes)) = charge.map_err(refuse)? {
-        let budgets = &limits.budgets;
-        let (budget, id, why) = match budget {
-            Budget::Arriving => (&budgets.arriving, client.address_id(), Overload::Memory),
-            Budget::Bodies => (&budgets.bodies, client.address_id(), Overload::Bodies),
-            Budget::Watchers => (&budgets.watchers, client.id(), Overload::Memory),
-        };
-        let part = budget.take(id, bytes).ok_or_else(|| refuse(why))?;
+    if let Some(bytes) = charge.map_err(refuse)? {
+        let part = limits.budgets.watchers.take(client.id(), bytes);
+        let part = part.ok_or_else(|| refuse(Overload::Memory))?;
         return Ok(Some(Permit(Held::Memory(part))));
     }
 
     let held = match cost {
-        Cost::Received(_) | Cost::Body(_) | Cost::Watcher(_) => Some(Held::Nothing),
+        Cost::Received(_) | Cost::Watcher(_) => Some(Held::Nothing),
         Cost::Request | Cost::LongCall | Cost::Lease => {
             if caller.requests.get() >= REQUESTS_MAX {
                 return Err(refuse(Overload::Requests));

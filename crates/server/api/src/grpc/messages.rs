@@ -1,64 +1,38 @@
 //! Reads requests from gRPC frames, and writes responses as gRPC frames.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use limits::memory::Pressure;
-use member::{Error, Overload};
+use member::Error;
 use transport::grpc::body::Body;
 use transport::grpc::compression::{self, Encoding};
 use transport::grpc::frame::{self, Messages};
 
 use super::{error, status};
-use crate::admission::{Anonymous, Client, Cost, Permit, admit_now, refused};
+use crate::admission::unfinished::{self, Charge};
+use crate::admission::{Anonymous, Client};
 use crate::call::Call;
 use crate::message::{Encoded, Requests, Response, Responses};
-
-/// While memory is short, a message that takes longer than this to arrive is rejected. Its sender
-/// is not authenticated yet, and many unfinished requests would leave no memory for writes.
-const ARRIVAL: Duration = Duration::from_secs(1);
 
 /// The stream of gRPC messages received from a client.
 pub(crate) struct IncomingMessages {
     messages: Messages,
-    /// On the heap, because most messages arrive in one piece.
-    partial: Option<Box<PartialMessage>>,
-}
-
-/// The memory and the time of a message that has arrived in part.
-struct PartialMessage {
-    permit: Option<Permit>,
-    /// Ready when the message must be rejected.
-    timeout: Pin<Box<dyn Future<Output = ()>>>,
-}
-
-impl PartialMessage {
-    fn new(client: &impl Client) -> Box<PartialMessage> {
-        let memory = client.shard().member.settings().memory.clone();
-        Box::new(PartialMessage {
-            permit: None,
-            timeout: Box::pin(async move {
-                tokio::time::sleep(ARRIVAL).await;
-                memory.until(Pressure::Short).await;
-            }),
-        })
-    }
+    /// For the message that has arrived in part.
+    charge: Charge,
 }
 
 impl IncomingMessages {
     pub(crate) fn new(messages: Messages) -> IncomingMessages {
         IncomingMessages {
             messages,
-            partial: None,
+            charge: Charge::default(),
         }
     }
 
     /// The request of a method that has only one.
     pub(crate) async fn only(&mut self, client: &impl Client) -> Result<Bytes, Error> {
-        let first = std::future::poll_fn(|cx| self.poll_next(client, cx)).await?;
+        let first = std::future::poll_fn(|cx| self.poll_next(client, true, cx)).await?;
         match first {
             Some(message) if self.messages.is_complete() => Ok(message),
             first => Box::pin(self.end_with(client, first)).await,
@@ -73,13 +47,8 @@ impl IncomingMessages {
         first: Option<Bytes>,
     ) -> Result<Bytes, Error> {
         let received = first.as_ref().map_or(0, Bytes::len) + self.messages.buffered();
-        let _permit = admit_now(client, Cost::Received(received))?;
-
-        tokio::select! {
-            biased;
-            message = self.messages.end_with(first) => message.map_err(error),
-            () = PartialMessage::new(client).timeout => Err(refused(client, Overload::Memory).into()),
-        }
+        let message = unfinished::during(client, received, self.messages.end_with(first));
+        message.await?.map_err(error)
     }
 
     /// The requests of a method that streams.
@@ -87,36 +56,31 @@ impl IncomingMessages {
         let client = Anonymous::of(call);
         if call.method.info().kind.client_streams() {
             Box::pin(stream::poll_fn(move |cx| {
-                self.poll_next(&client, cx).map(Result::transpose)
+                self.poll_next(&client, false, cx).map(Result::transpose)
             }))
         } else {
             Box::pin(stream::once(async move { self.only(&client).await }))
         }
     }
 
+    /// `is_due`: the call cannot begin without this message, so it is charged before its first byte.
+    /// A stream may instead wait for ever between its messages.
     fn poll_next(
         &mut self,
         client: &impl Client,
+        is_due: bool,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, Error>> {
         if let Poll::Ready(next) = self.messages.poll_next(cx) {
-            self.partial = None;
+            self.charge = Charge::default();
             return Poll::Ready(next.map_err(error));
         }
-        if self.messages.buffered() == 0 {
-            return Poll::Pending;
+
+        let bytes = self.messages.buffered();
+        if is_due || bytes > 0 {
+            unfinished::wait(&mut self.charge, client, bytes, cx)?;
         }
-
-        let partial = self
-            .partial
-            .get_or_insert_with(|| PartialMessage::new(client));
-        // Release the old permit first, so that the message is not counted twice.
-        partial.permit = None;
-        partial.permit = Some(admit_now(client, Cost::Received(self.messages.buffered()))?);
-
-        ready!(partial.timeout.as_mut().poll(cx));
-        self.partial = None;
-        Poll::Ready(Err(refused(client, Overload::Memory).into()))
+        Poll::Pending
     }
 }
 

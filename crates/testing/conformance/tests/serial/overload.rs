@@ -9,6 +9,7 @@ mod cgroups;
 mod large_effects;
 mod loads;
 mod reports;
+mod stalled;
 
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +31,7 @@ use loads::{Watcher, put, put_small_keys, v2_set};
 
 const SUITE: &str = "overload";
 const TOO_MANY: &str = "etcdserver: too many requests";
+const EVICTED: &str = "quorate_refused_requests_total{reason=\"bodies\"}";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn status(member: std::net::SocketAddr) -> pb::StatusResponse {
@@ -312,7 +314,7 @@ fn many_small_unfinished_requests_stay_within_the_limit() {
         .map(|_| loads::unfinished_small_puts(member))
         .collect();
     capped.check();
-    assert!(capped.server.log().contains("memory is short"));
+    assert!(metric(member, EVICTED) > 0);
     let value = http_get(member, "/v3/text/witness").map(|reply| reply.body.len());
     assert_eq!(value, Ok(10));
 
@@ -343,9 +345,7 @@ fn calls_that_never_reach_their_declared_length_do_not_block_writes() {
             }
         }
 
-        wait::until(TIMEOUT, "low memory", || {
-            capped.server.log().contains("memory is short")
-        });
+        wait::until(TIMEOUT, "a full budget", || metric(member, EVICTED) > 0);
         let puts = tokio::task::spawn_blocking(move || {
             wait::until(TIMEOUT, "room for puts", || {
                 (0..3).all(|_| put(member, "key", 60_000).is_ok())

@@ -89,18 +89,16 @@ impl Values {
         // request's head, so its timer runs at once.
         let has_begun = matches!(self.source, Some(Source::Http(_)));
         let first = std::future::poll_fn(|cx| match self.poll(cx) {
-            Poll::Pending if has_begun => self.limiter.poll_late(cx).map(Err),
+            Poll::Pending if has_begun && self.is_between_values() => {
+                self.limiter.poll_wait(&self.client, 0, cx).map(Err)
+            }
             outcome => outcome,
         });
         let message = first.await?.unwrap_or_default();
 
         if let Some(Source::Http(body)) = &mut self.source {
-            if !body.is_end_stream() {
-                let held = message.len() + self.buffer.len();
-                self.limiter.hold(&self.client, held)?;
-            }
-            body_limit::skip(body).await?;
             self.limiter.end();
+            body_limit::skip(body, &self.client, message.len() + self.buffer.len()).await?;
         }
         Ok(message)
     }
@@ -158,9 +156,14 @@ impl Values {
             let Poll::Ready(part) = source.poll_part(cx) else {
                 // A stream may wait for ever between its values.
                 if self.is_between_values() {
+                    // Only whitespace is left, which would stay uncharged.
+                    (self.buffer, self.scanned) = (BytesMut::new(), 0);
                     return Poll::Pending;
                 }
-                return self.limiter.poll_late(cx).map(Err);
+                return self
+                    .limiter
+                    .poll_wait(&self.client, self.buffer.len(), cx)
+                    .map(Err);
             };
 
             match part {
@@ -168,8 +171,6 @@ impl Values {
                 Some(Ok(part)) => {
                     self.buffer.extend_from_slice(&part.data);
                     self.is_continued = part.is_continued;
-                    let held = self.buffer.len();
-                    self.limiter.hold(&self.client, held)?;
                 }
                 Some(Err(_)) => {
                     self.source = None;
@@ -253,22 +254,23 @@ mod tests {
     #[tokio::test]
     async fn values_that_have_not_ended_share_a_bounded_memory() {
         let half = [&b"{\"key\":\""[..], &vec![b'a'; 1 << 20]].concat();
-        let (_sender, mut first) = open(&[&half]);
-        let client = first.client.clone();
-        let mut open: Vec<_> = Vec::new();
-        let refused = loop {
-            assert!(open.len() < 300, "256 MiB are enough for more");
-            let (sender, mut values) = self::open(&[&half]);
+        let mut held = [(); 4].map(|()| open(&[&half]));
+        let client = held[0].1.client.clone();
+        client.shard.limits.budgets.unfinished.resize(7 << 19);
+        for (_, values) in &mut held {
             values.client = client.clone();
-            match futures_util::poll!(values.next()) {
-                Poll::Pending => open.push((sender, values)),
-                Poll::Ready(refused) => break refused,
-            }
-        };
-        let refused = refused.expect("an answer").expect_err("no room");
+            assert!(futures_util::poll!(values.next()).is_pending());
+        }
+
+        let [(_, oldest), others @ ..] = &mut held;
+        let refused = oldest
+            .next()
+            .await
+            .expect("an answer")
+            .expect_err("no room");
         assert_eq!(refused.message(), "etcdserver: too many requests");
-        assert!(open.len() > 50, "{}", open.len());
-        drop(open);
-        assert!(futures_util::poll!(first.next()).is_pending());
+        for (_, values) in others {
+            assert!(futures_util::poll!(values.next()).is_pending());
+        }
     }
 }

@@ -90,7 +90,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
 
     if request.method() != HttpMethod::PUT
         && let Some(body) = body
-        && let Err(status) = body_limit::skip(body).await
+        && let Err(status) = body_limit::skip(body, client, 0).await
     {
         return refused(&status);
     }

@@ -27,6 +27,11 @@ impl Capped {
     /// A member that may have `limit` bytes, with further settings. Without a cgroup the member
     /// gets `--memory-limit`. [`Capped::check`] verifies the peak in both cases.
     pub fn within(program: &Program, limit: u64, set: impl FnOnce(Launch) -> Launch) -> Capped {
+        Capped::launch(program, limit, |launch| set(launch).start())
+    }
+
+    /// The same for a process that `start` launches in its own way.
+    pub fn launch(program: &Program, limit: u64, start: impl FnOnce(Launch) -> Server) -> Capped {
         let group = Group::new(limit);
         let launch = match &group {
             Some(Group(folder)) => {
@@ -36,7 +41,7 @@ impl Capped {
             None => Launch::new(program).flags([format!("--memory-limit={limit}")]),
         };
         Capped {
-            server: set(launch).start(),
+            server: start(launch),
             limit,
             group,
         }

@@ -29,7 +29,7 @@ const LOADS: &[(&str, Load)] = &[
     ("unread watches", |member, rng| Some(Watcher::ALL[rng.below(3) as usize].open(member))),
     ("unread events", |member, _| Some(unread_get(member, "/v3/text/?prefix&watch&rev=1"))),
     ("unfinished calls", |member, _| Some(unread_call(member, grpc::PUT, &vec![0; 1_000_000], 1))),
-    ("unfinished bodies", |member, _| Some(send(member, &[&b"PUT /v2/keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1000001\r\n\r\n"[..], &vec![b'v'; 1_000_000]].concat()))),
+    ("unfinished bodies", |member, _| Some(unfinished_body(member))),
     ("v2 sets", |member, rng| done(v2_set(member, &key(rng), &"v".repeat(size(rng))))),
     ("v2 deletions", |member, rng| done(http(member, "DELETE", &format!("/v2/keys/{}", key(rng)), ""))),
     ("v2 lists", |member, _| done(http_get(member, "/v2/keys/?recursive=true"))),
@@ -166,6 +166,12 @@ pub fn unread_get(member: SocketAddr, path: &str) -> TcpStream {
         member,
         format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes(),
     )
+}
+
+/// Sends all but the last byte of an HTTP body of 1 MB.
+pub fn unfinished_body(member: SocketAddr) -> TcpStream {
+    let head = b"PUT /v2/keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1000001\r\n\r\n";
+    send(member, &[&head[..], &vec![b'v'; 1_000_000]].concat())
 }
 
 /// Begins a gRPC call with wide windows, and sends all but the last `lacking` bytes of its message.

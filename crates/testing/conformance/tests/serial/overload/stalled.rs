@@ -1,0 +1,83 @@
+//! Unfinished requests are charged for their memory, and may take any time.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use conformance::grpc::{self, Grpc};
+use conformance::server::{Server, free_ports, http, metric};
+use conformance::{need, programs, wait};
+use prost::Message as _;
+use proto::etcdserverpb as pb;
+
+use super::capped::{self, Capped};
+use super::loads::{self, put};
+use super::{EVICTED, SUITE, TIMEOUT};
+
+#[test]
+fn a_slow_deletion_succeeds_while_memory_is_short() {
+    let program = need!(SUITE, programs::quorate());
+    let (launch, high) = need!(SUITE, capped::memory_high(&program, 1 << 30));
+    let server = launch.start();
+    let (member, key) = (server.socket(), "k".repeat(20_000));
+    put(member, &key, 1).expect("a put");
+    high.set(4 << 20);
+    wait::until(TIMEOUT, "low memory", || {
+        metric(member, "quorate_memory_short") == 1
+    });
+
+    let request = pb::DeleteRangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let length = (request.encoded_len() as u32).to_be_bytes();
+    let mut rest = Bytes::from([&[0][..], &length, &request.encode_to_vec()].concat());
+    let response: Option<pb::DeleteRangeResponse> = grpc::block_on(async {
+        let client = Grpc::connect(member).await.expect("a connection");
+        let mut call = client.open(grpc::DELETE_RANGE).await.expect("a call");
+        call.send_raw(rest.split_to(10_000)).await.expect("sent");
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        call.send_raw(rest).await.expect("sent");
+        call.next().await.expect("a response")
+    });
+    assert_eq!(response.map(|it| it.deleted), Some(1));
+}
+
+#[test]
+fn stalled_uploads_cost_their_own_address_nothing_while_memory_is_plentiful() {
+    let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
+    let member = capped.server.socket();
+    let _stalled: Vec<_> = (0..50).map(|_| loads::unfinished_body(member)).collect();
+    wait::until(TIMEOUT, "they have arrived", || {
+        metric(member, "quorate_memory_used_bytes") > 50_000_000
+    });
+
+    let reply = http(member, "PUT", "/v3/text/key", &"v".repeat(1_000_000));
+    assert!(reply.expect("a response").status < 300);
+    put(member, "key", 1_000_000).expect("a put");
+    assert_eq!(metric(member, EVICTED), 0);
+    capped.check();
+}
+
+#[test]
+fn the_grpc_proxy_serves_beside_more_unfinished_puts_than_fit() {
+    let program = need!(SUITE, programs::quorate());
+    let member = Server::start(&program);
+    let proxy = SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()[0]));
+    let mut capped = Capped::launch(&program, 128 << 20, |launch| {
+        let launch = launch.bare().flags(["grpc-proxy", "start"]);
+        let endpoints = format!("--endpoints={}", member.address());
+        launch
+            .flags([endpoints, format!("--listen-addr={proxy}")])
+            .spawn()
+    });
+    assert!(capped.has_cgroup(), "this user cannot create a cgroup");
+    wait::until(TIMEOUT, "the proxy serves", || put(proxy, "key", 1).is_ok());
+
+    // Together they have 216 MB.
+    let _stalled: Vec<_> = (0..60)
+        .map(|_| loads::unfinished_small_puts(proxy))
+        .collect();
+    put(proxy, "key", 1_000_000).expect("a put");
+    capped.check();
+}
