@@ -40,6 +40,7 @@ pub mod url;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -109,6 +110,12 @@ pub trait Handler: 'static {
         body: Incoming,
         caller: Rc<Caller>,
     ) -> ResponseFuture;
+
+    /// Called for each new connection, except on listeners for metrics. The result is dropped when
+    /// the connection ends. `None` closes it at once.
+    fn admit(&self, _from: Option<SocketAddr>) -> Option<Box<dyn std::any::Any>> {
+        Some(Box::new(()))
+    }
 
     /// Whether connections with many streams must not open more.
     fn is_short_of_memory(&self) -> bool {
@@ -314,6 +321,14 @@ async fn serve<H: Handler>(
     mut stopped: watch::Receiver<bool>,
 ) {
     let (options, handler, _open) = (&thread.options, thread.handler.clone(), connection.open);
+    let _admitted = match connection.protocols {
+        Protocols::Metrics => None,
+        _ => match handler.admit(connection.accepted.from) {
+            None => return,
+            admitted => admitted,
+        },
+    };
+
     // On the heap, so that an open connection does not keep the memory of its handshake.
     let agents = (connection.protocols != Protocols::Metrics).then(|| handler.clone());
     let opening = Box::pin(open(connection.accepted, options.header_timeout, agents));

@@ -20,6 +20,7 @@ use proto::methods::Method;
 use tokio::time::Sleep;
 
 use crate::access;
+use crate::admission::{self, Cost, Permit, admit_now};
 use crate::call::Call;
 use crate::leadership::LeaderRequired;
 use crate::message::{Encoded, Requests, Response, Responses};
@@ -88,10 +89,11 @@ pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Respons
     let opened = match access::check(&call) {
         Ok(()) => {
             let open = async {
+                let permit = admit_now(&*call, Cost::Open(admission::Open::Stream))?;
                 if !access::is_authorized(&call) {
                     access::authorize(&call).await?;
                 }
-                route::stream(call.clone(), requests).await
+                Ok((route::stream(call.clone(), requests).await?, permit))
             };
             call.in_time(Box::pin(open)).await
         }
@@ -112,8 +114,8 @@ pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Respons
     if call.method != Method::Watch || opened.is_err() {
         audit::end(&call, opened.as_ref().map(|_| ()), Instant::now());
     }
-    let responses = match opened {
-        Ok(responses) => responses,
+    let (responses, permit) = match opened {
+        Ok(opened) => opened,
         Err(status) => {
             recorder.end(Err(&status));
             return Err(status);
@@ -124,6 +126,7 @@ pub(crate) async fn stream(call: Call, mut requests: Requests) -> Result<Respons
     let wants_leader = call.metadata.wants_leader;
     Ok(Box::pin(Open {
         responses,
+        _permit: permit,
         recorder,
         has_failed: false,
         deadline: deadline.map(Box::pin),
@@ -160,6 +163,7 @@ fn closing(member: Arc<Member>) -> Pin<Box<dyn Future<Output = ()>>> {
 /// is lost and the client required one.
 struct Open {
     responses: Responses,
+    _permit: Permit,
     /// Counts and logs the call.
     recorder: CallRecorder<Rc<Call>>,
     /// Set after an error. The stream then ends, instead of repeating an error whose cause

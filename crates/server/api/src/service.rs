@@ -1,5 +1,6 @@
 //! Handles requests on the client port: gRPC goes to `grpc`, everything else to `http`.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use transport::grpc::refusals::is_grpc;
 use transport::listen::{Remote, Stream};
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport};
 
-use crate::admission::{Budgets, Limits};
+use crate::admission::{Anonymous, Budgets, Cost, Limits, Open, admit_now};
 use crate::observe::traces::Traces;
 use crate::settings::Settings;
 use crate::shard::Shard;
@@ -127,6 +128,21 @@ impl Handler for Service {
                 Box::pin(http::answer(shard, caller, request, body))
             }
         }
+    }
+
+    fn admit(&self, address: Option<SocketAddr>) -> Option<Box<dyn std::any::Any>> {
+        let remote = Remote {
+            address,
+            ..Remote::default()
+        };
+        let client = Anonymous {
+            shard: self.0.clone(),
+            caller: Rc::new(Caller::new(Protocols::Both, remote)),
+            what: "connection",
+        };
+        Some(Box::new(
+            admit_now(&client, Cost::Open(Open::Connection)).ok()?,
+        ))
     }
 
     fn is_short_of_memory(&self) -> bool {

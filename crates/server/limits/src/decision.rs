@@ -80,7 +80,26 @@ impl Totals {
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     pub limit: u64,
+    pub used: u64,
     pub pressure: Pressure,
+}
+
+/// Something that a client keeps open, and that is charged at a fixed size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Open {
+    /// A streaming call, such as a watch stream.
+    Stream,
+    Connection,
+}
+
+impl Open {
+    /// The memory of an idle one, including that in the kernel.
+    pub const fn bytes(self) -> usize {
+        match self {
+            Open::Stream => transport::unfinished::CALL_BYTES,
+            Open::Connection => 8 << 10,
+        }
+    }
 }
 
 /// The memory that a request asks for. Sizes are in bytes.
@@ -92,6 +111,8 @@ pub enum Demand {
     Received(usize),
     /// A new watcher of this size.
     Watcher(usize),
+    /// A new stream or connection, beside others of its kind with this size.
+    Open(Open, u64),
     Lease,
     /// A change that adds keys or values.
     Write {
@@ -172,6 +193,19 @@ pub fn decide(usage: Usage, demand: Demand) -> Decision {
         Demand::Received(..=FREE_BYTES) => Admit,
         // Watches are reads too.
         Demand::Watcher(bytes) => Charge(bytes),
+        // These cannot be taken back like a cache, so they get what is free. Streams end first,
+        // which leaves room for the connection of someone who deletes keys.
+        Demand::Open(kind, open) => {
+            let level = match kind {
+                Open::Stream => Share::Streams,
+                Open::Connection => Share::Connections,
+            };
+            if usage.used > share(level) && open >= share(Share::OpenAnyway) {
+                Reject(Overload::Memory)
+            } else {
+                Admit
+            }
+        }
         // Without this exception, a member that is full of deleted keys could never free them. It
         // ends as soon as a write is applied.
         Demand::Write {
@@ -198,7 +232,11 @@ mod tests {
     ];
 
     fn usage(limit: u64, pressure: Pressure) -> Usage {
-        Usage { limit, pressure }
+        Usage {
+            limit,
+            used: limit,
+            pressure,
+        }
     }
 
     #[test]
@@ -238,6 +276,27 @@ mod tests {
         for (demand, before, after) in table {
             let decisions = LEVELS.map(|pressure| decide(usage(LIMIT, pressure), demand));
             assert_eq!(decisions, [before, before, before, after], "{demand:?}");
+        }
+    }
+
+    #[test]
+    fn streams_and_then_connections_are_rejected_just_below_the_limit() {
+        for (used_mib, open_mib, expected) in [
+            (232, 200, [Admit, Admit]),
+            (233, 8, [SHORT, Admit]),
+            (241, 8, [SHORT, SHORT]),
+            (300, 7, [Admit, Admit]),
+        ] {
+            let usage = Usage {
+                used: used_mib * MIB,
+                ..usage(LIMIT, Pressure::Short)
+            };
+            let open = |kind| decide(usage, Demand::Open(kind, open_mib * MIB));
+            assert_eq!(
+                [Open::Stream, Open::Connection].map(open),
+                expected,
+                "{used_mib} MiB"
+            );
         }
     }
 

@@ -11,7 +11,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use machine::memory::is_on_tmpfs;
 use machine::memory::{Group, Unreclaimable};
@@ -20,7 +20,11 @@ use tokio::sync::watch;
 
 use crate::Share;
 pub use crate::decision::Pressure;
-use crate::decision::{Totals, Usage};
+use crate::decision::{Open, Totals, Usage};
+
+/// The part of a connection that is in the kernel. The cgroup pays for it, but the measurement does
+/// not see it.
+const SOCKET_BYTES: u64 = 4 << 10;
 
 /// The limit, and whether the program is near it.
 #[derive(Debug)]
@@ -39,6 +43,8 @@ pub struct Memory {
     tmpfs: AtomicU64,
     /// See [`Memory::foreign`].
     foreign: AtomicU64,
+    /// The number of each kind of [`Open`].
+    open: [AtomicU64; 2],
     pressure: AtomicU8,
     /// Copies of the available bytes and of `pressure`, for tasks that wait for a change.
     limits: watch::Sender<u64>,
@@ -59,6 +65,7 @@ impl Memory {
             has_data_on_tmpfs: false,
             tmpfs: AtomicU64::new(0),
             foreign: AtomicU64::new(0),
+            open: Default::default(),
             pressure: AtomicU8::new(Pressure::None as u8),
             limits: watch::Sender::new(limit),
             pressures: watch::Sender::default(),
@@ -116,8 +123,24 @@ impl Memory {
     pub fn usage(&self) -> Usage {
         Usage {
             limit: self.available(),
+            used: self.used(),
             pressure: self.pressure(),
         }
+    }
+
+    /// Charges a stream or connection until the result is dropped.
+    pub fn open(self: &Arc<Self>, kind: Open) -> Opened {
+        self.open[kind as usize].fetch_add(1, Ordering::Relaxed);
+        Opened(self.clone(), kind)
+    }
+
+    /// The bytes that are charged for all of one kind.
+    pub fn open_bytes(&self, kind: Open) -> u64 {
+        self.open_count(kind) * kind.bytes() as u64
+    }
+
+    fn open_count(&self, kind: Open) -> u64 {
+        self.open[kind as usize].load(Ordering::Relaxed)
     }
 
     /// Bytes that are in use or that a start would need, whichever is more.
@@ -164,7 +187,7 @@ impl Memory {
         self.pressures.subscribe()
     }
 
-    /// Bytes in use at the last measurement, including the member's files on tmpfs.
+    /// Bytes in use at the last measurement, including the member's sockets and files on tmpfs.
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
@@ -202,7 +225,8 @@ impl Memory {
                 self.limits.send_replace(self.available());
             }
         }
-        self.note(own + self.tmpfs.load(Ordering::Relaxed));
+        let sockets = self.open_count(Open::Connection) * SOCKET_BYTES;
+        self.note(own + sockets + self.tmpfs.load(Ordering::Relaxed));
         Some(own)
     }
 
@@ -280,6 +304,16 @@ impl Memory {
                 "memory usage is back to normal"
             );
         }
+    }
+}
+
+/// The charge of one stream or connection.
+#[derive(Debug)]
+pub struct Opened(Arc<Memory>, Open);
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        self.0.open[self.1 as usize].fetch_sub(1, Ordering::Relaxed);
     }
 }
 

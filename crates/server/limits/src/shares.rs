@@ -61,6 +61,9 @@ shares! {
     Tight 3/4, 0, ANY, FIXED, "Usage above which stalled clients are disconnected";
     Short 7/8, 0, ANY, FIXED, "Usage above which memory is low, and additions are rejected";
     Recovered 13/16, 0, ANY, FIXED, "Usage at which low memory ends";
+    Streams 29/32, 0, ANY, FIXED, "Usage above which new streaming calls are rejected";
+    Connections 15/16, 0, ANY, FIXED, "Usage above which new connections are closed";
+    OpenAnyway 1/32, MIB, ANY, FIXED, "Streaming calls, and likewise connections, that are admitted at any usage";
     Deletions 3/32, 0, ANY, FIXED, "Memory that deletions may use beyond the level of low memory";
     Restart 1/8, 0, ANY, FIXED, "Usage beyond the estimate, above which `quorate status` suggests a restart";
     Unmeasured 1/128, 0, ANY, FIXED, "Received bytes after which usage is measured again";

@@ -155,8 +155,10 @@ impl Limits {
     ) -> Result<Option<usize>, Overload> {
         let memory = &member.settings().memory;
         let demand = self.demand(member, cost);
-        if let Demand::Received(bytes) | Demand::Watcher(bytes) = demand {
-            self.arrived(memory, bytes);
+        match demand {
+            Demand::Received(bytes) | Demand::Watcher(bytes) => self.arrived(memory, bytes),
+            Demand::Open(kind, _) => self.arrived(memory, kind.bytes()),
+            _ => {}
         }
         match decide(memory.usage(), demand) {
             Decision::Admit => Ok(None),
@@ -171,6 +173,7 @@ impl Limits {
         match cost {
             Cost::Received(bytes) => Demand::Received(bytes),
             Cost::Watcher(bytes) => Demand::Watcher(watcher_bytes(bytes)),
+            Cost::Open(kind) => Demand::Open(kind, memory.open_bytes(kind)),
             Cost::Lease => Demand::Lease,
             Cost::Write(added @ 1..) => Demand::Write {
                 added,

@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | [`Cost::Received`] | while memory is short, no large request | refused |
 //! | [`unfinished`] | one budget for the requests that are still arriving | the longest silent one is refused |
+//! | [`Cost::Open`] | the memory that is free | refused |
 //! | [`Cost::Request`], [`Cost::LongCall`] | requests of one connection | refused |
 //! | [`Cost::Lease`] | memory is not short | refused |
 //! | [`Cost::Write`], [`Cost::V2Write`] | memory, unless it only deletes; writes in flight | refused; waits for its turn |
@@ -34,6 +35,7 @@ pub(crate) mod unfinished;
 mod waiting;
 
 use ::limits::decision::FREE_BYTES;
+pub(crate) use ::limits::decision::Open;
 use futures_util::future::Either;
 use member::{Error, Overload};
 
@@ -61,6 +63,8 @@ fn watcher_bytes(key_bytes: usize) -> usize {
 pub(crate) enum Cost {
     /// This many bytes of a request are in memory.
     Received(usize),
+    /// A new streaming call or connection. Keep the permit until it ends.
+    Open(Open),
     /// A request to the replica that stores nothing for the client, or very little.
     Request,
     /// Like `Request`, but the call may hold a resource that other clients wait for.
@@ -161,6 +165,9 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
 
     let held = match cost {
         Cost::Received(_) | Cost::Watcher(_) => Some(Held::Nothing),
+        Cost::Open(kind) => Some(Held::Open(
+            client.shard().member.settings().memory.open(kind),
+        )),
         Cost::Request | Cost::LongCall | Cost::Lease => {
             if caller.requests.get() >= REQUESTS_MAX {
                 return Err(refuse(Overload::Requests));

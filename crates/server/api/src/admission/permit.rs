@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use limits::fair_budget::Reservation;
+use limits::memory::Opened;
 use member::Error;
 use transport::Caller;
 
@@ -20,6 +21,7 @@ pub(super) enum Held {
     Request(Request),
     QueuePermit(#[expect(dead_code, reason = "only dropped")] GatePermit),
     Memory(Reservation),
+    Open(#[expect(dead_code, reason = "only dropped")] Opened),
 }
 
 /// Counted in [`Caller::requests`].

@@ -8,6 +8,7 @@ pub mod capped;
 mod cgroups;
 mod large_effects;
 mod loads;
+mod open;
 mod reports;
 mod stalled;
 

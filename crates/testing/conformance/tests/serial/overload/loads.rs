@@ -181,7 +181,31 @@ fn unread_call(member: SocketAddr, path: &str, message: &[u8], lacking: u32) -> 
 
 /// Begins 60 puts of 60 kB, each without its last byte. Returns when the member has read them.
 pub fn unfinished_small_puts(member: SocketAddr) -> TcpStream {
-    let mut bytes = calls(60, grpc::PUT, &vec![0; 60_000], 1);
+    send_and_ping(member, calls(60, grpc::PUT, &vec![0; 60_000], 1))
+}
+
+/// Opens `count` watch streams, each with one watcher. Returns when the member has read them.
+pub fn watch_streams(member: SocketAddr, count: u32) -> TcpStream {
+    let request = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "watched".into(),
+            ..Default::default()
+        })),
+    };
+    send_and_ping(
+        member,
+        calls(count, grpc::WATCH, &request.encode_to_vec(), 0),
+    )
+}
+
+/// Opens an HTTP/2 connection without calls, which the member may close.
+pub fn idle_connection(member: SocketAddr) -> TcpStream {
+    let mut stream = send(member, &calls(0, "", &[], 0));
+    let _ = stream.read(&mut [0; 100]);
+    stream
+}
+
+fn send_and_ping(member: SocketAddr, mut bytes: Vec<u8>) -> TcpStream {
     bytes.extend(frame(6, 0, 0, b"all read"));
     let mut stream = send(member, &bytes);
 
