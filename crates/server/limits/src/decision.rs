@@ -97,7 +97,7 @@ impl Open {
     pub const fn bytes(self) -> usize {
         match self {
             Open::Stream => transport::unfinished::CALL_BYTES,
-            Open::Connection => 8 << 10,
+            Open::Connection => 10 << 10,
         }
     }
 }

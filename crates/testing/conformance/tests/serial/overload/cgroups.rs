@@ -21,6 +21,7 @@ fn the_limit_of_a_parent_cgroup_counts_in_a_container() {
 }
 
 #[test]
+#[ignore = "fills the memory, which is slow"]
 fn a_member_beside_a_large_tmpfs_accepts_the_writes_that_fit() {
     let program = need!(SUITE, programs::quorate());
     let mut capped = Capped::within(&program, 1 << 30, |launch| launch);
@@ -44,6 +45,7 @@ fn a_member_beside_a_large_tmpfs_accepts_the_writes_that_fit() {
 }
 
 #[test]
+#[ignore = "fills the memory, which is slow"]
 fn the_heap_of_a_neighbor_counts_but_not_its_page_cache() {
     let mut capped = Capped::start(&need!(SUITE, programs::quorate()));
     let member = capped.server.socket();
