@@ -22,6 +22,9 @@ use crate::Share;
 pub use crate::decision::Pressure;
 use crate::decision::{Open, Totals, Usage};
 
+/// Others may exceed `memory.high`, but the shares that are fixed at the start must stay usable.
+/// Even an empty member is short of memory with this much.
+const AVAILABLE_MIN: u64 = 16 << 20;
 /// The part of a connection that is in the kernel. The cgroup pays for it, but the measurement does
 /// not see it.
 const SOCKET_BYTES: u64 = 4 << 10;
@@ -88,7 +91,10 @@ impl Memory {
     /// Bytes of the limit that others leave to this program.
     #[inline]
     fn available(&self) -> u64 {
-        self.limit().saturating_sub(self.foreign())
+        let limit = self.limit();
+        limit
+            .saturating_sub(self.foreign())
+            .max(limit.min(AVAILABLE_MIN))
     }
 
     /// The limit in bytes, including [`Memory::foreign`].
@@ -379,6 +385,15 @@ mod tests {
             memory.set_footprint(&footprint);
             memory.note(30 << 20);
             assert_eq!(memory.is_short(), is_short, "{index_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn shares_divide_what_others_leave_but_never_nothing() {
+        let memory = Memory::new(Some(256 << 20));
+        for (foreign_mib, share_mib) in [(0, 96), (128, 48), (300, 6)] {
+            memory.foreign.store(foreign_mib << 20, Ordering::Relaxed);
+            assert_eq!(memory.share(Share::V2Keys), share_mib << 20);
         }
     }
 
