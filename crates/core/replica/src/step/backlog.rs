@@ -14,6 +14,13 @@ impl Replica {
         self.backlog_limit = bytes.min(self.config.backlog_bytes_max);
     }
 
+    /// Replaces the limits on the log in memory and [`super::Config::held_bytes_max`].
+    pub fn limit_log(&mut self, spare: u64, lacked: u64, held: u64) {
+        self.config.log_limits.spare = spare;
+        self.config.log_limits.lacked = lacked;
+        self.config.held_bytes_max = held;
+    }
+
     /// Bytes left in the backlog. While there are any, it takes a message of any size.
     pub fn backlog_room(&self) -> u64 {
         let bytes = self.core.held_bytes() + self.unapplied_bytes + self.checkpoint.lag_bytes();

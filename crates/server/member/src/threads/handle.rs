@@ -313,6 +313,11 @@ impl ReplicaHandle {
         let memory = &driver.member.settings().memory;
         // Its minimum exceeds one read from a peer, so an empty backlog can always accept that read.
         driver.replica.limit_backlog(memory.share(Share::Backlog));
+        driver.replica.limit_log(
+            memory.share(Share::LogSpare),
+            memory.share(Share::LogLacked),
+            memory.share(Share::HeldWrites),
+        );
         driver.turn(inputs);
         let room = driver.replica.backlog_room();
         self.backlog_room.store(room, Ordering::Relaxed);

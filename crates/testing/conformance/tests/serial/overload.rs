@@ -253,6 +253,29 @@ fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
 }
 
 #[test]
+fn the_log_for_a_stopped_follower_shrinks_with_a_lowered_limit() {
+    let program = need!(SUITE, programs::quorate());
+    let (_, high) = need!(SUITE, capped::memory_high(&program, 4 << 30));
+    let mut cluster = Cluster::unstarted(&high.around(&program), 3);
+    cluster.bootstrap(&[]);
+    let leader = cluster.leader().expect("a leader");
+    cluster.kill((leader + 1) % 3);
+    let member = cluster.address(leader);
+    high.set(128 << 20);
+    wait::until(TIMEOUT, "the lower limit", || {
+        metric(member, "quorate_memory_limit_bytes") == 128 << 20
+    });
+
+    for _ in 0..70 {
+        admin::persist(TIMEOUT, || put(member, "key", 1_000_000)).expect("a put");
+    }
+    // Under the first limit, the log alone would keep 64 MiB.
+    wait::until(TIMEOUT, "a short log", || {
+        metric(member, "quorate_memory_used_bytes") < 60 << 20
+    });
+}
+
+#[test]
 fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
     let program = need!(SUITE, programs::quorate());
     let (_, high) = need!(SUITE, capped::memory_high(&program, 1 << 30));
