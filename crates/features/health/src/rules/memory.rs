@@ -16,29 +16,27 @@ impl Rules<'_> {
     pub(super) fn memory(&mut self, member: &Member, report: &Report) {
         let about = Some(member);
         let mib = |bytes: Option<u64>| bytes.unwrap_or(0) >> 20;
-        let others = report.memory_of_others;
-        let total = report
-            .memory
-            .map(|own| own.saturating_add(others.unwrap_or(0)));
-        let used = percent(total, report.memory_limit);
+        let (others, limit) = (report.memory_of_others, report.memory_limit);
+        let left = limit.map(|limit| limit.saturating_sub(others.unwrap_or(0)));
+        let used = percent(report.memory, left);
+        let is_high = report.is_memory_short || used >= USED_PERCENT_MAX;
+        let is_shared = percent(others, limit) >= OTHERS_PERCENT_MIN;
 
-        if report.is_memory_short || used >= USED_PERCENT_MAX {
-            let is_shared = percent(others, report.memory_limit) >= OTHERS_PERCENT_MIN;
-            let remedy = match report.memory_freed_by_restart {
-                Some(_) => RestartForMemory,
-                None => ReclaimMemory,
-            };
-            if report.is_memory_short {
-                let severity = critical_if(self.count_voters(|it| !it.is_memory_short) == 0);
-                self.add((severity, MemoryExhausted, remedy), about, &[]);
-            } else if !is_shared {
-                self.add((Warning, MemoryHigh, remedy), about, &[&used]);
-            }
-            if is_shared {
-                let sizes = [mib(report.memory), mib(others), mib(report.memory_limit)];
-                let values: [&dyn ToString; 3] = [&sizes[0], &sizes[1], &sizes[2]];
-                self.add((Warning, MemoryShared, SeparateMemory), about, &values);
-            }
+        let remedy = match report.memory_freed_by_restart {
+            Some(_) => RestartForMemory,
+            None => ReclaimMemory,
+        };
+        if report.is_memory_short {
+            let severity = critical_if(self.count_voters(|it| !it.is_memory_short) == 0);
+            self.add((severity, MemoryExhausted, remedy), about, &[]);
+        } else if is_high && !is_shared {
+            self.add((Warning, MemoryHigh, remedy), about, &[&used]);
+        }
+        // The rest of a large, busy cgroup can be plenty for this member.
+        if is_shared && (is_high || percent(others, limit) >= USED_PERCENT_MAX) {
+            let severity = if is_high { Warning } else { Advice };
+            let values: [&dyn ToString; 3] = [&mib(report.memory), &mib(others), &mib(limit)];
+            self.add((severity, MemoryShared, SeparateMemory), about, &values);
         }
 
         let largest = self.reports().filter_map(|it| it.memory_limit).max();
