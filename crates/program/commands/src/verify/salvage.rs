@@ -15,6 +15,7 @@ use crate::backup::snapshot;
 
 pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
     snapshot::refuse_used(file)?;
+    refuse_inside(layout, file)?;
     let scratch = Scratch::new(parent_of(file))?;
     let disk: Arc<dyn Disk> = Arc::new(OsDiskUnsynced);
     let Salvaged {
@@ -50,6 +51,22 @@ pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
         view.revision()
     );
     say!("To continue with them, run: quorate recover --snapshot-file {file}");
+    say!("If you start the member manually, add its flags.");
+    Ok(())
+}
+
+/// The member's directories must stay as they are, because they may be the only copy.
+fn refuse_inside(layout: &Layout, file: &Path) -> Result<(), String> {
+    let parent = parent_of(file);
+    let parent = parent
+        .canonicalize()
+        .map_err(|error| format!("cannot write to {}: {error}", parent.display()))?;
+    for dir in [layout.data_dir(), &layout.wal_dir()] {
+        if dir.canonicalize().is_ok_and(|dir| parent.starts_with(dir)) {
+            let (file, dir) = (file.display(), dir.display());
+            return Err(format!("{file} is inside {dir}; choose a file elsewhere"));
+        }
+    }
     Ok(())
 }
 

@@ -51,6 +51,13 @@ fn damage(cluster: &Cluster, part: &str, text: &str, count: usize) {
 fn salvage(cluster: &mut Cluster) -> (String, Vec<String>) {
     let (before, file) = (files(cluster), cluster[0].path("intact.db"));
     let (dir, file) = (cluster.data_dir(0), file.display());
+    let line = format!("verify {0} --salvage {0}/member/store/a.db", dir.display());
+    let inside = process::run(&mut cluster[0].quorate(&line));
+    assert!(
+        inside.code == 1 && inside.err.contains("is inside"),
+        "{inside:?}"
+    );
+
     let line = format!("verify {} --salvage {file}", dir.display());
     let report = cluster[0].ok(&line);
     assert!(files(cluster) == before, "the original has changed");
