@@ -648,7 +648,7 @@ export const findings = {
   'resolve-dispute': '请启动所有成员，以便由多数成员裁定，参见 docs/corruption.md。',
   'replace-and-disarm': '请比较哈希值并替换不一致的成员（docs/corruption.md），之后再解除告警。',
   'reclaim-space': '请调大 --quota-backend-bytes，或删除无用的键并回收空间。压缩会丢弃键的历史，请先运行 "quorate top" 查明原因。',
-  'reclaim-memory': '请增加内存，或删除无用的键后压缩。压缩会丢弃键的历史。',
+  'reclaim-memory': '请增加内存，或删除无用的键后压缩。压缩会丢弃键的历史。如果写入仍然失败，请写入一个小键，然后再次压缩。',
   'restart-for-memory': '其内存用量远超数据所需。请增加内存。如果已删除键并压缩，请逐个重启成员以归还这些内存。',
   'separate-memory': '请调高其 cgroup 的上限，或将其他进程和文件移出该 cgroup。',
   'align-memory-limits': '请为所有成员设置相同的上限。只有接收写入的成员会检查自身内存，因此上限较低的成员可能被终止。',

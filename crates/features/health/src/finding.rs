@@ -344,7 +344,7 @@ templates! {
     ReclaimSpace => "Raise --quota-backend-bytes, or delete unused keys and reclaim the space. \
         Compaction discards the key history, so first find the cause with \"quorate top\".",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
-        the key history.",
+        the key history. If puts still fail, put one small key and compact again.",
     RestartForMemory => "It uses far more than its data needs. Give it more memory. If you have \
         deleted keys and compacted, restart it to return their memory, one member at a time.",
     SeparateMemory => "Raise the limit of its cgroup, or move the other processes and files out of it.",

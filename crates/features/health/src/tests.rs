@@ -264,6 +264,18 @@ fn each_member_problem_has_its_finding() {
 }
 
 #[test]
+fn the_remedy_for_exhausted_memory_concerns_whoever_holds_most() {
+    for (own, expected) in [(15, Remedy::SeparateMemory), (55, Remedy::ReclaimMemory)] {
+        let others = 95 - own;
+        let member = format!(
+            r#"{{"isMemoryShort":true,"memory":{own},"memoryOfOthers":{others},"memoryLimit":100}}"#
+        );
+        let findings = assess(cluster(&member), NOW).assessment.findings;
+        assert_eq!(findings[0].remedy, expected);
+    }
+}
+
+#[test]
 fn each_cluster_problem_has_its_finding() {
     #[rustfmt::skip]
     let table = [

@@ -23,6 +23,7 @@ impl Rules<'_> {
         let is_shared = percent(others, limit) >= OTHERS_PERCENT_MIN;
 
         let remedy = match report.memory_freed_by_restart {
+            _ if is_shared && others > report.memory => SeparateMemory,
             Some(_) => RestartForMemory,
             None => ReclaimMemory,
         };
