@@ -4,7 +4,7 @@
 use std::pin::pin;
 use std::task::{Context, Poll};
 
-use member::Overload;
+use member::{Error, Overload};
 pub(crate) use transport::unfinished::Charge;
 use transport::unfinished::{CALL_BYTES, Evicted};
 
@@ -27,6 +27,19 @@ pub(crate) fn wait(
     charge
         .set(budget, &client.caller().remote, bytes, cx.waker())
         .map_err(|Evicted| refusals::note(client, Overload::Bodies))
+}
+
+/// Like [`wait`], but ready when the request has lost its memory.
+pub(crate) fn poll_wait(
+    charge: &mut Charge,
+    client: &impl Client,
+    bytes: usize,
+    cx: &Context<'_>,
+) -> Poll<Error> {
+    match wait(charge, client, bytes, cx) {
+        Ok(()) => Poll::Pending,
+        Err(why) => Poll::Ready(why.into()),
+    }
 }
 
 /// Charges `bytes` while `read` is pending.

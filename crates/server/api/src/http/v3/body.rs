@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use transport::{Aborted, Incoming};
 
 use super::websocket::Part;
-use crate::admission::Anonymous;
-use crate::admission::body_limit::{self, BodyLimiter};
+use crate::admission::unfinished::{self, Charge};
+use crate::admission::{Anonymous, body_limit};
 use crate::call::Call;
 
 /// The text of a request.
@@ -45,8 +45,8 @@ impl Source {
 /// Messages of one request.
 pub(crate) struct Values {
     client: Anonymous,
-    /// Limits the value that is currently arriving.
-    limiter: BodyLimiter,
+    /// The memory of the value that is currently arriving.
+    charge: Charge,
     /// `None` when it has ended.
     source: Option<Source>,
     /// Received, but not converted yet.
@@ -68,7 +68,7 @@ impl Values {
         Values {
             bytes_max: call.member().limits.message_bytes_max(),
             client: Anonymous::of(call),
-            limiter: BodyLimiter::default(),
+            charge: Charge::default(),
             source,
             buffer: BytesMut::new(),
             scanned: 0,
@@ -86,18 +86,18 @@ impl Values {
     /// The body is incomplete, is not JSON, or does not match the message's schema.
     pub(crate) async fn first(&mut self) -> Result<Bytes, Error> {
         // A websocket may stay idle before its first message. An HTTP body starts with the
-        // request's head, so its timer runs at once.
+        // request's head, so it is charged at once.
         let has_begun = matches!(self.source, Some(Source::Http(_)));
         let first = std::future::poll_fn(|cx| match self.poll(cx) {
             Poll::Pending if has_begun && self.is_between_values() => {
-                self.limiter.poll_wait(&self.client, 0, cx).map(Err)
+                unfinished::poll_wait(&mut self.charge, &self.client, 0, cx).map(Err)
             }
             outcome => outcome,
         });
         let message = first.await?.unwrap_or_default();
 
         if let Some(Source::Http(body)) = &mut self.source {
-            self.limiter.end();
+            self.charge = Charge::default();
             body_limit::skip(body, &self.client, message.len() + self.buffer.len()).await?;
         }
         Ok(message)
@@ -127,7 +127,7 @@ impl Values {
         let text = self.buffer.split_to(end);
         self.scanned = 0;
         self.scanner = Scanner::default();
-        self.limiter.end();
+        self.charge = Charge::default();
 
         let message = read::message(text.trim_ascii_start(), self.schema)?;
         Ok(Some(message.into()))
@@ -160,10 +160,8 @@ impl Values {
                     (self.buffer, self.scanned) = (BytesMut::new(), 0);
                     return Poll::Pending;
                 }
-                return self
-                    .limiter
-                    .poll_wait(&self.client, self.buffer.len(), cx)
-                    .map(Err);
+                let bytes = self.buffer.len();
+                return unfinished::poll_wait(&mut self.charge, &self.client, bytes, cx).map(Err);
             };
 
             match part {
@@ -213,7 +211,6 @@ mod tests {
     use proto::methods::Method;
 
     use super::*;
-    use crate::admission::body_limit::tests::impatient;
     use crate::call::tests::call;
 
     /// The values of a request that has sent these parts, and not its end.
@@ -231,22 +228,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_that_never_ends_is_refused_but_a_stream_may_pause() {
-        let (_sender, mut values) = open(&[b"{} {\"limit\":"]);
-        values.limiter = impatient();
-        let refused = values.next().await.expect("the first value");
-        assert_eq!(refused, Ok(Bytes::new()));
-        values.limiter = impatient();
-        let refused = values.next().await.expect("an answer");
-        let refused = refused.expect_err("only half a value");
-        assert_eq!(refused.message(), "timed out reading the body");
+    async fn a_stream_may_pause_within_a_value_and_between_values() {
+        let (sender, mut values) = open(&[b"{} {\"limit\":"]);
+        assert_eq!(values.next().await, Some(Ok(Bytes::new())));
+        assert!(futures_util::poll!(values.next()).is_pending());
 
-        let (sender, mut values) = open(&[b"{}\n"]);
+        let rest = Part {
+            data: Bytes::from_static(b"0}\n"),
+            is_continued: false,
+        };
+        sender.try_send(rest).expect("room for a part");
         values.next().await.expect("a value").expect("a message");
-        values.limiter = impatient();
-        let next = values.next();
-        let waits = tokio::time::timeout(std::time::Duration::from_millis(20), next).await;
-        assert!(waits.is_err(), "{waits:?}");
+        assert!(futures_util::poll!(values.next()).is_pending());
         drop(sender);
         assert!(values.next().await.is_none());
     }
