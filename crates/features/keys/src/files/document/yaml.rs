@@ -59,7 +59,9 @@ impl Reader<'_> {
         self.position = event.start;
         // Aliases are refused, so an anchor can only be the first word of a text.
         if event.anchor.is_some() && matches!(event.kind, Kind::Scalar { .. }) {
-            return Err("put text that begins with & in quotes".to_owned());
+            let why =
+                "anchors and aliases are not supported; put text that begins with & in quotes";
+            return Err(why.to_owned());
         }
         Ok(event.kind)
     }
