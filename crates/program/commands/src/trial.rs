@@ -105,6 +105,9 @@ fn backups(call: &Invocation<'_>) -> Result<Option<Backups>, String> {
     }
     let needs_url = !flags.is_empty();
     let config = crate::settings::of_backups(flags, call.given.text("dir"))?;
+    if let Some(why) = lifecycle::unusable_backup_key(&config) {
+        return Err(format!("the key of the backups: {why}"));
+    }
 
     let settings = match lifecycle::backup_settings(&config).map_err(|why| why.to_string())? {
         Some(settings) => settings,

@@ -41,7 +41,7 @@ mod startup;
 mod stop_marker;
 mod supervisor;
 
-pub use backups::settings as backup_settings;
+pub use backups::{settings as backup_settings, unusable_key as unusable_backup_key};
 pub use bootstrap::old_etcd_among;
 pub use certificates::load as load_certificates;
 pub use control::Control;

@@ -174,29 +174,36 @@ fn another_history_is_not_spliced_into_the_backups_unnoticed() {
 }
 
 #[test]
-fn a_misspelled_backup_variable_gets_a_warning() {
+fn a_misspelled_backup_variable_gets_a_warning_and_its_key_is_used() {
+    const KEY: &str = "age1pyqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq8r66x";
     let (repo, server) = (Repository::folder(), etcd());
-    let run = |variable: &str, command: &mut Command| {
-        let output = process::run(command.env(variable, "age1"));
-        let warnings: Vec<_> = output
-            .err
-            .lines()
-            .filter(|line| line.starts_with("warning:"))
-            .collect();
-        assert!(
-            warnings.len() == 1 && warnings[0].contains("ETCD_BACKUP_RECIPIENTS"),
-            "{output:?}"
-        );
-        output.out
+    let run = |variable: &str, key: &str, command: &mut Command| {
+        let output = process::run(command.env(variable, key));
+        let is_hint =
+            |line: &&str| line.starts_with("warning:") && line.contains("ETCD_BACKUP_RECIPIENTS");
+        assert_eq!(output.err.lines().filter(is_hint).count(), 1, "{output:?}");
+        output
     };
-    let report = run(
-        "ETCD_BACKUP_RECIPIENT",
-        command(&repo, &server.address(), BACKUPS).arg("--once"),
+    let trial = |key| {
+        let mut trial = command(&repo, &server.address(), BACKUPS);
+        run("ETCD_BACKUP_RECIPIENT", key, trial.arg("--once"))
+    };
+
+    let refused = trial("age1");
+    assert!(
+        refused.code != 0 && refused.err.contains("the key of the backups"),
+        "{refused:?}"
     );
-    assert!(report.contains("NOT encrypted"), "{report}");
+    let report = trial(KEY).out;
+    assert!(
+        report.contains("encrypted") && !report.contains("NOT encrypted"),
+        "{report}"
+    );
+
     for variable in ["ETCD_BACKUP_RECIPIENT", "ETCD_BAKCUP_RECIPIENTS"] {
         run(
             variable,
+            KEY,
             Command::new(&repo.quorate.path).args(["backup", "list", "--from", &repo.url]),
         );
     }
