@@ -68,20 +68,29 @@ pub fn stream(
     requests: Requests,
 ) -> Frames {
     begin(proxy, caller, method);
+    let rejected = || Box::pin(stream::iter([Err(Status::from(&error::TOO_MANY_REQUESTS))]));
+    let Some(permit) = proxy.open.stream() else {
+        return rejected();
+    };
+
     let proxy = proxy.clone();
-    match method {
+    let frames = match method {
         Method::Watch => watch::serve(proxy, metadata, requests),
         Method::LeaseKeepAlive => leases::serve(proxy, metadata, requests),
         Method::Observe => observe(relayed(proxy, method, metadata, requests)),
         _ => match proxy.snapshots.clone().try_acquire_owned() {
-            Ok(permit) => Box::pin(
-                relayed(proxy, method, metadata, requests).inspect(move |_| {
-                    let _held = &permit;
-                }),
-            ),
-            Err(_) => Box::pin(stream::iter([Err(Status::from(&error::TOO_MANY_REQUESTS))])),
+            Ok(permit) => holding(permit, relayed(proxy, method, metadata, requests)),
+            Err(_) => rejected(),
         },
-    }
+    };
+    holding(permit, frames)
+}
+
+/// Keeps `permit` as long as the stream.
+fn holding(permit: impl Sized + 'static, frames: Frames) -> Frames {
+    Box::pin(frames.inspect(move |_| {
+        let _held = &permit;
+    }))
 }
 
 fn begin(proxy: &Proxy, caller: &Caller, method: Method) {

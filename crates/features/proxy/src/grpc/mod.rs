@@ -14,6 +14,7 @@ mod leases;
 mod members;
 mod monitoring;
 mod namespace;
+mod open;
 mod options;
 mod server;
 mod shared;
@@ -62,6 +63,7 @@ struct Proxy {
     /// Permits for calls, by the address of their connection's `Caller`.
     permits: shared::Shared<usize, Semaphore>,
     snapshots: Arc<Semaphore>,
+    open: open::Open,
     unfinished: Arc<transport::unfinished::Budget>,
     metrics: monitoring::Metrics,
 }
@@ -133,6 +135,7 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
             leases: leases::Leases::default(),
             permits: shared::Shared::default(),
             snapshots: Arc::new(Semaphore::new(calls::SNAPSHOTS_MAX)),
+            open: open::Open::new(),
             unfinished: unfinished::budget(),
             metrics: monitoring::Metrics::default(),
         });

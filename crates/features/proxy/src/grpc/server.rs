@@ -1,5 +1,7 @@
 //! Sorts the requests of clients, and serves those of gRPC.
 
+use std::any::Any;
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use futures_util::stream;
@@ -18,6 +20,10 @@ use super::unfinished::Reader;
 use super::{Proxy, Requests, calls, json, monitoring};
 
 impl Handler for Proxy {
+    fn admit(&self, _from: Option<SocketAddr>) -> Option<Box<dyn Any>> {
+        Some(Box::new(self.open.connection()?))
+    }
+
     fn handle(
         self: Rc<Self>,
         head: Rc<Parts>,

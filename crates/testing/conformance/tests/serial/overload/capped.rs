@@ -1,13 +1,18 @@
 //! A member under a memory limit.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
 use conformance::programs::Program;
-use conformance::server::{Launch, Server};
+use conformance::server::{Launch, Server, free_ports};
+use conformance::wait;
 use rustix::process::Signal;
+
+use super::TIMEOUT;
+use super::loads::put;
 
 /// The name of an unlimited cgroup below a [`Group`].
 const CHILD: &str = "child";
@@ -45,6 +50,21 @@ impl Capped {
             limit,
             group,
         }
+    }
+
+    /// A gRPC proxy in front of `member`, and its address.
+    pub fn proxy(program: &Program, member: &Server, limit: u64) -> (Capped, SocketAddr) {
+        let proxy = SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()[0]));
+        let capped = Capped::launch(program, limit, |launch| {
+            let launch = launch.bare().flags(["grpc-proxy", "start"]);
+            let endpoints = format!("--endpoints={}", member.address());
+            launch
+                .flags([endpoints, format!("--listen-addr={proxy}")])
+                .spawn()
+        });
+        assert!(capped.has_cgroup(), "this user cannot create a cgroup");
+        wait::until(TIMEOUT, "the proxy serves", || put(proxy, "key", 1).is_ok());
+        (capped, proxy)
     }
 
     /// Whether the kernel enforces the limit.

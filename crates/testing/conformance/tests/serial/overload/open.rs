@@ -1,7 +1,9 @@
 //! Streams and connections are rejected before they exhaust the memory.
 
+use std::net::SocketAddr;
+
 use conformance::grpc::{self, Grpc};
-use conformance::server::{http_get, metric};
+use conformance::server::{Server, http_get, metric};
 use conformance::{need, programs, suite, wait};
 use proto::etcdserverpb as pb;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -10,31 +12,32 @@ use super::capped::Capped;
 use super::loads::{self, put};
 use super::{SUITE, TIMEOUT, TOO_MANY};
 
+fn watch(server: SocketAddr) -> Result<Option<pb::WatchResponse>, grpc::Failure> {
+    grpc::block_on(async {
+        let mut call = Grpc::connect(server).await?.open(grpc::WATCH).await?;
+        call.send(&loads::watch_all()).await?;
+        call.next().await
+    })
+}
+
 #[test]
 fn more_watch_streams_than_fit_are_rejected_and_reads_continue() {
     let program = need!(SUITE, programs::quorate());
     let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
     let member = capped.server.socket();
     put(member, "witness", 10).expect("a put");
-    let watch = || {
-        grpc::block_on(async {
-            let mut call = Grpc::connect(member).await?.open(grpc::WATCH).await?;
-            call.send(&loads::watch_all()).await?;
-            call.next::<pb::WatchResponse>().await
-        })
-    };
 
     // Together they need about 180 MB.
     let open: Vec<_> = (0..300)
         .map(|_| loads::watch_streams(member, 200))
         .collect();
     capped.check();
-    assert_eq!(watch().expect_err("no room").message(), TOO_MANY);
+    assert_eq!(watch(member).expect_err("no room").message(), TOO_MANY);
     let value = http_get(member, "/v3/text/witness").map(|reply| reply.body.len());
     assert_eq!(value, Ok(10));
 
     drop(open);
-    wait::until(TIMEOUT, "room for streams", || watch().is_ok());
+    wait::until(TIMEOUT, "room for streams", || watch(member).is_ok());
 }
 
 #[test]
@@ -74,4 +77,21 @@ fn more_connections_than_fit_are_closed_and_open_ones_are_served() {
     wait::until(TIMEOUT, "room for connections", || {
         put(member, "key", 10).is_ok()
     });
+}
+
+#[test]
+fn the_grpc_proxy_rejects_more_watch_streams_than_fit() {
+    let program = need!(SUITE, programs::quorate());
+    let member = Server::start(&program);
+    let (mut capped, proxy) = Capped::proxy(&program, &member, 96 << 20);
+
+    let open: Vec<_> = (0..300).map(|_| loads::watch_streams(proxy, 200)).collect();
+    wait::until(TIMEOUT, "streams are rejected", || {
+        capped.server.log().contains("rejecting new streams")
+    });
+    put(proxy, "key", 10).expect("a put");
+    capped.check();
+
+    drop(open);
+    wait::until(TIMEOUT, "room for streams", || watch(proxy).is_ok());
 }

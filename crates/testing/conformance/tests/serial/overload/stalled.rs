@@ -1,11 +1,10 @@
 //! Unfinished requests are charged for their memory, and may take any time.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use conformance::grpc::{self, Grpc};
-use conformance::server::{Server, free_ports, http, metric};
+use conformance::server::{Server, http, metric};
 use conformance::{need, programs, wait};
 use prost::Message as _;
 use proto::etcdserverpb as pb;
@@ -63,16 +62,7 @@ fn stalled_uploads_cost_their_own_address_nothing_while_memory_is_plentiful() {
 fn the_grpc_proxy_serves_beside_more_unfinished_puts_than_fit() {
     let program = need!(SUITE, programs::quorate());
     let member = Server::start(&program);
-    let proxy = SocketAddr::from(([127, 0, 0, 1], free_ports::<1>()[0]));
-    let mut capped = Capped::launch(&program, 128 << 20, |launch| {
-        let launch = launch.bare().flags(["grpc-proxy", "start"]);
-        let endpoints = format!("--endpoints={}", member.address());
-        launch
-            .flags([endpoints, format!("--listen-addr={proxy}")])
-            .spawn()
-    });
-    assert!(capped.has_cgroup(), "this user cannot create a cgroup");
-    wait::until(TIMEOUT, "the proxy serves", || put(proxy, "key", 1).is_ok());
+    let (mut capped, proxy) = Capped::proxy(&program, &member, 128 << 20);
 
     // Together they have 216 MB.
     let _stalled: Vec<_> = (0..60)
