@@ -10,7 +10,7 @@ WORKDIR /quorate
 COPY . .
 # The commit for `quorate version`, because the build context has no .git.
 ARG QUORATE_GIT_SHA
-# The path of this release's PGO profile in the build context; see docs/releasing.md.
+# The path of this release's PGO profile in the build context; see docs/internals/releasing.md.
 ARG QUORATE_PGO=off
 RUN scripts/build-static.sh && scripts/image-root.sh target/static/quorate /image
 

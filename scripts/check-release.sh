@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that a release is reproducible: builds the current commit again in a clone, from the release's
-# PGO profile, and compares every file. Needs root. docs/releasing.md has the other requirements.
+# PGO profile, and compares every file. Needs root. docs/internals/releasing.md has the other requirements.
 #
 #   scripts/check-release.sh DIRECTORY      the output of scripts/release.sh
 set -euo pipefail

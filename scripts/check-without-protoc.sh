@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the last commit from outside the checkout while protoc is unusable, as on Apple Silicon:
 #
-#   scripts/check-without-protoc.sh library    raft's messages, with the manifest in docs/platforms.md
+#   scripts/check-without-protoc.sh library    raft's messages, with the manifest in docs/deploy/platforms.md
 #   scripts/check-without-protoc.sh program    `cargo install --git`
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -15,7 +15,7 @@ case ${1:-} in
         cargo init --quiet --vcs none --name outside
         sed -i '/^\[dependencies\]/d' Cargo.toml
         sed -n "/^\[dependencies\]/,/^protobuf-build/ { s|URL|file://$root|; p }" \
-            "$root/docs/platforms.md" >>Cargo.toml
+            "$root/docs/deploy/platforms.md" >>Cargo.toml
         cargo check -p raft-proto
         ;;
     program)

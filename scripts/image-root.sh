@@ -25,7 +25,7 @@ printf '%s\n' 'root:x:0:' 'etcd:x:10001:' >"$root/etc/group"
 chmod 0777 "$root"/var/{etcd,lib/etcd}
 chmod 1777 "$root/tmp"
 
-# Paths that Compose files for Bitnami's image use; see docs/bitnami.md. A new named volume
+# Paths that Compose files for Bitnami's image use; see docs/migrate/bitnami.md. A new named volume
 # inherits the mode of its mount point. The two shell names run only one simple command.
 mkdir -p "$root"/{bin,bitnami/etcd/data,opt/bitnami/{etcd/bin,scripts/etcd}}
 chmod 0777 "$root"/bitnami/etcd{,/data}

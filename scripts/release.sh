@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds all artifacts of a release from the current commit (docs/releasing.md):
+# Builds all artifacts of a release from the current commit (docs/internals/releasing.md):
 #
 #   scripts/release.sh [DIRECTORY]      (default: target/artifacts/COMMIT)
 #
@@ -40,7 +40,7 @@ preflight() {
     [[ -z $(git status --porcelain) ]] || die 'there are uncommitted changes; run: git status'
     grep -qxF "## $version" CHANGELOG.md || die "CHANGELOG.md has no section \"## $version\""
     for tool in jq readelf dpkg-query; do
-        command -v "$tool" >/dev/null || die "$tool is not on PATH; see docs/releasing.md"
+        command -v "$tool" >/dev/null || die "$tool is not on PATH; see docs/internals/releasing.md"
     done
     for arch in "${archs[@]}"; do
         tool=$(cpu "$arch")-unknown-linux-gnu

@@ -19,6 +19,18 @@ const DEVICES = {
   phone: { viewport: { width: 380, height: 860 }, colorScheme: 'dark' },
 };
 
+const PAGES_WITH_DIAGRAMS = [
+  'start/concepts',
+  'start/two-machines',
+  'start/two-machines.zh-CN',
+  'operate/clusters',
+  'operate/backup',
+  'repair/disaster-recovery',
+];
+
+/** The name of the page in `FOLDER/PAGE#ANCHOR`. */
+const pageOf = (result) => result.split('#')[0].split('/').at(-1);
+
 for (const [device, options] of Object.entries(DEVICES)) {
   test(`a reader searches and navigates on a ${device}`, async () => {
     const page = await browser.newPage({ ...options, offline: true });
@@ -50,12 +62,12 @@ for (const [device, options] of Object.entries(DEVICES)) {
     await page.waitForURL(/\/guarantees\.html/);
     await review('guarantees');
 
-    for (const name of ['concepts', 'clusters', 'backup', 'disaster-recovery', 'two-machines', 'two-machines.zh-CN']) {
-      await page.goto(`${base}${name}.html`);
+    for (const path of PAGES_WITH_DIAGRAMS) {
+      await page.goto(`${base}${path}.html`);
       const diagram = page.locator('main img').first();
       await diagram.evaluate((image) => image.decode());
       await diagram.scrollIntoViewIfNeeded();
-      await review(name);
+      await review(pageOf(path));
     }
     assert.match(await page.locator('main h1:lang(zh-CN)').textContent(), /服务发现/);
     assert.deepEqual(errors, []);
@@ -80,7 +92,7 @@ for (const [device, options] of Object.entries(DEVICES)) {
   });
 }
 
-/** Opens the search. The returned function gives the results of a query as `PAGE#ANCHOR`. */
+/** Opens the search. The returned function gives the results of a query as `FOLDER/PAGE#ANCHOR`. */
 async function openSearch() {
   const page = await browser.newPage({ ...DEVICES.desktop, offline: true });
   page.setDefaultTimeout(60_000);
@@ -97,7 +109,6 @@ async function openSearch() {
   };
 }
 
-const pageOf = (result) => result.split('#')[0];
 
 test('common questions find a relevant page in the top three', async (context) => {
   const search = await openSearch();
@@ -119,10 +130,10 @@ test('a word that the manual lacks does not hide the results for the others', as
 });
 
 test('the search omits the pages about internals', async () => {
-  const internal = /^(decisions|formats|testing|releasing|dependencies|source\/(ARCHITECTURE|CONTRIBUTING|crates))/;
+  const internal = /^(internals|source\/(ARCHITECTURE|CONTRIBUTING|crates))/;
   const search = await openSearch();
   for (const query of ['simulator', 'crate', 'segment', 'release']) {
-    const pages = (await search(query)).map(pageOf);
+    const pages = await search(query);
     assert.notDeepEqual(pages, [], query);
     assert.deepEqual(pages.filter((name) => internal.test(name)), [], query);
   }

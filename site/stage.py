@@ -18,7 +18,7 @@ INDEX = DOCS / "README.md"
 IMAGES = {".png", ".svg"}
 
 ENTRY = re.compile(r"- \[(.+?)\]\((.+?)\)")
-EXAMPLE = re.compile(r"^\[[^\]]+\]\(\.\./(examples/[^)]+)\)$", re.MULTILINE)
+EXAMPLE = re.compile(r"^\[[^\]]+\]\(\.\./\.\./(examples/[^)]+)\)$", re.MULTILINE)
 # Code is matched first, so that nothing in it counts as a link. URLs have a colon.
 CODE_OR_LINK = re.compile(r"(`+).+?\1|\]\((?P<path>[^):#\s]+)(?=[)#])", re.DOTALL)
 

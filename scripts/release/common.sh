@@ -82,7 +82,7 @@ is_static() { [[ $(readelf --program-headers "$1") != *INTERP* ]]; }
 gnu_tool() {
     local name=$2
     is_native "$1" || name=$(cpu "$1")-linux-gnu-$2
-    command -v "$name" >/dev/null || die "$name is not on PATH; see docs/releasing.md"
+    command -v "$name" >/dev/null || die "$name is not on PATH; see docs/internals/releasing.md"
     echo "$name"
 }
 

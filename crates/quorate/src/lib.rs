@@ -43,5 +43,5 @@ pub use messages::Request;
 pub use server::Server;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/embedding.md")]
+#[doc = include_str!("../../../docs/develop/embedding.md")]
 struct Manual;

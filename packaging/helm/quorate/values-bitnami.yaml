@@ -1,4 +1,4 @@
-# Adopts a release of Bitnami's etcd chart in place. Read "Adopt a Bitnami release" in docs/helm.md
+# Adopts a release of Bitnami's etcd chart in place. Read "Adopt a Bitnami release" in docs/deploy/helm.md
 # first: a rollback needs a preparatory step.
 nameOverride: etcd
 extraSelectorLabels:

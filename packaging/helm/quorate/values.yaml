@@ -1,4 +1,4 @@
-# Procedures are in docs/helm.md of Quorate's source tree.
+# Procedures are in docs/deploy/helm.md of Quorate's source tree.
 
 # Number of members. Use an odd number; 0 stops the cluster and keeps its membership.
 replicaCount: 3
@@ -57,7 +57,7 @@ tls:
       enabled: false
       issuerRef: {}
 
-# The volume claim template. Only its size can change later, as docs/helm.md describes.
+# The volume claim template. Only its size can change later, as docs/deploy/helm.md describes.
 persistence:
   # Must be true.
   enabled: true

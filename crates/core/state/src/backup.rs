@@ -2,7 +2,7 @@
 //!
 //! etcd restores such a file, ignores the bucket, and keeps it forever. So the bucket records the
 //! log entry at which it was written, and is valid only in a file that is still at this entry.
-//! `docs/formats/bolt.md` describes the rows.
+//! `docs/internals/formats/bolt.md` describes the rows.
 
 use std::ops::ControlFlow;
 

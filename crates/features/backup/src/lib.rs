@@ -3,7 +3,7 @@
 //! A repository holds *full backups*, copies of all data at one log index, and the committed log in
 //! *log segments*. An index has the same entry on every member, so uploads may overlap. An object
 //! never changes, and its name has all that a decision needs: one listing is the whole
-//! [`Inventory`]. `docs/formats/backup.md` has the format.
+//! [`Inventory`]. `docs/internals/formats/backup.md` has the format.
 //!
 //! This crate has no clock, no thread, no socket and no key. `archive` implements [`Store`].
 //!

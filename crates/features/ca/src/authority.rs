@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Identity;
 use crate::{DAY, Error, fingerprint, hex, random, secret, unhex};
 
-/// Version of the stored form; see `docs/formats/pki.md`.
+/// Version of the stored form; see `docs/internals/formats/pki.md`.
 const FORMAT: u32 = 1;
 /// Old CAs that an unfinished rotation may trust. Each adds a certificate to every chain.
 const PREVIOUS_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! The files of a member with managed certificates. `docs/formats/pki.md` lists them.
+//! The files of a member with managed certificates. `docs/internals/formats/pki.md` lists them.
 //!
 //! Every change is one rename. The server's and the peer's key share a file with their certificate,
 //! so each renewal can have a new key.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A member serves it from `api::http::console`, and `quorate console` from [`standalone`]. It knows no
-//! member: it reads keys as any client does, with the user's permissions. `docs/console.md` has the routes.
+//! member: it reads keys as any client does, with the user's permissions. `docs/operate/console.md` has the routes.
 
 #![forbid(unsafe_code)]
 

@@ -146,7 +146,7 @@ templates! {
         and the TLS flags. On a host that was set up with \"quorate init\" or \"join\", use sudo.",
     CheckReachability => "Check --endpoints and the firewall. After a restart, etcd does not \
         respond until a majority of its members is running.",
-    NameCluster => "Pass a member's URL in --endpoints. To set up this host, see docs/install.md.",
+    NameCluster => "Pass a member's URL in --endpoints. To set up this host, see docs/deploy/install.md.",
     BypassProxy => "Pass a member's URL in --endpoints. Through the proxy, only v2 commands work, \
         such as \"etcdctl cluster-health\".",
     TrustCa => "Pass the CA certificate that signed the member's certificate with --cacert.",
@@ -157,13 +157,13 @@ templates! {
         except for a copy in aside.N. Without etcd.service, add the member's flags or file, and \
         start it afterwards.",
     RestrictAccess => "Unless a firewall limits access, require client certificates or enable \
-        authentication: see docs/security.md.",
+        authentication: see docs/operate/security.md.",
     EnableCompaction => "Set ETCD_AUTO_COMPACTION_RETENTION=1h on every member, unless a client \
         compacts the history, as Kubernetes does.",
     EnableCompactionInFile => "Add \"auto-compaction-retention: 1h\" to the YAML configuration \
         file of every member, unless a client compacts the history, as Kubernetes does.",
     CheckEndpoints => "Correct --endpoints, here and in your clients. After a recovery, \
-        rejoin the old members instead: see docs/disaster-recovery.md.",
+        rejoin the old members instead: see docs/repair/disaster-recovery.md.",
     CheckCredentials => "Pass valid credentials with --user, or --cert and --key. Some etcd \
         releases require the root role.",
     CheckQuorum => "Writes and logins need a quorum. Start any stopped members and check the \
@@ -175,15 +175,15 @@ templates! {
         lost, run this on the host of {3}, which has the latest data among the reachable members. It \
         shows what may be lost, and asks for confirmation. Unless the member runs as etcd.service, \
         stop it first, and add its flags or file unless the command names them. See \
-        docs/disaster-recovery.md.",
+        docs/repair/disaster-recovery.md.",
     RecoverMoved => "If the members have new addresses, they cannot find each other. Give \
         them their listed addresses again, or pass all new ones to \"quorate status --endpoints URLS\". \
         Among the members reached so far, {3} has the latest data. Unless it is a copy, stop the \
         others and recover on its host.",
     RestoreBackup => "Bring the unreachable members back if you can. If they are permanently \
-        lost, restore a backup: see docs/disaster-recovery.md.",
+        lost, restore a backup: see docs/repair/disaster-recovery.md.",
     JoinNewer => "Keep the data of cluster {1}. If it replaces this cluster, point the clients \
-        at it, and stop and rejoin the members of this one: see docs/disaster-recovery.md. If it \
+        at it, and stop and rejoin the members of this one: see docs/repair/disaster-recovery.md. If it \
         is a drill, give it addresses that no member or client uses.",
     CompareClusters => "Each may have writes that the other lacks, so stop the clients and \
         choose one. If it has no quorum even after the other has stopped, recover it. To keep \
@@ -229,11 +229,11 @@ templates! {
     RestartOrEmpty => "Check the network, or restart {0}. If its disk is lost, start it with \
         an empty one: it rejoins by itself.",
     RecoverPod => "Bring the unreachable pods back if you can. Only if their volumes are lost, \
-        preview the recovery of {3}, which has the latest data, and continue as in docs/helm.md.",
-    ScalePods => "Set an odd replicaCount: see docs/helm.md.",
+        preview the recovery of {3}, which has the latest data, and continue as in docs/deploy/helm.md.",
+    ScalePods => "Set an odd replicaCount: see docs/deploy/helm.md.",
     ConfigurePodBackups => "Set backup.url or backup.existingClaim, and let the rollout finish: see \
-        docs/helm.md.",
-    GrowVolume => "Grow its volume, or delete old data with \"quorate clean\": see docs/helm.md. The \
+        docs/deploy/helm.md.",
+    GrowVolume => "Grow its volume, or delete old data with \"quorate clean\": see docs/deploy/helm.md. The \
         member resumes automatically.",
     SeparateRepository => "Uploads do not resume by themselves. Give each cluster its own \
         ETCD_BACKUP_URL, unless a recovery has replaced this one: then stop its members.",
@@ -261,9 +261,9 @@ templates! {
     Promote => "Promote it if it should count toward the quorum.",
     RemoveWitnessThenPromote => "To make it a third voter, run \"quorate witness remove\", then \
         promote it.",
-    AddMember => "Add a member to get an odd number: see docs/clusters.md.",
+    AddMember => "Add a member to get an odd number: see docs/operate/clusters.md.",
     AddWitness => "If you have no third machine, run \"quorate witness add URL\": see \
-        docs/witness.md.",
+        docs/deploy/witness.md.",
     RestoreSecondCopy => "Bring the other member back, or replace it. \
         Until it has caught up, losing the disk of {0} loses these writes.",
     AddSecondVoter => "Add a second member as a learner and promote it. To stay with one member, \
@@ -291,12 +291,12 @@ templates! {
         are lost, except for a copy in aside.N. If you start it manually, stop it first, and add its \
         flags or file unless the command names them. If too few members are left for a quorum, first \
         run \"quorate recover\" on a surviving member.",
-    CompareThenRejoin => "Compare the members' hashes: see docs/corruption.md. Only if this \
+    CompareThenRejoin => "Compare the members' hashes: see docs/repair/corruption.md. Only if this \
         one differs from the majority, replace its data. The old data stays in aside.N.",
     RemoveFence => "If instead you have replaced the other members' cluster on purpose, stop \
         all its members, and remove the fence.",
     RestoreData => "If no other member has the data, restore from a snapshot or a backup: \
-        see docs/disaster-recovery.md. Without one, \"quorate verify DIR --salvage FILE\" saves the \
+        see docs/repair/disaster-recovery.md. Without one, \"quorate verify DIR --salvage FILE\" saves the \
         intact keys.",
     PutDataBack => "If the directory still exists, put it back and start the member. \
         Otherwise it must rejoin.",
@@ -338,9 +338,9 @@ templates! {
         except for a copy in aside.N. If you start that member manually, stop it first, and add its \
         flags or file unless the command names them. If the loss was intended, move the timeline's \
         directory out of the repository.",
-    ResolveDispute => "Start all members so that a majority can decide: see docs/corruption.md.",
+    ResolveDispute => "Start all members so that a majority can decide: see docs/repair/corruption.md.",
     ReplaceAndDisarm => "Compare the hashes and replace the member that differs \
-        (docs/corruption.md). Only then disarm the alarm.",
+        (docs/repair/corruption.md). Only then disarm the alarm.",
     ReclaimSpace => "Raise --quota-backend-bytes, or delete unused keys and reclaim the space. \
         Compaction discards the key history, so first find the cause with \"quorate top\".",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
@@ -366,11 +366,11 @@ templates! {
     FinishRotation => "Give clients that use a password the ca.crt of a renewed client, then finish the rotation.",
     RotateAgain => "Create new CAs again, then renew the clients.",
     RenewClientCertificate => "Renew it and deploy the new files, or revoke it if it is unused.",
-    ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/backup.md.",
+    ConfigureBackups => "Set the same ETCD_BACKUP_URL on every member: see docs/operate/backup.md.",
     ConfigureBackupsInFile => "Add the same \"backup-url\" to the YAML configuration file of every \
-        member: see docs/backup.md.",
+        member: see docs/operate/backup.md.",
     AlignSettingsInFile => "Unless you are changing these options on every member, set them in the \
-        YAML configuration file of {0}, and restart it. docs/configuration.md has their keys: {2}",
+        YAML configuration file of {0}, and restart it. docs/reference/configuration.md has their keys: {2}",
     AlignSettings => "Unless you are changing these options on every member, restart {0} with: {2}",
     PreventGaps => "Later points are restorable from the next full backup, which is automatic. \
         To outlast longer outages, raise --backup-max-wal-bytes and keep disk space free.",

@@ -1,7 +1,7 @@
 //! Keys as files: a directory with a file for each key, or one JSON or YAML document.
 //!
 //! A *name* is a key without the prefix. Names are sorted on disk and merged with the pages of one
-//! revision, so memory holds one page of values. `docs/config-files.md` describes the formats.
+//! revision, so memory holds one page of values. `docs/develop/config-files.md` describes the formats.
 
 mod compare;
 mod directory;

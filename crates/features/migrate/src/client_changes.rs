@@ -1,6 +1,6 @@
 //! The changes of etcd's later releases that clients notice after a migration.
 //!
-//! Old behavior that Quorate still serves needs no row. `docs/migration.md` lists both kinds.
+//! Old behavior that Quorate still serves needs no row. `docs/migrate/migration.md` lists both kinds.
 
 use std::fmt;
 

@@ -14,7 +14,7 @@
 //! read from a key. `directory`, the answers of `dns`, and the decisions of `register` and `mirror`
 //! are pure: time is an argument.
 //!
-//! Start with [`Server::start`] and [`register::Registrar`]. `docs/services.md` is the manual.
+//! Start with [`Server::start`] and [`register::Registrar`]. `docs/develop/services.md` is the manual.
 
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

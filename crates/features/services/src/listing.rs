@@ -1,6 +1,6 @@
 //! The list for `service list` and the console: all instances with their health, and what was left out.
 //!
-//! `docs/services.md` describes the JSON. Start with [`Listing::read`].
+//! `docs/develop/services.md` describes the JSON. Start with [`Listing::read`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

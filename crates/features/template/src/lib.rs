@@ -9,7 +9,7 @@
 //! A rendering reveals what the template reads. If the snapshot lacks some of that, the selection
 //! grows and the template is rendered again. Any failure leaves the file as it is.
 //!
-//! Start with [`Template`]. `docs/templates.md` is the manual.
+//! Start with [`Template`]. `docs/develop/templates.md` is the manual.
 
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

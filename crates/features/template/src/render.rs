@@ -259,7 +259,8 @@ impl Problem {
                 format!("the output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20)
             }
             (ErrorKind::SyntaxError, _) if line.is_some_and(is_go) => {
-                "syntax error: templates are Jinja, not Go's; see docs/templates.md".to_owned()
+                "syntax error: templates are Jinja, not Go's; see docs/develop/templates.md"
+                    .to_owned()
             }
             (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
             (kind, Some(detail)) => format!("{kind}: {detail}"),

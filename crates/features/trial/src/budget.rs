@@ -136,7 +136,7 @@ impl Baseline {
     }
 }
 
-/// `docs/formats/trial.md` describes the fields.
+/// `docs/internals/formats/trial.md` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Budget {

@@ -18,7 +18,7 @@ use crate::{Error, lock};
 const VERSION: u64 = 1;
 const TEMPORARY: &str = "quorate-trial.tmp";
 
-/// `docs/formats/trial.md` describes the fields.
+/// `docs/internals/formats/trial.md` describes the fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Marker {

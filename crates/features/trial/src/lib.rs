@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `budget`, `decide` and `replay` are pure, and `follow` acts on them. Start with [`run`].
-//! `docs/formats/trial.md` describes the directory.
+//! `docs/internals/formats/trial.md` describes the directory.
 
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]

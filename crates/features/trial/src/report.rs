@@ -23,7 +23,7 @@ pub enum Outcome {
     Diverged,
 }
 
-/// `docs/trial.md` describes the fields.
+/// `docs/migrate/trial.md` describes the fields.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {

@@ -1,4 +1,4 @@
-//! The text formats of the record and of a member's release note. See `docs/formats/witness.md`.
+//! The text formats of the record and of a member's release note. See `docs/internals/formats/witness.md`.
 
 use replica::witness::{Position, Record};
 

@@ -1,6 +1,6 @@
 //! The commands of the `quorate` program.
 //!
-//! Start with `table.rs`. Dispatch, help, suggestions, completion, man pages and `docs/cli.md` are
+//! Start with `table.rs`. Dispatch, help, suggestions, completion, man pages and `docs/reference/cli.md` are
 //! all derived from its rows. Each command is a module that defines its row.
 
 #![warn(unreachable_pub)]

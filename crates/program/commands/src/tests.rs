@@ -187,7 +187,7 @@ fn a_usage_error_has_its_cause_and_the_status_of_its_command() {
 #[test]
 fn the_reference_is_current() {
     let text = reference::document();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/cli.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/cli.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, &text).expect("written");
     }

@@ -2,7 +2,7 @@
 //! directories.
 //!
 //! Arguments, output, messages and exit statuses equal those of etcd 3.7's tools, and for the v2 API
-//! those of 3.4's `etcdctl`; `docs/compat.md` lists the differences.
+//! those of 3.4's `etcdctl`; `docs/migrate/compat.md` lists the differences.
 //!
 //! `online` connects to servers and touches no data directory. `offline` works on files that no
 //! running member uses, and never connects. The other exports are the parts that Quorate's own

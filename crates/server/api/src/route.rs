@@ -156,7 +156,7 @@ async fn with_permits(
     Ok(Response::Whole(response.holding(hold)))
 }
 
-/// Error for a method of etcd that this version does not support. `docs/compat.md` lists them.
+/// Error for a method of etcd that this version does not support. `docs/migrate/compat.md` lists them.
 pub(crate) fn not_yet(method: Method) -> Error {
     let name = method.info().name;
     Error::new(

@@ -79,7 +79,7 @@ impl Bitnami {
         file: &EnvFile,
         report: &mut Report,
     ) -> Option<Given> {
-        let text = "applying the conventions of Bitnami's etcd image; see docs/bitnami.md";
+        let text = "applying the conventions of Bitnami's etcd image; see docs/migrate/bitnami.md";
         report.notes.push(LogRecord::new(Level::Info, text));
         let env = &variables::with_files(env, report);
 
@@ -136,12 +136,12 @@ fn check(given: &Given, env: &Env<'_>, report: &mut Report) {
     }
     if is_yes(env, "ETCD_DISASTER_RECOVERY") {
         let text = "ETCD_DISASTER_RECOVERY is not supported; remove it, and set ETCD_BACKUP_URL \
-                    for continuous backups (see docs/bitnami.md)";
+                    for continuous backups (see docs/migrate/bitnami.md)";
         report.stop(text.to_owned());
     }
     if is_yes(env, "ETCD_ON_K8S") {
         let text = "ETCD_ON_K8S has no effect, and the hooks of Bitnami's chart fail with this \
-                    image; adopt the release with Quorate's chart (see docs/helm.md)";
+                    image; adopt the release with Quorate's chart (see docs/deploy/helm.md)";
         report.warn(text.to_owned());
     }
 }

@@ -1,4 +1,4 @@
-//! Writes `--help`, `--version` and `docs/configuration.md`, all from the table.
+//! Writes `--help`, `--version` and `docs/reference/configuration.md`, all from the table.
 
 use super::gates::{GATES, Stage};
 #[cfg(test)]
@@ -99,7 +99,7 @@ pub fn version() -> String {
     )
 }
 
-/// Text of `docs/configuration.md`.
+/// Text of `docs/reference/configuration.md`.
 #[cfg(test)]
 pub(super) fn document() -> String {
     let doors = super::access_options::ACCESS_OPTIONS
@@ -138,7 +138,7 @@ Set an option with a flag (`--data-dir /x`, `-data-dir=/x`), an environment vari
 (`ETCD_DATA_DIR=/x`), or a YAML file (`--config-file` or `ETCD_CONFIG_FILE`). With a file, other
 flags and variables are ignored, each with a warning; only the root password variables and
 `backup-recipients` still apply if the file lacks them. A flag overrides its variable, with a warning if they differ.
-[Compatibility](compat.md) lists the differences from etcd.
+[Compatibility](../migrate/compat.md) lists the differences from etcd.
 
 YAML is parsed as in etcd: YAML 1.1 with anchors and merge keys, in UTF-8 or UTF-16. Only the first
 document is read, keys are case-insensitive, and the last duplicate wins. Durations are integer
@@ -171,7 +171,7 @@ log files. It changes nothing on disk and is safe while the member runs. Errors 
 | Last line | Exit status | Meaning |
 |---|---|---|
 | `a member would start with it` | 0 | valid, possibly with warnings |
-| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value keeps a [comment](troubleshooting.md#comments-after-values) or contains `$NAME` or an invisible character |
+| `a member would start with it, but not as meant` | 1 | a line has no effect, or a value keeps a [comment](../repair/troubleshooting.md#comments-after-values) or contains `$NAME` or an invisible character |
 | `no member would start with it` | 1 | invalid |
 
 If `etcd.service` reads the file, the check runs in the service's working directory and, when run by

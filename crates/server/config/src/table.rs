@@ -1,7 +1,7 @@
 //! Lists all options, one row per option.
 //!
 //! Everything else in [`super`] is derived from these rows: names of flags, variables and file
-//! keys, the parsing of values, defaults, `--help`, `docs/configuration.md`, and the warnings about
+//! keys, the parsing of values, defaults, `--help`, `docs/reference/configuration.md`, and the warnings about
 //! options without effect. A row never contains behaviour. That is where [`super::Config`] is used.
 //!
 //! Start with [`SECTIONS`]. Source of the rows: upstream `server/embed/config.go`, `AddFlags`,

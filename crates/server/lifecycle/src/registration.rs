@@ -1,5 +1,5 @@
 //! A member's identity and peers in `--managed-dir`, where they outlast the data directory.
-//! `docs/formats/pki.md` has the format.
+//! `docs/internals/formats/pki.md` has the format.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Records why a member has stopped by itself, for `quorate status` on its host.
 //!
-//! The marker never affects a start, so errors are ignored. `docs/formats/notes.md` has its format.
+//! The marker never affects a start, so errors are ignored. `docs/internals/formats/notes.md` has its format.
 
 use cluster::state::{Cause, Reason};
 use config::Config;

@@ -1,4 +1,4 @@
-//! Every share of a member's memory limit. `docs/resource-limits.md` has a generated copy.
+//! Every share of a member's memory limit. `docs/reference/resource-limits.md` has a generated copy.
 //!
 //! The shares add up to more than the limit, because no load fills all of them. The measured usage
 //! is the backstop: see [`Pressure`].
@@ -165,7 +165,7 @@ mod tests {
             "| Purpose | Share | At least | At most | Shrinks |\n|---|--:|--:|--:|---|\n";
         let path = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/../../../docs/resource-limits.md"
+            "/../../../docs/reference/resource-limits.md"
         );
         let page = std::fs::read_to_string(path).expect("the page");
         let (before, rest) = page.split_once(HEAD).expect("the table");

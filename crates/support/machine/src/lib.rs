@@ -1,7 +1,7 @@
 //! Operating system services for members and tools.
 //!
 //! The public functions exist on every platform. Their platform-specific parts are in `os`;
-//! `docs/platforms.md` lists the differences that users see.
+//! `docs/deploy/platforms.md` lists the differences that users see.
 #![deny(unsafe_code)]
 
 pub mod allocator_trim;

@@ -28,7 +28,7 @@ PKI = "/etc/kubernetes/pki"
 MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
 CRI_SOCKET = "unix:///run/containerd/containerd.sock"
 
-[SETTINGS] = blocks("Keep Quorate across kubeadm upgrades", "kubernetes", "yaml")
+[SETTINGS] = blocks("Keep Quorate across kubeadm upgrades", "deploy/kubernetes", "yaml")
 QUORATE_IMAGE: str = "localhost/quorate/etcd:" + re.findall(r"imageTag: (\S+)", SETTINGS)[0]
 ETCD_IMAGE = "localhost/etcd:" + run("etcd", "--version").split()[2]
 

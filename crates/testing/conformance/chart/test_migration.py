@@ -1,4 +1,4 @@
-"""The image in the place of etcd's, with the commands of docs/migration.md."""
+"""The image in the place of etcd's, with the commands of docs/migrate/migration.md."""
 
 import json
 import re
@@ -64,14 +64,14 @@ class Pods(Scenario):
         members = self.settle()
         self.await_cluster_version()
         for block, program in enumerate(["quorate", "etcd"]):
-            follow("A StatefulSet", block, "migration", IMAGE=IMAGE, ETCD_IMAGE=ETCD_IMAGE)
+            follow("A StatefulSet", block, "migrate/migration", IMAGE=IMAGE, ETCD_IMAGE=ETCD_IMAGE)
             self.assertEqual(self.settle(), members)
             self.assert_runs(program, 1001)
 
     def test_the_image_hides_no_volume_at_a_parent_path(self) -> None:
         self.create(1, None, ETCD_IMAGE, "/var/lib", "/var/lib/etcd")
         self.settle()
-        follow("A StatefulSet", 0, "migration", IMAGE=IMAGE)
+        follow("A StatefulSet", 0, "migrate/migration", IMAGE=IMAGE)
         self.settle()
         self.delete("pods", "etcd-0")
         self.settle()
@@ -110,7 +110,7 @@ class Kubeadm(Scenario):
         backups = Path("/etc/kubernetes/pki/etcd/backups")
         backups.mkdir()
         backups.with_name("backup.env").touch(0o600)
-        [settings] = blocks("Keep Quorate across kubeadm upgrades", "kubernetes", "yaml")
+        [settings] = blocks("Keep Quorate across kubeadm upgrades", "deploy/kubernetes", "yaml")
         settings = settings.replace("REGISTRY", "localhost")
         settings = settings.replace("s3://bucket/prod", f"file://{backups}")
         image = "localhost/quorate/etcd:" + re.findall(r"imageTag: (\S+)", settings)[0]
@@ -120,8 +120,8 @@ class Kubeadm(Scenario):
         [member] = re.findall(r"\netcd_server_id.*", self.metrics())
 
         servers = "https://10.200.0.1:2379"
-        follow("Connect the API servers to all members", 0, "migration", SERVERS=servers)
-        follow("Migrate a node", 0, "migration", IMAGE=image)
+        follow("Connect the API servers to all members", 0, "migrate/migration", SERVERS=servers)
+        follow("Migrate a node", 0, "migrate/migration", IMAGE=image)
         self.assertIn("\nquorate_", self.metrics())
         self.assertIn(member, self.metrics())
         objects = self.add_object("b", objects)
@@ -137,13 +137,13 @@ class Kubeadm(Scenario):
         objects = self.add_object("c", objects)
 
         # The upgrade has written Quorate's backup flags, and flags that etcd 3.5 lacks.
-        follow("Roll a node back", 0, "migration")
+        follow("Roll a node back", 0, "migrate/migration")
         with self.assertRaisesRegex(CommandFailed, "--backup-url") as refusal:
-            follow("Roll a node back", 1, "migration", ETCD_IMAGE=ETCD_IMAGE)
+            follow("Roll a node back", 1, "migrate/migration", ETCD_IMAGE=ETCD_IMAGE)
         self.assertFalse(Path("/etc/kubernetes/manifests/etcd.yaml").exists())
         for flag in re.findall(r"--[\w-]+", str(refusal.exception)):
             run("sed", "-i", f"/- {flag}=/d", "/root/etcd-stopped.yaml")
-        follow("Roll a node back", 1, "migration", ETCD_IMAGE=ETCD_IMAGE)
+        follow("Roll a node back", 1, "migrate/migration", ETCD_IMAGE=ETCD_IMAGE)
         self.assertNotIn("\nquorate_", self.metrics())
         self.assertIn(member, self.metrics())
         self.add_object("d", objects)

@@ -30,11 +30,11 @@ from tools import KUBECTL, CommandFailed, Json, blocks, follow, run, until
 FIRST, SECOND, THIRD = NODES
 STOPPED = "/root/etcd-stopped.yaml"
 
-[CONNECT] = blocks("Connect the API servers to all members", "migration")
-[MIGRATE] = blocks("Migrate a node", "migration")
-[STOP_FOR_ROLLBACK, ROLL_BACK] = blocks("Roll a node back", "migration")
-[INSPECT] = blocks("Static pod manifests", "kubernetes")
-[STOP, REJOIN, RECOVER] = blocks("Repair a control plane member", "kubernetes")
+[CONNECT] = blocks("Connect the API servers to all members", "migrate/migration")
+[MIGRATE] = blocks("Migrate a node", "migrate/migration")
+[STOP_FOR_ROLLBACK, ROLL_BACK] = blocks("Roll a node back", "migrate/migration")
+[INSPECT] = blocks("Static pod manifests", "deploy/kubernetes")
+[STOP, REJOIN, RECOVER] = blocks("Repair a control plane member", "deploy/kubernetes")
 
 
 def eventually(node: Node, script: str) -> None:

@@ -124,13 +124,13 @@ class Render(unittest.TestCase):
         [group] = objects["PrometheusRule/db-quorate"]["spec"]["groups"]
         alerts = [rule["expr"] for rule in group["rules"]]
         # Another test generates this page from a running member.
-        exported = METRIC.findall((REPOSITORY / "docs/metrics.md").read_text())
+        exported = METRIC.findall((REPOSITORY / "docs/reference/metrics.md").read_text())
         for query in alerts + panel_queries(objects):
             self.assertRegex(query, METRIC)
             self.assertEqual(set(re.findall("job=([^,}]*)", query)), {"'db-quorate-headless'"})
             self.assertEqual(set(METRIC.findall(query)) - set(exported), set())
 
-        manual = (REPOSITORY / "docs/monitoring.md").read_text()
+        manual = (REPOSITORY / "docs/operate/monitoring.md").read_text()
         documented = set(filter(METRIC.search, re.findall(r"\n\| `(.*?)`", manual)))
         self.assertTrue(documented)
         self.assertEqual(documented - {re.sub("{.*?}", "", alert) for alert in alerts}, set())

@@ -50,7 +50,7 @@ def run(*command: str | Path, stdin: str = "", env: dict[str, str] | None = None
     return done.stdout
 
 
-def blocks(heading: str, page: str = "helm", language: str = "(?:sh)?") -> list[str]:
+def blocks(heading: str, page: str = "deploy/helm", language: str = "(?:sh)?") -> list[str]:
     """The code blocks of one section of the manual."""
     text = (REPOSITORY / f"docs/{page}.md").read_text()
     section = text.split(f"# {heading}\n")[1].split("\n##")[0]
@@ -59,7 +59,7 @@ def blocks(heading: str, page: str = "helm", language: str = "(?:sh)?") -> list[
 
 
 def follow(
-    heading: str, block: int = 0, page: str = "helm", stdin: str = "", **variables: object
+    heading: str, block: int = 0, page: str = "deploy/helm", stdin: str = "", **variables: object
 ) -> str:
     """Runs a command block of the manual in a shell, and returns its output."""
     env = os.environ | {name: str(value) for name, value in variables.items()}

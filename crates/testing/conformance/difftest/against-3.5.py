@@ -20,7 +20,7 @@ And against 3.5.1 (its name comes first), for bugs that 3.5.30 has not, these wa
 - From a revision that was compacted. 3.5.1 has lost a deletion at exactly that revision (etcd #19179). It begins one later.
 - With the id -1, which 3.5.1 also gives to a watch that it refuses: then the first one hears nothing more (etcd #14563). It gets any id.
 
-Against all releases, for differences that docs/compat.md explains:
+Against all releases, for differences that docs/migrate/compat.md explains:
 
 - Quorate refuses URLs with a query. They get none.
 - etcd hashes a revision differently if each of its live keys was also deleted in it. A branch that can do so also puts a new key.

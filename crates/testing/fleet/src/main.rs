@@ -1,4 +1,4 @@
-//! `quorate-fleet`: the cost of service discovery on thousands of hosts. `docs/performance.md` has the
+//! `quorate-fleet`: the cost of service discovery on thousands of hosts. `docs/reference/performance.md` has the
 //! method and the results.
 //!
 //! It is no section of `quorate-bench`, because its simulated hosts link the product's client.

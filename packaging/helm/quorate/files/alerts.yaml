@@ -1,4 +1,4 @@
-# Prometheus rules for the members in the scrape job `quorate`; see docs/monitoring.md.
+# Prometheus rules for the members in the scrape job `quorate`; see docs/operate/monitoring.md.
 # The Helm chart reads this file too, and replaces each job='quorate' with its own label matchers.
 groups:
   - name: quorate

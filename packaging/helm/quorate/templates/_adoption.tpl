@@ -15,7 +15,7 @@
   {{- fail (print "a configuration file may override the data directory and URLs; first move its "
     "options to extraEnvVars with Bitnami's chart") }}
 {{- else if ne $spec.podManagementPolicy "Parallel" }}
-  {{- fail "adoption needs podManagementPolicy=Parallel; see docs/helm.md" }}
+  {{- fail "adoption needs podManagementPolicy=Parallel; see docs/deploy/helm.md" }}
 {{- end }}
 {{- $claim := (first $spec.volumeClaimTemplates).spec }}
 {{- $class := hasKey $claim "storageClassName" | ternary (default "-" $claim.storageClassName) "" }}
@@ -105,7 +105,7 @@
 {{- end }}
 {{- with $losses }}
   {{- fail (print "the adoption would drop or change these settings. Keep each with a value (see "
-    "docs/helm.md), or list its name in adoption.discard:\n  " (join "\n  " .)) }}
+    "docs/deploy/helm.md), or list its name in adoption.discard:\n  " (join "\n  " .)) }}
 {{- end }}
 {{- end }}
 

@@ -13,7 +13,7 @@
 {{- /* The templates of a parent chart may read these values. They must not contradict ours. */}}
 {{- $foreign := keys (pick .Values "name" "prefix" "timeout") (pick $auth "rbac" "tls") }}
 {{- if and .Chart.IsRoot $foreign }}
-  {{- fail (print "only a parent chart may set " (sortAlpha $foreign | join ", ") "; see docs/helm.md") }}
+  {{- fail (print "only a parent chart may set " (sortAlpha $foreign | join ", ") "; see docs/deploy/helm.md") }}
 {{- else if ne (dig "rbac" "create" $auth.enabled $auth) $auth.enabled }}
   {{- fail "auth.enabled must equal the parent chart's auth.rbac.create" }}
 {{- else if ne (dig "tls" "enabled" .Values.tls.client.enabled $auth) .Values.tls.client.enabled }}
@@ -62,7 +62,7 @@
   "wal-dir" "the WAL must stay on the data volume"
   "initial-cluster-state" "the members manage their own membership"
   "config-file" "it would override all options of the chart"
-  "force-new-cluster" "use `quorate recover` or recovery.state instead; see docs/helm.md"
+  "force-new-cluster" "use `quorate recover` or recovery.state instead; see docs/deploy/helm.md"
   "read-replica" "every pod is a voting member" }}
 {{- range $option, $reason := $forbidden }}
   {{- $variable := print "ETCD_" (upper $option | replace "-" "_") }}
@@ -131,7 +131,7 @@ and only after Helm has changed the Services and Secrets.
     {{- $count := int .Values.replicaCount }}
     {{- if ne (include "quorate.bytes" $size) (include "quorate.bytes" .Values.persistence.size) }}
       {{- fail (print "persistence.size must remain " $size
-        " while the StatefulSet exists; see \"Grow the volumes\" in docs/helm.md") }}
+        " while the StatefulSet exists; see \"Grow the volumes\" in docs/deploy/helm.md") }}
     {{- else if and $count (lt $count (int $live.spec.replicas))
       (ne (dig "annotations" "checksum/pod" "" $live.metadata) (include "quorate.pod" . | sha256sum)) }}
       {{- fail (print "this would restart pods during a scale-down; first upgrade with replicaCount="

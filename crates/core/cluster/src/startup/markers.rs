@@ -1,4 +1,4 @@
-//! The marker files that a start depends on. `docs/formats/notes.md` has their formats.
+//! The marker files that a start depends on. `docs/internals/formats/notes.md` has their formats.
 
 use std::io;
 use std::path::{Path, PathBuf};

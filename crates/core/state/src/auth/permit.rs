@@ -3,7 +3,7 @@
 //! be deleted with a lease.
 //!
 //! The rules are those of 3.7 and of the newest patches of 3.5 and 3.6, regardless of the cluster
-//! version: see `docs/decisions/0009-auth-entries.md`. Source: upstream `server/auth/store.go`,
+//! version: see `docs/internals/decisions/0009-auth-entries.md`. Source: upstream `server/auth/store.go`,
 //! `isOpPermitted` and `IsAdminPermitted`, and `server/etcdserver/apply/auth.go`.
 
 use proto::error;

@@ -9,7 +9,7 @@
 //! - [`to_index_at_mark`]: a comparison has found members whose numbering has an offset. They shift
 //!   their indexes by the difference. The others change nothing.
 //!
-//! `docs/decisions/0015-the-v2-index-is-settled-by-the-log.md` has the reasons.
+//! `docs/internals/decisions/0015-the-v2-index-is-settled-by-the-log.md` has the reasons.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! The tree as rows of the catalog's table `v2`, for checkpoints, restarts, and snapshots between
-//! members. `docs/formats/catalog.md` describes them.
+//! members. `docs/internals/formats/catalog.md` describes them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,7 +13,7 @@
 //!   last page         the leaf that names the buckets
 //! ```
 //!
-//! Start with [`Planner`] and [`Writer`], or with [`Reader::open`]. `docs/formats/bolt.md` shows
+//! Start with [`Planner`] and [`Writer`], or with [`Reader::open`]. `docs/internals/formats/bolt.md` shows
 //! the byte layout. Source of the format: bbolt `internal/common/page.go`, `meta.go`, `bucket.go`.
 
 mod layout;

@@ -1,4 +1,4 @@
-//! The bytes of a catalog file: a header, then frames. `docs/formats/catalog.md` draws them.
+//! The bytes of a catalog file: a header, then frames. `docs/internals/formats/catalog.md` draws them.
 //!
 //! The head of a frame has its own checksum. So the length in it can be trusted before the payload
 //! is read, and an intact frame after a corrupt one can be found. The checksum of the payload is

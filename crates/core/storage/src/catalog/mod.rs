@@ -12,8 +12,8 @@
 //! log to be cut.
 //!
 //! The same commits in the same order always produce the same bytes: no clock, no random iteration.
-//! So a simulator seed replays every crash (`docs/decisions/0002-catalog-as-a-log.md`). The format
-//! is drawn in `docs/formats/catalog.md`.
+//! So a simulator seed replays every crash (`docs/internals/decisions/0002-catalog-as-a-log.md`). The format
+//! is drawn in `docs/internals/formats/catalog.md`.
 //!
 //! Start with [`Catalog::open`] and [`Catalog::commit`].
 

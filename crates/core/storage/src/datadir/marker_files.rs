@@ -1,6 +1,6 @@
 //! Marker files: short texts beside the log and the store that survive restarts.
 //!
-//! Each write replaces the whole file atomically. `docs/formats/notes.md` describes the formats.
+//! Each write replaces the whole file atomically. `docs/internals/formats/notes.md` describes the formats.
 
 use std::io;
 use std::path::{Path, PathBuf};

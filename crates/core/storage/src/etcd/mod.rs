@@ -7,7 +7,7 @@
 //!   member/snap/INDEX.snap.db       a received backend file, not yet in use
 //! ```
 //!
-//! `docs/formats/etcd.md` describes the formats. This module never changes an existing file.
+//! `docs/internals/formats/etcd.md` describes the formats. This module never changes an existing file.
 
 pub mod log;
 pub mod snap;

@@ -1,4 +1,4 @@
-//! The bytes of a segment file: header, records, footer. `docs/formats/segments.md` draws them.
+//! The bytes of a segment file: header, records, footer. `docs/internals/formats/segments.md` draws them.
 //!
 //! Pure functions between bytes and values. Nothing here reads a file. No input can make it panic,
 //! or allocate more than the input's own length.

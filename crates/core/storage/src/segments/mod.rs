@@ -16,7 +16,7 @@
 //! brings it back.
 //!
 //! Start with [`Segments`], then [`SegmentsView`]. The bytes are in `format.rs` and
-//! `docs/formats/segments.md`.
+//! `docs/internals/formats/segments.md`.
 
 mod block;
 mod cache;

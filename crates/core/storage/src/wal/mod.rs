@@ -35,7 +35,7 @@
 //! milliseconds; the spare after it has full size. While the spare is written, a full segment grows in
 //! small steps: that takes one sync, and a new segment takes four.
 //!
-//! The byte layout is in `docs/formats/wal.md`. Start with [`Wal::append`] (`writer.rs`), then
+//! The byte layout is in `docs/internals/formats/wal.md`. Start with [`Wal::append`] (`writer.rs`), then
 //! `recover.rs`.
 
 mod record;

@@ -1,5 +1,5 @@
 //! The agent's on-disk cache of service keys: a file with all of them, and a journal of later changes.
-//! `docs/formats/agent.md` describes the formats.
+//! `docs/internals/formats/agent.md` describes the formats.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! The changes since the agent's cache file was written. Pure. `docs/formats/agent.md` describes the format.
+//! The changes since the agent's cache file was written. Pure. `docs/internals/formats/agent.md` describes the format.
 
 use std::collections::BTreeMap;
 

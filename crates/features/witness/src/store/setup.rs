@@ -172,7 +172,7 @@ impl Store {
 pub(super) fn not_atomic(header: &str) -> String {
     format!(
         "the store accepted two concurrent writes with the same condition ({header}), so it is \
-         unsafe as a witness; upgrade or replace it (see docs/witness.md)"
+         unsafe as a witness; upgrade or replace it (see docs/deploy/witness.md)"
     )
 }
 

@@ -1,4 +1,4 @@
-//! The files of an agent that `quorate join` has enrolled, and its poll. `docs/formats/pki.md` lists
+//! The files of an agent that `quorate join` has enrolled, and its poll. `docs/internals/formats/pki.md` lists
 //! them.
 //!
 //! Every change is one rename. The key shares a file with its certificate, so each renewal has a new

@@ -1,4 +1,4 @@
-//! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/backup.md` is the manual.
+//! `quorate backup`: the table of commands. `backup` makes the decisions; `docs/operate/backup.md` is the manual.
 
 mod changes;
 mod copies;

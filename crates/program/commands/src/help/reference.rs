@@ -1,4 +1,4 @@
-//! Writes `docs/cli.md` from the help pages.
+//! Writes `docs/reference/cli.md` from the help pages.
 //!
 //! A help page is read alone, so each one repeats the connection flags and the common exit
 //! statuses. The reference states them once, and links to them.
@@ -23,7 +23,7 @@ const HEAD: &str = "# Command reference
 const CONNECTION_HEAD: &str = "
 ## Connection flags
 
-Commands that connect to a cluster accept these flags. You can [set their defaults](etcdctl.md).
+Commands that connect to a cluster accept these flags. You can [set their defaults](../start/etcdctl.md).
 ";
 
 const EXIT_STATUS_HEAD: &str = "

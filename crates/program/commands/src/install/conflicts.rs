@@ -56,7 +56,7 @@ impl Conflict {
 
     /// The error of `install`.
     pub(super) fn refusal(&self) -> String {
-        const MIGRATE: &str = "To replace etcd and keep its data, see docs/migration.md";
+        const MIGRATE: &str = "To replace etcd and keep its data, see docs/migrate/migration.md";
         let remedy = match self {
             Conflict::Package(_, name) if name == "quorate" => {
                 "Upgrade with a newer package, or remove the package first".to_owned()

@@ -431,7 +431,7 @@ pub(super) fn next_steps(
     if former.is_drill {
         say!(
             "\nThis counts as a drill: change nothing on the old cluster's hosts. If it does replace \
-             that cluster, add the others as docs/disaster-recovery.md describes."
+             that cluster, add the others as docs/repair/disaster-recovery.md describes."
         );
         return;
     }

@@ -32,7 +32,7 @@ pub(crate) struct Installation {
     _lock: File,
 }
 
-/// The progress that a repeated command resumes from. See `docs/formats/pki.md`.
+/// The progress that a repeated command resumes from. See `docs/internals/formats/pki.md`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) stage: Stage,

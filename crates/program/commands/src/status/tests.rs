@@ -113,7 +113,7 @@ fn every_reason_has_a_valid_remedy_for_every_installation() {
 
 #[test]
 fn a_static_pod_is_stopped_and_started_as_in_the_manual() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/kubernetes.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/deploy/kubernetes.md");
     let page = std::fs::read_to_string(path).unwrap();
     let commands = |file: &str| {
         let installation = Installation {
@@ -146,7 +146,7 @@ fn every_command_within_a_remedy_parses() {
 
 #[test]
 fn the_table_of_reasons_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/member-states.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/repair/member-states.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (introduction, _) = page.split_once(TABLE_START).unwrap();
     let installation = Installation {

@@ -1,7 +1,7 @@
 //! `etcdctl`: calls to a cluster.
 //!
 //! One file for each command: it has the command's flags, its request and what it prints. Flags,
-//! texts and exit codes are those of etcd 3.7's `etcdctl`; `docs/compat.md` lists the differences.
+//! texts and exit codes are those of etcd 3.7's `etcdctl`; `docs/migrate/compat.md` lists the differences.
 //! With `ETCDCTL_API=2` the commands of the v2 API run instead, which are in [`v2`].
 //!
 //! Start with [`table`]. Source: upstream `etcdctl/ctlv3/`.

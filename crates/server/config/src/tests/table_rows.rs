@@ -216,7 +216,7 @@ fn the_version_begins_with_the_lines_of_etcd() {
 fn the_document_is_current() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../../docs/configuration.md"
+        "/../../../docs/reference/configuration.md"
     );
     let wanted = help::document();
     if std::env::var_os("UPDATE_DOCS").is_some() {
@@ -225,6 +225,6 @@ fn the_document_is_current() {
     let found = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         found == wanted,
-        "docs/configuration.md is old: run UPDATE_DOCS=1 cargo test -p config the_document_is_current"
+        "docs/reference/configuration.md is old: run UPDATE_DOCS=1 cargo test -p config the_document_is_current"
     );
 }

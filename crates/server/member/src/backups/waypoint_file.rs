@@ -1,4 +1,4 @@
-//! Stores the uploader's waypoints for the next process. `docs/formats/backup.md` has the format.
+//! Stores the uploader's waypoints for the next process. `docs/internals/formats/backup.md` has the format.
 //!
 //! The file is only a hint. It is synced only while uploads lag, because its sync would delay those
 //! of the WAL.

@@ -14,7 +14,7 @@ pub struct NewerCall {
     pub fallback: &'static str,
 }
 
-/// Every such call of the program and its libraries. `docs/platforms.md` shows this table, and the
+/// Every such call of the program and its libraries. `docs/deploy/platforms.md` shows this table, and the
 /// test tool `old-kernel` kills a process that makes any other newer call.
 #[rustfmt::skip]
 pub const NEWER_CALLS: &[NewerCall] = &[

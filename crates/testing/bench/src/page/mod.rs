@@ -93,7 +93,7 @@ const HEADLINES: [([&str; 3], [&str; 2]); 12] = [
 
 /// Rewrites every generated block, so that no figure of an earlier run remains.
 pub fn write(results: &Results, root: &Path) -> Result<()> {
-    let page = root.join("docs/performance.md");
+    let page = root.join("docs/reference/performance.md");
     replace(&page, "setup", &setup(results))?;
     for name in suite::published() {
         let format = if name.starts_with("sweep") {
@@ -113,7 +113,7 @@ pub fn write(results: &Results, root: &Path) -> Result<()> {
     let mut image = String::new();
     if let Some(svg) = plot::svg(results) {
         crate::write(&root.join("docs").join(PLOT), &svg)?;
-        image = format!("![Latency and CPU against request rate]({PLOT})\n");
+        image = format!("![Latency and CPU against request rate](../{PLOT})\n");
     }
     replace(&page, "plot", &image)?;
     for (language, file) in READMES.into_iter().enumerate() {
@@ -184,13 +184,15 @@ mod tests {
     fn the_real_pages_take_results_and_keep_no_stale_figures() {
         let (dir, files) = (
             tempfile::tempdir().unwrap(),
-            [READMES[0], READMES[1], "docs/performance.md"],
+            [READMES[0], READMES[1], "docs/reference/performance.md"],
         );
         let (root, repository) = (
             dir.path(),
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."),
         );
-        std::fs::create_dir_all(root.join("docs/img")).unwrap();
+        for folder in ["docs/img", "docs/reference"] {
+            std::fs::create_dir_all(root.join(folder)).unwrap();
+        }
         for file in files {
             std::fs::copy(repository.join(file), root.join(file)).unwrap();
         }

@@ -91,7 +91,7 @@ const SECTIONS: [Section; 34] = [
 ];
 const PUBLISHED: usize = 11;
 
-/// The names of the sections of `docs/performance.md`.
+/// The names of the sections of `docs/reference/performance.md`.
 pub fn published() -> impl Iterator<Item = &'static str> {
     SECTIONS[..PUBLISHED].iter().map(|section| section.0)
 }

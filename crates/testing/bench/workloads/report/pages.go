@@ -28,8 +28,8 @@ func (r Results) WritePages(root string) error {
 	docs := filepath.Join(root, "docs")
 	return errors.Join(
 		os.WriteFile(filepath.Join(docs, plotPath), []byte(r.plot(rows)), 0o644),
-		replaceBlock(filepath.Join(docs, "performance.md"), summary(rows)),
-		replaceBlock(filepath.Join(docs, "workloads.md"), r.setup()+r.Tables()),
+		replaceBlock(filepath.Join(docs, "reference/performance.md"), summary(rows)),
+		replaceBlock(filepath.Join(docs, "reference/workloads.md"), r.setup()+r.Tables()),
 	)
 }
 
@@ -62,7 +62,7 @@ func summary(rows []comparison) string {
 	if len(losses) > 0 {
 		text += fmt.Sprintf(" It needs more than etcd in %d: %s.", len(losses), strings.Join(losses, ", "))
 	}
-	return text + "\n\n![Quorate's CPU time and memory against etcd's, by workload](" + plotPath + ")\n\n"
+	return text + "\n\n![Quorate's CPU time and memory against etcd's, by workload](../" + plotPath + ")\n\n"
 }
 
 // setup names every build, because merged results can come from several.

@@ -73,9 +73,9 @@ func TestTheRealPagesShowALossToTheBetterEtcdFirst(t *testing.T) {
 	succeed(t, results.WritePages(root))
 
 	for page, parts := range map[string][]string{
-		"performance.md": {"more than etcd in 1: `b/lost` (1.50x)", plotPath},
-		"workloads.md":   {"| 3,000 | 2,000 | 1.50 |"},
-		plotPath:         {"b/lost", lossColor, "a/won", winColor},
+		"reference/performance.md": {"more than etcd in 1: `b/lost` (1.50x)", plotPath},
+		"reference/workloads.md":   {"| 3,000 | 2,000 | 1.50 |"},
+		plotPath:                   {"b/lost", lossColor, "a/won", winColor},
 	} {
 		text, err := os.ReadFile(filepath.Join(root, "docs", page))
 		succeed(t, err)

@@ -10,7 +10,7 @@ use crate::sources::{RustFile, all_rust_files, read};
 #[test]
 fn every_test_that_the_advisories_name_exists() {
     let files = all_rust_files();
-    let document = read("docs/advisories.md");
+    let document = read("docs/reference/advisories.md");
     let rows: Vec<&str> = document
         .lines()
         .filter(|line| line.contains("-20"))
@@ -27,7 +27,7 @@ fn every_test_that_the_advisories_name_exists() {
 #[test]
 fn every_guarantee_names_a_test_that_exists() {
     // A promise is the bold text at the start of a paragraph.
-    let guarantees = read("docs/guarantees.md");
+    let guarantees = read("docs/develop/guarantees.md");
     let promises: Vec<&str> = guarantees
         .split("\n\n")
         .filter_map(|paragraph| paragraph.strip_prefix("**"))
@@ -36,7 +36,7 @@ fn every_guarantee_names_a_test_that_exists() {
         .collect();
     assert!(promises.len() >= 10, "the page has its promises");
 
-    let testing = read("docs/testing.md");
+    let testing = read("docs/internals/testing.md");
     let (_, table) = testing
         .split_once("| Guarantee | Tests |\n|---|---|\n")
         .expect("the table of guarantees");
@@ -46,7 +46,10 @@ fn every_guarantee_names_a_test_that_exists() {
         .map(|row| row.split_once(" | ").expect(row))
         .collect();
     let listed: Vec<&str> = rows.iter().map(|(promise, _)| *promise).collect();
-    assert_eq!(listed, promises, "docs/testing.md needs a row for each");
+    assert_eq!(
+        listed, promises,
+        "docs/internals/testing.md needs a row for each"
+    );
 
     let files = all_rust_files();
     for (promise, cell) in rows {
@@ -78,10 +81,13 @@ fn the_simulators_readme_names_every_planted_defect() {
 #[test]
 fn links_between_documents_lead_somewhere() {
     let mut wrong = Vec::new();
-    for folder in ["", "docs", "docs/decisions", "docs/formats"] {
-        let folder = repository().join(folder);
+    let mut folders = vec![repository()];
+    while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).expect("a folder") {
             let page = entry.expect("an entry").path();
+            if page.is_dir() && page.starts_with(repository().join("docs")) {
+                folders.push(page.clone());
+            }
             if page.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }

@@ -402,15 +402,15 @@ fn nothing_is_left_to_do_without_a_condition() {
 
 #[test]
 fn every_dependency_has_its_sentence() {
-    let text = read("docs/dependencies.md");
+    let text = read("docs/internals/dependencies.md");
     let mut sentences: BTreeMap<String, usize> = BTreeMap::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("- `")) {
-        let (name, sentence) = line
-            .split_once("`: ")
-            .unwrap_or_else(|| panic!("docs/dependencies.md: not `name`: sentence: {line}"));
+        let (name, sentence) = line.split_once("`: ").unwrap_or_else(|| {
+            panic!("docs/internals/dependencies.md: not `name`: sentence: {line}")
+        });
         assert!(
             sentence.ends_with('.') && sentence.len() > 20,
-            "docs/dependencies.md: {name} has no sentence: {sentence}"
+            "docs/internals/dependencies.md: {name} has no sentence: {sentence}"
         );
         *sentences.entry(name.to_string()).or_default() += 1;
     }
@@ -425,16 +425,16 @@ fn every_dependency_has_its_sentence() {
     let stale: Vec<_> = told.difference(&used).collect();
     assert!(
         missing.is_empty(),
-        "docs/dependencies.md has no sentence for {missing:?}"
+        "docs/internals/dependencies.md has no sentence for {missing:?}"
     );
     assert!(
         stale.is_empty(),
-        "docs/dependencies.md speaks of {stale:?}, which nothing uses"
+        "docs/internals/dependencies.md speaks of {stale:?}, which nothing uses"
     );
     let twice: Vec<_> = sentences.iter().filter(|(_, count)| **count > 1).collect();
     assert!(
         twice.is_empty(),
-        "docs/dependencies.md names {twice:?} more than once"
+        "docs/internals/dependencies.md names {twice:?} more than once"
     );
 }
 

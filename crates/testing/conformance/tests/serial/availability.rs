@@ -1,7 +1,7 @@
 //! Plays the same fault on etcd and on Quorate, and compares what their clients see.
 //!
 //! Both clusters run at the same time, so they meet the same noise from the machine. The clients are
-//! in `clients/go/availability`. `docs/testing.md` describes the rules and the variables.
+//! in `clients/go/availability`. `docs/internals/testing.md` describes the rules and the variables.
 
 mod compare;
 mod deployment;

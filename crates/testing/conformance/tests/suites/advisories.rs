@@ -1,5 +1,5 @@
 //! The published security holes of etcd that concern users, permissions and web pages, tried on the running
-//! program. Each test has the number of its advisory. `docs/advisories.md` lists all of them with
+//! program. Each test has the number of its advisory. `docs/reference/advisories.md` lists all of them with
 //! their tests.
 
 mod pages;

@@ -1,4 +1,4 @@
-//! The recipes of `docs/applications.md`, with the real programs on machines without a route out.
+//! The recipes of `docs/deploy/applications.md`, with the real programs on machines without a route out.
 
 use conformance::need;
 
@@ -8,7 +8,7 @@ const SUITE: &str = "applications";
 const KILL: &str = "systemctl kill --signal KILL etcd; systemctl stop etcd";
 
 fn recipe<const COUNT: usize>(heading: &str) -> [String; COUNT] {
-    let mut sections = crate::manual::sections("applications.md").into_iter();
+    let mut sections = crate::manual::sections("deploy/applications.md").into_iter();
     let (_, blocks) = sections
         .find(|(name, _)| name.contains(heading))
         .expect(heading);

@@ -37,7 +37,7 @@ fn etcdctl_3_4_gets_the_answers_of_etcd_about_users() {
 
 fn compare_users(suite: &str, client: &str) {
     let etcdctl = need!(suite, programs::peer(client, "etcdctl"));
-    // Older releases check less; see docs/decisions/0009.
+    // Older releases check less; see docs/internals/decisions/0009.
     let etcd = need!(suite, programs::etcd("etcd-late"));
     let quorate = need!(suite, programs::quorate());
     let on = |program: &Program| {

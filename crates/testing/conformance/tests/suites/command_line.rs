@@ -49,7 +49,7 @@ fn every_command_has_help_an_example_a_man_page_and_completion() {
         String::from_utf8(done.expect("bash runs").stdout).expect("UTF-8")
     };
     // A test in `commands` keeps these headings equal to the rows of the table.
-    let reference = std::fs::read_to_string(programs::repository().join("docs/cli.md"));
+    let reference = std::fs::read_to_string(programs::repository().join("docs/reference/cli.md"));
     let reference = reference.expect("the reference");
     let paths: Vec<_> = reference
         .lines()

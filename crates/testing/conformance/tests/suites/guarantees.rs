@@ -1,4 +1,4 @@
-//! The promises of `docs/guarantees.md`, through gRPC on three members under faults.
+//! The promises of `docs/develop/guarantees.md`, through gRPC on three members under faults.
 //!
 //! The tests block their own thread freely: connections and pending calls run on the runtime's.
 

@@ -97,8 +97,8 @@ fn migrate_check_reports_the_changes_since_the_release_as_the_manual_lists_them(
     for part in ["WARNING", "Patroni", "ETCDCTL_API"] {
         assert!(all.contains(part) && !few.contains(part), "{all}\n{few}");
     }
-    let page =
-        std::fs::read_to_string(programs::repository().join("docs/migration.md")).expect("a page");
+    let page = std::fs::read_to_string(programs::repository().join("docs/migrate/migration.md"))
+        .expect("a page");
     for change in all.split("\n\n").filter(|text| text.contains("Affected:")) {
         let row = change[9..]
             .replace(".\n         Affected:", " |")

@@ -1,5 +1,5 @@
-//! Keeps the reference pages complete: generates docs/metrics.md from what running programs export,
-//! and checks that docs/http-api.md has every route.
+//! Keeps the reference pages complete: generates docs/reference/metrics.md from what running programs export,
+//! and checks that docs/reference/http-api.md has every route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +17,7 @@ const UPDATE: &str = "UPDATE_DOCS=1 scripts/test.sh reference::";
 const INTRODUCTION: &str = "\
 A member serves these metrics in the Prometheus text format at `/metrics`, on its client URLs and on
 `--listen-metrics-urls`. A metric with labels may be absent until it has a value.
-[Monitoring](monitoring.md) suggests alerts. The TCP gateway exports no metrics.";
+[Monitoring](../operate/monitoring.md) suggests alerts. The TCP gateway exports no metrics.";
 
 /// Name prefix, heading and introduction. A member's metric goes into the first section that fits.
 #[rustfmt::skip]
@@ -25,13 +25,13 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ("quorate_backup_", "Backups",
         "Exported with `--backup-url`. A follower reports zeros, except for its own check."),
     ("quorate_witness_", "Witness",
-        "Zero without a [witness](witness.md). [Status](status.md#witness) lists each `reason`."),
+        "Zero without a [witness](../deploy/witness.md). [Status](../operate/status.md#witness) lists each `reason`."),
     ("quorate_", "Memory, storage and limits",
         "Specific to Quorate. The audit log metric requires `--audit-log`."),
     ("etcd_network_tls_", "TLS",
         "Specific to Quorate. Exported when TLS is in use."),
     ("etcd_", "etcd metrics",
-        "The descriptions are etcd's. [Compatibility](compat.md#metrics) lists the differences."),
+        "The descriptions are etcd's. [Compatibility](../migrate/compat.md#metrics) lists the differences."),
     ("grpc_", "gRPC",
         "`grpc_server_handling_seconds` requires `--metrics=extensive`."),
     ("", "Process",
@@ -201,10 +201,13 @@ fn the_metrics_reference_is_current() {
     page += &section("v2 proxy", "Served at the proxy's `/metrics`.", of_v2_proxy);
 
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(repository().join("docs/metrics.md"), &page).expect("a writable page");
+        fs::write(repository().join("docs/reference/metrics.md"), &page).expect("a writable page");
     }
-    let is_current = read("docs/metrics.md") == page;
-    assert!(is_current, "docs/metrics.md is out of date: run {UPDATE}");
+    let is_current = read("docs/reference/metrics.md") == page;
+    assert!(
+        is_current,
+        "docs/reference/metrics.md is out of date: run {UPDATE}"
+    );
 }
 
 #[test]
@@ -222,8 +225,11 @@ fn the_http_reference_has_every_route() {
     let routes = proto::routes::ALL.iter();
     paths.extend(routes.map(|route| route.path().text().to_owned()));
 
-    let page = read("docs/http-api.md");
+    let page = read("docs/reference/http-api.md");
     let documented: BTreeSet<_> = page.split(['`', ' ', '?']).collect();
     paths.retain(|path| !documented.contains(path.as_str()));
-    assert!(paths.is_empty(), "not in docs/http-api.md: {paths:?}");
+    assert!(
+        paths.is_empty(),
+        "not in docs/reference/http-api.md: {paths:?}"
+    );
 }

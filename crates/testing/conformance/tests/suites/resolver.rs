@@ -235,7 +235,7 @@ fn compare_in_a_new_network() {
     });
     let tools = [format!("{theirs:?}"), format!("{ours:?} etcdctl")];
 
-    // Quorate asks the next server after 0.4 s (docs/compat.md). Starting all cases at once can
+    // Quorate asks the next server after 0.4 s (docs/migrate/compat.md). Starting all cases at once can
     // delay the first server's response by more than that.
     for cases in CASES.chunks(2) {
         std::thread::scope(|scope| {

@@ -1,5 +1,5 @@
 //! Quorate takes the place of etcd on a machine, and gives it back. The commands are those of
-//! `docs/migration.md`.
+//! `docs/migrate/migration.md`.
 
 mod debian;
 mod red_hat;
@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::manual::sections;
 
 const SUITE: &str = "switch";
-const PAGE: &str = "migration.md";
+const PAGE: &str = "migrate/migration.md";
 
 /// The headings of the page that have commands. A test takes all blocks of its heading.
 const DEBIAN: &str = "Debian and Ubuntu";

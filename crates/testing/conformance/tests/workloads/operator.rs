@@ -8,7 +8,7 @@
 //!   and [`advice`] runs the commands that it recommends.
 //! - [`world`] has the processes, [`data`] the expected keys, and [`client`] the connections.
 //!
-//! A seed fixes the steps, but not the timing of the processes. docs/testing.md has the commands.
+//! A seed fixes the steps, but not the timing of the processes. docs/internals/testing.md has the commands.
 
 mod actions;
 mod advice;

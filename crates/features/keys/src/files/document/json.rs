@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, consul, from_base64};
 
 const V2_LISTING: &str = "this is a response of the v2 API, whose keys are separate; convert it to \
-    a flat mapping, as docs/config-files.md shows. Its nodes begin";
+    a flat mapping, as docs/develop/config-files.md shows. Its nodes begin";
 
 pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), Problem> {
     let mut parser = serde_json::Deserializer::from_reader(input);

@@ -108,7 +108,7 @@ impl Volumes {
             let text = format!(
                 "{} is not on a volume, so its data is lost when the container is replaced; mount \
                  a volume there (to reuse the anonymous volume of an earlier image, see \
-                 docs/upgrading.md)",
+                 docs/operate/upgrading.md)",
                 normalize(dir).display()
             );
             LogRecord::new(Level::Warn, text)

@@ -12,7 +12,7 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// The case in `docs/compat.md` that explains this difference.
+    /// The case in `docs/migrate/compat.md` that explains this difference.
     pub fn reason(&self, scenario: &Scenario) -> Option<&'static str> {
         let allowed = ALLOWED
             .iter()
@@ -26,7 +26,7 @@ impl Difference {
     }
 }
 
-/// The noise between two clusters of etcd; `docs/testing.md` has the measurement.
+/// The noise between two clusters of etcd; `docs/internals/testing.md` has the measurement.
 fn margin(measure: Measure) -> i64 {
     match measure {
         Measure::FailedRequests => 5,
@@ -46,7 +46,7 @@ pub fn compare(etcd: &Observation, quorate: &Observation) -> Vec<Difference> {
 
 /// A deliberate difference.
 struct Allowed {
-    /// The first cell of its row in `docs/compat.md`.
+    /// The first cell of its row in `docs/migrate/compat.md`.
     case: &'static str,
     covers: fn(&Scenario, &Difference) -> bool,
 }
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_every_allowed_difference() {
-        let path = conformance::programs::repository().join("docs/compat.md");
+        let path = conformance::programs::repository().join("docs/migrate/compat.md");
         let page = std::fs::read_to_string(path).unwrap();
         for Allowed { case, .. } in ALLOWED {
             assert!(page.contains(&format!("\n| {case} |")), "{case}");

@@ -1,5 +1,5 @@
 //! Plays faults on a fleet of agents, and compares what their DNS says with the true health of each
-//! instance. `docs/testing.md` describes the rules and the variables.
+//! instance. `docs/internals/testing.md` describes the rules and the variables.
 
 mod consul;
 mod hosts;

@@ -49,7 +49,7 @@ pub fn update_manual(results: &[(Scenario, Comparison)]) {
 /// Replaces the text between the comments `NAME` and `/NAME`.
 pub fn replace_in_manual(name: &str, table: &str) {
     let (begin, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
-    let path = programs::repository().join("docs/performance.md");
+    let path = programs::repository().join("docs/reference/performance.md");
     let page = std::fs::read_to_string(&path).expect("the page");
     let (before, rest) = page.split_once(&begin).expect(&begin);
     let (_, after) = rest.split_once(&end).expect(&end);

@@ -20,7 +20,7 @@ use super::Page;
 
 const SUITE: &str = "metric deltas";
 
-/// Substrings of the series that differ on purpose. docs/compat.md has the reasons.
+/// Substrings of the series that differ on purpose. docs/migrate/compat.md has the reasons.
 const EXCEPTIONS: &[&str] = &[
     // The process and its runtime.
     "go_",

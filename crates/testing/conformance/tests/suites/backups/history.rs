@@ -76,7 +76,7 @@ fn enable_auth(repo: &Repository, server: &Server) {
 fn the_manual_finds_attributes_and_reverts_a_change() {
     let repo = Repository::folder();
     let server = start(repo.launch());
-    let sections = crate::manual::sections("key-history.md").into_iter();
+    let sections = crate::manual::sections("repair/key-history.md").into_iter();
     let blocks: Vec<_> = sections.flat_map(|(_, blocks)| blocks).collect();
     assert_eq!(blocks.len(), 8, "commands, each followed by their output");
 

@@ -294,7 +294,7 @@ fn encrypted_backups_open_with_their_key_alone_and_with_age() {
     assert!(keys(&repo.ctl(&restored)) == before);
 }
 
-/// The fixture has two lines, of which the second is encrypted; `docs/formats/backup.md` describes it.
+/// The fixture has two lines, of which the second is encrypted; `docs/internals/formats/backup.md` describes it.
 #[test]
 fn a_repository_of_format_1_opens() {
     let repo = Repository::folder();

@@ -70,8 +70,8 @@ fn a_host_without_a_fallback_is_refused_before_the_migration() {
 
 #[test]
 fn the_manual_lists_each_newer_system_call() {
-    let page =
-        std::fs::read_to_string(programs::repository().join("docs/platforms.md")).expect("a page");
+    let page = std::fs::read_to_string(programs::repository().join("docs/deploy/platforms.md"))
+        .expect("a page");
     for call in ::machine::kernel::NEWER_CALLS {
         assert_has(
             &page,

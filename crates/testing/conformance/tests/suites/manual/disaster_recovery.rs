@@ -1,4 +1,4 @@
-//! Runs every procedure of `docs/disaster-recovery.md` on the three hosts of `docs/clusters.md`.
+//! Runs every procedure of `docs/repair/disaster-recovery.md` on the three hosts of `docs/operate/clusters.md`.
 
 use super::{SUITE, blocks, is_backed_up};
 use crate::machine::{ADDRESSES, LOG, Machine, packages};
@@ -64,7 +64,7 @@ fn every_procedure_recovers_the_data_without_systemd() {
 }
 
 fn configuration(machine: &Machine) -> String {
-    let [example, _compose, _ansible] = blocks("clusters.md");
+    let [example, _compose, _ansible] = blocks("operate/clusters.md");
     let own_address = format!("URLS=http://{}", ADDRESSES[machine.number]);
     let example = example.replace(&format!("URLS=http://{}", ADDRESSES[0]), &own_address);
     format!(
@@ -78,7 +78,7 @@ fn with_name(text: &str, machine: &Machine) -> String {
 }
 
 fn run_procedures(machines: &[Machine; 3], substitutions: &[(&str, &str)]) {
-    let [variables, replace, rest @ ..] = blocks::<14>("disaster-recovery.md");
+    let [variables, replace, rest @ ..] = blocks::<14>("repair/disaster-recovery.md");
     let [compare, recover, stop, rejoin_second, rest @ ..] = rest;
     let [move_aside, restore, start, rest @ ..] = rest;
     let [list, recover_at, restore_at, restore_snapshot, verify] = rest;

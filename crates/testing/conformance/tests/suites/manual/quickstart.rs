@@ -1,4 +1,4 @@
-//! Runs `docs/quickstart.md` on machines that have only the binary. The Chinese page must have the
+//! Runs `docs/start/quickstart.md` on machines that have only the binary. The Chinese page must have the
 //! same commands and output.
 
 use super::SUITE;
@@ -16,7 +16,9 @@ fn printed_token(machine: &Machine) -> String {
 
 #[test]
 fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
-    let steps = in_both_languages("docs/quickstart").into_iter().flatten();
+    let steps = in_both_languages("docs/start/quickstart")
+        .into_iter()
+        .flatten();
     let steps: [Step; 8] = Vec::from_iter(steps).try_into().expect("the whole page");
     let [
         init,

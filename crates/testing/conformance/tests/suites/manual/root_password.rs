@@ -1,4 +1,4 @@
-//! Runs the procedure for a forgotten root password in `docs/security.md`.
+//! Runs the procedure for a forgotten root password in `docs/operate/security.md`.
 
 use super::{SUITE, blocks, sections};
 use crate::machine::{ADDRESSES, LOG, Machine};
@@ -7,7 +7,7 @@ use conformance::{need, programs};
 /// On a busy machine, hashing a password exceeds the default timeouts.
 const ETCDCTL: &str = "etcdctl --dial-timeout=60s --command-timeout=60s";
 
-/// Starts a member of `docs/clusters.md` with the packaged unit, without building a package.
+/// Starts a member of `docs/operate/clusters.md` with the packaged unit, without building a package.
 fn start_member(machine: &Machine, name: &str) {
     let unit = programs::repository().join("packaging/etcd.service");
     machine.bring(&unit, "/etc/systemd/system/etcd.service");
@@ -15,7 +15,7 @@ fn start_member(machine: &Machine, name: &str) {
     machine.insist("ln -sf etcd /usr/bin/etcdctl && { id etcd || useradd -r etcd; }");
     machine.edit_service("log", LOG);
 
-    let [template, _compose, _ansible] = blocks("clusters.md");
+    let [template, _compose, _ansible] = blocks("operate/clusters.md");
     let urls = |number: usize| format!("URLS=http://{}", ADDRESSES[number]);
     let conf = template
         .replace(&urls(0), &urls(machine.number))
@@ -37,7 +37,7 @@ fn a_forgotten_root_password_is_reset_on_all_members() {
     let [one, two, _] = &machines;
     one.write("/etc/etcd/etcdctl.conf", b"ETCDCTL_USER=root:wrong\n");
 
-    let mut sections = sections("security.md").into_iter();
+    let mut sections = sections("operate/security.md").into_iter();
     let (_, blocks) = sections.find(|(heading, _)| heading == "Users").unwrap();
     let [_enable, trust, reset, finish] = blocks.try_into().expect("four blocks");
     one.insist(&format!("set -e\n{trust}"));

@@ -1,4 +1,4 @@
-//! Runs `docs/tutorial.md` in one Bash process, without pauses, and `docs/connect.md` on its cluster.
+//! Runs `docs/start/tutorial.md` in one Bash process, without pauses, and `docs/develop/connect.md` on its cluster.
 
 use super::{SUITE, blocks};
 use crate::machine::Machine;
@@ -26,8 +26,8 @@ fn the_tutorial_survives_a_failover_and_undoes_a_deletion() {
         undo,
         undone,
         clean,
-    ] = blocks("tutorial.md");
-    let [issue, connect] = blocks("connect.md");
+    ] = blocks("start/tutorial.md");
+    let [issue, connect] = blocks("develop/connect.md");
     // Each block, and a part of its output.
     let steps = [
         (init, "m1 is ready"),

@@ -1,4 +1,4 @@
-//! Runs `docs/two-machines.md` and the README's examples. The Chinese pages must have the same
+//! Runs `docs/start/two-machines.md` and the README's examples. The Chinese pages must have the same
 //! commands and output, so one run covers both languages.
 
 use super::SUITE;
@@ -58,7 +58,7 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
 }
 
 fn follow_page(growth: Growth) {
-    let sections = in_both_languages("docs/two-machines");
+    let sections = in_both_languages("docs/start/two-machines");
     let [
         configure,
         check,

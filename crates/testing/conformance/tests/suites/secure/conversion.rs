@@ -7,7 +7,7 @@ use super::*;
 
 /// Runs the commands as printed, on the hosts and ports of the old members.
 fn convert(old: &mut Cluster) {
-    let mut sections = crate::manual::sections("certificates.md").into_iter();
+    let mut sections = crate::manual::sections("operate/certificates.md").into_iter();
     let (_, blocks) = sections
         .find(|(heading, _)| heading == "Convert an existing cluster")
         .expect("the section");

@@ -103,7 +103,7 @@ fn ask(client: &Program, port: u16, question: &str) -> String {
 
 /// The manual's code block that begins with `# FILE`.
 fn example(file: &str) -> String {
-    let manual = std::fs::read_to_string(programs::repository().join("docs/services.md"));
+    let manual = std::fs::read_to_string(programs::repository().join("docs/develop/services.md"));
     let manual = manual.expect("the manual");
     let (_, rest) = manual.split_once(&format!("```\n# {file}\n")).expect(file);
     rest.split_once("```").expect("its end").0.to_owned()

@@ -110,7 +110,7 @@ fn a_pasted_file_waits_for_its_peer_and_serves_a_third_host() {
     ] {
         assert_has(&status, part);
     }
-    first.insist("test -f /usr/share/doc/quorate/docs/security.md");
+    first.insist("test -f /usr/share/doc/quorate/docs/operate/security.md");
 
     paste(client, 2);
     client.insist(r#"echo 'ETCD_PROXY="on" ##修改' >>/etc/etcd/etcd.conf"#);

@@ -113,7 +113,7 @@ fn assert_restored(server: &Server) {
 fn status_explains_each_stage_of_an_outage() {
     let mut pair = Pair::without_witness(Store::quorate(), &[]);
     status(&pair, 0, 0, &["even-voters", "no-witness"]);
-    pair.wait_status(0, "docs/witness.md");
+    pair.wait_status(0, "docs/deploy/witness.md");
     pair.add_witness();
     status(&pair, 0, 0, &[]);
     pair.wait_status(0, "Tolerates 1 member failure");

@@ -9,15 +9,15 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 const PAGES: [&str; 9] = [
-    "concepts",
-    "keys",
-    "config-files",
-    "templates",
-    "compare-and-swap",
-    "watch-cache",
-    "registration",
-    "election",
-    "locks",
+    "start/concepts",
+    "start/keys",
+    "develop/config-files",
+    "develop/templates",
+    "develop/compare-and-swap",
+    "develop/watch-cache",
+    "develop/registration",
+    "develop/election",
+    "develop/locks",
 ];
 
 #[test]
