@@ -6,7 +6,7 @@ export const QUESTIONS = {
   'forgot root password': ['security', 'troubleshooting'],
   'list all keys': ['keys'],
   'add node': ['clusters', 'install'],
-  'cluster-health': ['status', 'two-machines', 'v2-api'],
+  'cluster-health': ['status', 'two-machines', 'http-api'],
   'yum install': ['install', 'two-machines'],
   '服务发现': ['two-machines.zh-CN'],
   'ETCD_LISTEN_CLIENT_URLS': ['configuration'],
@@ -36,7 +36,7 @@ export const QUESTIONS = {
   // https://github.com/etcd-io/etcd/issues/9958
   'web ui': ['console'],
   // https://github.com/etcd-io/etcd/issues/10868
-  'too many wal files': ['data-directory'],
+  'too many wal files': ['capacity-planning'],
   // https://github.com/etcd-io/etcd/issues/7936
   'redirect log to file': ['monitoring', 'configuration'],
   // https://github.com/etcd-io/etcd/issues/7912

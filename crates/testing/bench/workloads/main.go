@@ -1,5 +1,5 @@
 // Workloads compares the CPU time and memory that one member of Quorate and of etcd need for the
-// same requests. docs/reference/workloads.md describes the method. It runs only on Linux.
+// same requests. docs/reference/performance.md describes the method. It runs only on Linux.
 package main
 
 import (
@@ -212,7 +212,7 @@ func (s *selection) parse(text string) error {
 	for name := range strings.SplitSeq(text, ",") {
 		groupName, _, _ := strings.Cut(name, "/")
 		if !slices.ContainsFunc(groups, func(g group) bool { return g.name == groupName }) {
-			return fmt.Errorf("unknown group %q; docs/reference/workloads.md lists them", groupName)
+			return fmt.Errorf("unknown group %q; docs/reference/performance.md lists them", groupName)
 		}
 		*s = append(*s, name)
 	}

@@ -23,7 +23,7 @@ const HEAD: &str = "# Command reference
 const CONNECTION_HEAD: &str = "
 ## Connection flags
 
-Commands that connect to a cluster accept these flags. You can [set their defaults](../start/etcdctl.md).
+Commands that connect to a cluster accept these flags. You can [set their defaults](../start/keys.md#defaults-for-etcdctl).
 ";
 
 const EXIT_STATUS_HEAD: &str = "
