@@ -3,6 +3,7 @@
 //! [`decide`] runs for every request, so it neither allocates nor locks, and a [`Demand`] carries
 //! the facts that only its own rule needs.
 
+use machine::shares::Pressure;
 use state::v2;
 
 use crate::{Overload, Share};
@@ -12,21 +13,6 @@ use crate::{Overload, Share};
 pub const FREE_BYTES: usize = 64 << 10;
 /// Copies of a new v2 value: in the tree, and in a checkpoint for its key and its event.
 const V2_COPIES: u64 = 3;
-
-/// How near the program is to its limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
-    #[default]
-    None,
-    /// Above [`Share::Raised`]. The shares for messages begin to shrink.
-    Raised,
-    /// Above [`Share::Tight`]. Calls that wait for memory give up, and stalled clients are
-    /// disconnected.
-    Tight,
-    /// Above [`Share::Short`], counting the reserve for deletions. Requests that need more memory
-    /// are rejected.
-    Short,
-}
 
 /// The measured and computed bytes from which the [`Pressure`] follows.
 #[derive(Clone, Copy, Debug)]

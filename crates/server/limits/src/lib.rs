@@ -10,7 +10,6 @@ mod error;
 pub mod fair_budget;
 pub mod long_calls;
 pub mod memory;
-mod shares;
 
 pub use error::{Error, Overload};
-pub use shares::Share;
+pub use machine::shares::Share;

@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use machine::memory::is_on_tmpfs;
 use machine::memory::{Group, Unreclaimable};
+pub use machine::shares::Pressure;
 use state::Footprint;
 use tokio::sync::watch;
 
 use crate::Share;
-pub use crate::decision::Pressure;
 use crate::decision::{Open, Totals, Usage};
 
 /// Others may exceed `memory.high`, but the shares that are fixed at the start must stay usable.

@@ -15,6 +15,7 @@ pub mod open_files;
 mod os;
 pub mod process;
 pub mod service_manager;
+pub mod shares;
 pub mod signals;
 pub mod text_file;
 pub mod user;

@@ -3,8 +3,6 @@
 //! The shares add up to more than the limit, because no load fills all of them. The measured usage
 //! is the backstop: see [`Pressure`].
 
-use crate::decision::Pressure;
-
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 /// No upper bound.
@@ -12,6 +10,21 @@ const ANY: u64 = u64::MAX;
 
 const FIXED: bool = false;
 const SHRINKS: bool = true;
+
+/// How near the program is to its limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    #[default]
+    None,
+    /// Above [`Share::Raised`]. The shares for messages begin to shrink.
+    Raised,
+    /// Above [`Share::Tight`]. Calls that wait for memory give up, and stalled clients are
+    /// disconnected.
+    Tight,
+    /// Above [`Share::Short`], counting the reserve for deletions. Requests that need more memory
+    /// are rejected.
+    Short,
+}
 
 /// One row of the table.
 struct Row {
