@@ -41,7 +41,8 @@ pub enum Diagnosis {
 }
 
 /// The advice of offline tools, which do not know how the member is installed.
-const REPLACE: &str = " Replace the member, or restore from a snapshot.";
+const REPLACE: &str = " Replace the member, or restore from a snapshot. If neither is possible, try \
+    `quorate verify DIR --salvage FILE`.";
 
 /// Kinds of faults, for programs to match on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
