@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use proto::etcdserverpb as pb;
 use replica::housekeeping::Input;
 use storage::catalog::Catalog;
 use storage::disk::{self, Disk as _, MemDisk, Open};
@@ -51,6 +52,16 @@ fn corruption(disk: &MemDisk) -> Vec<Fault> {
     segments::verify(Arc::new(disk.clone()), Path::new(STORE), &ends, 0, |_| {}).corruption
 }
 
+/// Lets each member copy records from the others.
+fn let_donate(cluster: &Cluster) {
+    for (id, node) in &cluster.nodes {
+        let others = cluster.nodes.iter().filter(|(other, _)| *other != id);
+        let stores = others.map(|(_, other)| other.view.segments().clone());
+        let peers = Peers(stores.collect());
+        node.view.segments().repair_from(Arc::new(peers));
+    }
+}
+
 #[test]
 fn three_members_with_different_corrupt_records_start_and_repair_each_other() {
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
@@ -72,12 +83,7 @@ fn three_members_with_different_corrupt_records_start_and_repair_each_other() {
     }
 
     let mut cluster = Cluster::new(&disks, 2);
-    for (id, node) in &cluster.nodes {
-        let others = cluster.nodes.iter().filter(|(other, _)| *other != id);
-        let stores = others.map(|(_, other)| other.view.segments().clone());
-        let peers = Peers(stores.collect());
-        node.view.segments().repair_from(Arc::new(peers));
-    }
+    let_donate(&cluster);
     cluster.elect();
     for (id, disk) in (1..).zip(&disks) {
         cluster
@@ -90,5 +96,49 @@ fn three_members_with_different_corrupt_records_start_and_repair_each_other() {
             let value = cluster.get(id, &format!("key-{number}"));
             assert_eq!(value, Some(format!("value-{number}")));
         }
+    }
+}
+
+#[test]
+fn two_members_apply_an_entry_that_needs_a_record_that_only_the_other_has() {
+    let disks = [MemDisk::new(), MemDisk::new()];
+    let mut cluster = Cluster::new(&disks, 1);
+    let leader = cluster.elect();
+    let pairs = [("a", "value-a"), ("b", "value-b")];
+    for (key, value) in pairs {
+        cluster.put(leader, key, value, 0);
+    }
+    cluster.tick(30);
+    drop(cluster);
+    for (disk, (_, value)) in disks.iter().zip(pairs) {
+        flip(disk, value);
+    }
+
+    let mut cluster = Cluster::new(&disks, 2);
+    let_donate(&cluster);
+    let leader = cluster.elect();
+    let has_value = |(key, value): (&'static str, &'static str)| pb::Compare {
+        key: key.into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value(value.into())),
+        ..Default::default()
+    };
+    let write = put("both", "intact", 0).put;
+    let txn = pb::TxnRequest {
+        compare: pairs.map(has_value).into(),
+        success: vec![pb::RequestOp {
+            request: write.map(pb::request_op::Request::RequestPut),
+        }],
+        ..Default::default()
+    };
+    let request = pb::InternalRaftRequest {
+        txn: Some(txn),
+        ..Default::default()
+    };
+    cluster.propose(leader, request);
+    cluster.tick(3);
+
+    for id in [1, 2] {
+        assert_eq!(cluster.get(id, "both").as_deref(), Some("intact"));
     }
 }
