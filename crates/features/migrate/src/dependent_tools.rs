@@ -1,7 +1,7 @@
 //! Tools that depend on etcd's binary or files, and therefore break after a migration.
 //!
 //! A data directory does not show which of them manage it, so `quorate migrate check` lists all.
-//! `docs/migrate/migration.md` has the same rows.
+//! `docs/migrate/migration.md` summarizes them.
 
 /// One kind of tool.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Reads the value of a key, as each writer has it. `docs/develop/services.md` has the table of them.
+//! Reads the value of a key, as each writer has it. `docs/reference/services-reference.md` has the table of them.
 //!
 //! Names of fields match in any case, as in Go. Sources: etcd `client/v3/naming/endpoints`; CoreDNS
 //! `plugin/etcd/msg/service.go`; the etcd registries of Kratos, Kitex, go-micro and go-zero.

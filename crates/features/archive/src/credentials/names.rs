@@ -1,5 +1,5 @@
 //! Sorts settings into obeyed, rejected and irrelevant. A setting that would change the destination,
-//! the identity or the encryption of backups is never ignored. `docs/operate/backup-storage.md` lists them.
+//! the identity or the encryption of backups is never ignored. `docs/operate/backup-storage.md` has the rules.
 //!
 //! The tables omit the cloud's prefix. A trailing `*` matches any suffix.
 

@@ -2,7 +2,7 @@
 //! agree with the RFCs.
 //!
 //! `a.web.example.org` has the records below `/skydns/org/example/web/a/`, or else that of this key.
-//! `docs/develop/services.md` lists the differences. Source of the rules: CoreDNS `plugin/etcd/etcd.go`,
+//! `docs/reference/services-reference.md` lists the differences. Source of the rules: CoreDNS `plugin/etcd/etcd.go`,
 //! `plugin/backend_lookup.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
