@@ -2,9 +2,10 @@
 //!
 //! A network may hold as much as it leaves free for others. So one greedy network gets half of it,
 //! and nine get a tenth each: a newcomer always finds room. The same rule holds again between the
-//! users of one network, because the clients behind a proxy share theirs.
+//! users of one network, because the clients behind a proxy share theirs. There, what a user's other
+//! connections hold counts half, because several programs may log in with one name.
 //!
-//! Each user waits in its own queue, so a user that releases nothing blocks only itself.
+//! Each connection waits in its own queue, so one that releases nothing blocks only itself.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,6 +15,10 @@ use tokio::sync::oneshot;
 use transport::client_id::{ClientId, Network};
 
 type User = (Network, u64);
+
+fn user_of(client: ClientId) -> User {
+    (client.network, client.user)
+}
 
 /// A budget and its reservations. Memory is bounded by the number of reservations and waiters.
 #[derive(Debug)]
@@ -27,18 +32,19 @@ struct State {
     taken: usize,
     by_network: BTreeMap<Network, usize>,
     by_user: BTreeMap<User, usize>,
-    /// Wanted sizes, by user and number of arrival.
-    waiting: BTreeMap<(User, u64), (usize, oneshot::Sender<Reservation>)>,
+    by_connection: BTreeMap<ClientId, usize>,
+    /// Wanted sizes, by client and number of arrival.
+    waiting: BTreeMap<(ClientId, u64), (usize, oneshot::Sender<Reservation>)>,
     arrivals: u64,
-    /// The user served last. The round-robin continues after it.
-    served: Option<User>,
+    /// The client served last. The round-robin continues after it.
+    served: Option<ClientId>,
 }
 
 /// A part of the budget. Dropping it releases that part.
 #[derive(Debug)]
 pub struct Reservation {
     budget: Arc<FairBudget>,
-    user: User,
+    client: ClientId,
     size: usize,
 }
 
@@ -58,9 +64,8 @@ impl FairBudget {
 
     /// Reserves `size`. Returns `None` if that would exceed the client's share.
     pub fn take(self: &Arc<Self>, client: ClientId, size: usize) -> Option<Reservation> {
-        let user = (client.network, client.user);
-        let is_taken = self.state().take(user, size);
-        is_taken.then(|| self.reservation(user, size))
+        let is_taken = self.state().take(client, size);
+        is_taken.then(|| self.reservation(client, size))
     }
 
     /// Waits until `size` fits into the client's share, and reserves it.
@@ -68,7 +73,7 @@ impl FairBudget {
         let (sender, granted) = oneshot::channel();
         let key = self.change(|state| {
             state.arrivals += 1;
-            let key = ((client.network, client.user), state.arrivals);
+            let key = (client, state.arrivals);
             state.waiting.insert(key, (size, sender));
             key
         });
@@ -85,16 +90,20 @@ impl FairBudget {
         let granted: Vec<_> = std::iter::from_fn(|| state.grant()).collect();
         drop(state);
 
-        for (user, size, sender) in granted {
+        for (client, size, sender) in granted {
             // If the waiter has just left, dropping its reservation serves the next one.
-            let _ = sender.send(self.reservation(user, size));
+            let _ = sender.send(self.reservation(client, size));
         }
         outcome
     }
 
-    fn reservation(self: &Arc<Self>, user: User, size: usize) -> Reservation {
+    fn reservation(self: &Arc<Self>, client: ClientId, size: usize) -> Reservation {
         let budget = self.clone();
-        Reservation { budget, user, size }
+        Reservation {
+            budget,
+            client,
+            size,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -104,32 +113,35 @@ impl FairBudget {
 }
 
 impl State {
-    fn fits(&self, user: User, size: usize) -> bool {
-        let of_network = self.by_network.get(&user.0).unwrap_or(&0);
-        let of_user = self.by_user.get(&user).unwrap_or(&0);
-        let held = self.taken + of_network + of_user;
+    fn fits(&self, client: ClientId, size: usize) -> bool {
+        let of_network = self.by_network.get(&client.network).unwrap_or(&0);
+        let of_user = self.by_user.get(&user_of(client)).unwrap_or(&0);
+        let of_connection = self.by_connection.get(&client).unwrap_or(&0);
+        let held = self.taken + of_network + of_user.midpoint(*of_connection);
         // The new reservation would add to each of the three sums.
         held.saturating_add(size.saturating_mul(3)) <= self.size
     }
 
-    fn take(&mut self, user: User, size: usize) -> bool {
-        let fits = self.fits(user, size);
+    fn take(&mut self, client: ClientId, size: usize) -> bool {
+        let fits = self.fits(client, size);
         if fits && size > 0 {
             self.taken += size;
-            *self.by_network.entry(user.0).or_default() += size;
-            *self.by_user.entry(user).or_default() += size;
+            *self.by_network.entry(client.network).or_default() += size;
+            *self.by_user.entry(user_of(client)).or_default() += size;
+            *self.by_connection.entry(client).or_default() += size;
         }
         fits
     }
 
-    fn give_back(&mut self, user: User, size: usize) {
+    fn give_back(&mut self, client: ClientId, size: usize) {
         self.taken -= size;
-        subtract(&mut self.by_network, user.0, size);
-        subtract(&mut self.by_user, user, size);
+        subtract(&mut self.by_network, client.network, size);
+        subtract(&mut self.by_user, user_of(client), size);
+        subtract(&mut self.by_connection, client, size);
     }
 
-    /// Grants the oldest request of the next user for whom that request fits.
-    fn grant(&mut self) -> Option<(User, usize, oneshot::Sender<Reservation>)> {
+    /// Grants the oldest request of the next client for which that request fits.
+    fn grant(&mut self) -> Option<(ClientId, usize, oneshot::Sender<Reservation>)> {
         let first = self.head_behind(self.served)?;
         let mut key = first;
         while !self.take(key.0, self.waiting[&key].0) {
@@ -140,9 +152,9 @@ impl State {
         Some((key.0, size, sender))
     }
 
-    /// The first waiter of the next user after `user`, wrapping around at the end.
-    fn head_behind(&self, user: Option<User>) -> Option<(User, u64)> {
-        let from = user.map_or(Bound::Unbounded, |user| Bound::Excluded((user, u64::MAX)));
+    /// The first waiter of the next client after `client`, wrapping around at the end.
+    fn head_behind(&self, client: Option<ClientId>) -> Option<(ClientId, u64)> {
+        let from = client.map_or(Bound::Unbounded, |it| Bound::Excluded((it, u64::MAX)));
         let mut circle = self
             .waiting
             .range((from, Bound::Unbounded))
@@ -164,13 +176,13 @@ fn subtract<K: Ord>(sums: &mut BTreeMap<K, usize>, key: K, size: usize) {
 /// Leaves the queue when it is dropped.
 struct Waiter<'a> {
     budget: &'a Arc<FairBudget>,
-    key: (User, u64),
+    key: (ClientId, u64),
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         if self.budget.state().waiting.remove(&self.key).is_some() {
-            // The user's next waiter may want less, and fit now.
+            // The client's next waiter may want less, and fit now.
             self.budget.change(|_| ());
         }
     }
@@ -186,7 +198,8 @@ impl Reservation {
         let less = self.size.saturating_sub(size);
         if less > 0 {
             self.size = size;
-            self.budget.change(|state| state.give_back(self.user, less));
+            self.budget
+                .change(|state| state.give_back(self.client, less));
         }
     }
 }
@@ -241,6 +254,27 @@ mod tests {
             (state.taken, state.by_network.len(), state.by_user.len()),
             (0, 0, 0)
         );
+    }
+
+    #[test]
+    fn a_connection_that_gives_nothing_back_leaves_room_for_its_user() {
+        let budget = FairBudget::new(360);
+        let on = |connection| ClientId {
+            connection,
+            ..ClientId::claimed(&remote("10.0.0.1"), "app")
+        };
+        let fill = |connection| std::iter::from_fn(|| budget.take(on(connection), 1)).collect();
+        let stalled: Vec<_> = fill(1);
+        assert_eq!(stalled.len(), 120);
+        let mut blocked = Box::pin(budget.wait(on(1), 1));
+        assert!(blocked.as_mut().now_or_never().is_none());
+        assert!(budget.wait(on(2), 20).now_or_never().is_some());
+
+        // More connections do not give a user all of its network's half.
+        let others: Vec<Vec<_>> = (2..100).map(fill).collect();
+        assert!(take_all(&budget, "10.0.0.1", "ann").len() >= 24);
+        drop((blocked, stalled, others));
+        assert!(budget.state().by_connection.is_empty());
     }
 
     #[test]
