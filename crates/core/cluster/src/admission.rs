@@ -120,7 +120,7 @@ pub struct Plaintext {
 /// The settings of the member that handles the join request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
-    pub lineage: Option<u64>,
+    pub token_hash: Option<u64>,
     /// Any caller on the peer port already has full access to the data.
     pub is_open: bool,
     pub requires_peer_tls: bool,
@@ -140,7 +140,7 @@ pub fn authorize(
         .iter()
         .any(|url| url.starts_with("http://"));
 
-    if is_foreign(applicant.lineage, policy.lineage, is_listed) {
+    if is_foreign(applicant.token_hash, policy.token_hash, is_listed) {
         Err(Refusal::OtherToken)
     } else if credential == Credential::None && !policy.is_open {
         Err(Refusal::Undeclared(applicant.peer_urls.join(",")))
@@ -273,13 +273,13 @@ mod tests {
     #[test]
     fn a_declared_address_overrides_neither_the_token_nor_tls() {
         let policy = Policy {
-            lineage: Some(1),
+            token_hash: Some(1),
             is_open: false,
             requires_peer_tls: true,
             requires_client_certificates: true,
             ..Policy::default()
         };
-        for (url, lineage, accepts_any_client, expected) in [
+        for (url, token_hash, accepts_any_client, expected) in [
             ("https://a:1", 1, false, Ok(())),
             ("https://a:1", 2, false, Err(Refusal::OtherToken)),
             (
@@ -297,7 +297,7 @@ mod tests {
         ] {
             let applicant = Applicant {
                 peer_urls: vec![url.into()],
-                lineage: Some(lineage),
+                token_hash: Some(token_hash),
                 accepts_any_client,
                 ..Applicant::default()
             };

@@ -181,8 +181,8 @@ pub fn candidates<'a>(facts: &Facts<'a>) -> Vec<(&'a String, &'a RemoteCluster)>
     let mut found: Vec<_> = facts.survey.clusters().collect();
     found.retain(|(_, cluster)| match facts.mode {
         Mode::List => !is_foreign(
-            facts.me.lineage,
-            cluster.log.and_then(|log| log.lineage),
+            facts.me.token_hash,
+            cluster.log.and_then(|log| log.token_hash),
             facts.is_listed_by(cluster),
         ),
         Mode::StatefulSet | Mode::Managed { is_requested: true } => true,
@@ -260,7 +260,7 @@ fn empty_founders(me: &Applicant, survey: &Survey) -> Result<Vec<u64>, Wait> {
             match probe {
                 PeerStatus::Applicant(other) if other.peer_urls == *urls => {
                     let agrees = other.founders == me.founders
-                        && !is_foreign(me.lineage, other.lineage, false);
+                        && !is_foreign(me.token_hash, other.token_hash, false);
                     return if !other.is_pristine {
                         Err(Wait::EarlierCluster(name))
                     } else if !agrees {

@@ -232,17 +232,17 @@ impl Process {
 }
 
 /// Distinguishes unrelated clusters for a member that has no data: a hash of `--initial-cluster-token`.
-pub fn lineage(token: &str) -> u64 {
+pub fn token_hash(token: &str) -> u64 {
     membership::member_id(&[], token, None)
 }
 
-/// Whether an applicant's lineage excludes it from a cluster. etcd needs no token for a member that is
+/// Whether an applicant's token hash excludes it from a cluster. etcd needs no token for a member that is
 /// already listed, so the default passes there.
 pub fn is_foreign(applicant: Option<u64>, cluster: Option<u64>, is_listed: bool) -> bool {
     let (Some(applicant), Some(cluster)) = (applicant, cluster) else {
         return false;
     };
-    applicant != cluster && !(is_listed && applicant == lineage("etcd-cluster"))
+    applicant != cluster && !(is_listed && applicant == token_hash("etcd-cluster"))
 }
 
 /// The upper half of the ID of every cluster that is made from this backup timeline.

@@ -37,8 +37,8 @@ pub struct LogReport {
     pub is_replaying: bool,
     /// Random at each start. 0 from earlier releases.
     pub incarnation: u64,
-    /// See [`crate::identity::lineage`].
-    pub lineage: Option<u64>,
+    /// See [`crate::identity::token_hash`].
+    pub token_hash: Option<u64>,
     /// A hash of its backup URL.
     pub repository: Option<u64>,
     /// Its applied index and revision. `None` from releases without history IDs.
@@ -61,7 +61,7 @@ impl LogReport {
             ("blocked", Some(self.is_log_blocked.into())),
             ("replaying", self.is_replaying.then_some(1)),
             ("incarnation", Some(self.incarnation)),
-            ("lineage", self.lineage),
+            ("lineage", self.token_hash),
             ("repository", self.repository),
             ("applied", self.applied),
             ("revision", self.revision.map(i64::unsigned_abs)),
@@ -92,7 +92,7 @@ impl LogReport {
             is_log_blocked: field("blocked=").is_some_and(|value| value != 0),
             is_replaying: field("replaying=").is_some_and(|value| value != 0),
             incarnation: field("incarnation=").unwrap_or(0),
-            lineage: field("lineage="),
+            token_hash: field("lineage="),
             repository: field("repository="),
             applied: field("applied="),
             revision: field("revision=").and_then(|value| value.try_into().ok()),

@@ -137,9 +137,9 @@ pub struct Applicant {
     /// Whether it has a backup repository.
     #[serde(default)]
     pub has_repository: bool,
-    /// See [`crate::identity::lineage`].
+    /// See [`crate::identity::token_hash`].
     #[serde(default)]
-    pub lineage: Option<u64>,
+    pub token_hash: Option<u64>,
     /// Whether its TLS options admit clients that have no certificate.
     #[serde(default)]
     pub accepts_any_client: bool,

@@ -139,7 +139,7 @@ fn options() -> Options {
         forces: false,
         is_first_start: true,
         expects_peers: true,
-        lineage: None,
+        token_hash: None,
         repository: None,
         waits: Waits {
             election: wait,

@@ -206,7 +206,7 @@ pub(super) fn settings(
         repository: repository(config),
         shared: crate::shared_options::published(config),
         inherited: crate::shared_options::inherited(config),
-        lineage: lineage(config),
+        token_hash: token_hash(config),
         witness_access: witness_access(config),
         quota_shown: config.quota_bytes.unwrap_or(0),
         election_timeout: Duration::from_millis(config.raft.election_ms),
@@ -315,11 +315,11 @@ pub(super) fn repository(config: &Config) -> Option<u64> {
     (!url.is_empty()).then(|| state::membership::member_id(&[], url, None))
 }
 
-/// The lineage derived from the cluster token. `None` if the CA or the StatefulSet identifies the
+/// The hash of the cluster token. `None` if the CA or the StatefulSet identifies the
 /// cluster instead.
-pub(super) fn lineage(config: &Config) -> Option<u64> {
+pub(super) fn token_hash(config: &Config) -> Option<u64> {
     let uses_token = config.managed_dir.is_none() && config.bootstrap.auto.statefulset.is_empty();
-    uses_token.then(|| cluster::identity::lineage(&config.bootstrap.token))
+    uses_token.then(|| cluster::identity::token_hash(&config.bootstrap.token))
 }
 
 /// Whether other hosts can connect to a client port without a certificate.

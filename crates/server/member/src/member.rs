@@ -110,8 +110,8 @@ pub struct Settings {
     pub managed: Option<Arc<crate::managed::Managed>>,
     /// Random at each start.
     pub incarnation: u64,
-    /// See [`cluster::identity::lineage`].
-    pub lineage: Option<u64>,
+    /// See [`cluster::identity::token_hash`].
+    pub token_hash: Option<u64>,
     /// A hash of the backup URL.
     pub repository: Option<u64>,
     /// See [`health::Report::settings`].
@@ -156,7 +156,7 @@ impl Default for Settings {
             managed: None,
             roster: None,
             incarnation: 0,
-            lineage: None,
+            token_hash: None,
             repository: None,
             shared: Default::default(),
             inherited: Default::default(),

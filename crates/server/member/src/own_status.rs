@@ -49,7 +49,7 @@ pub fn own_status(member: &Member) -> RemoteCluster {
         is_log_blocked: member.is_log_blocked(),
         is_replaying: member.own_history.is_replaying(&view),
         incarnation: settings.incarnation,
-        lineage: settings.lineage,
+        token_hash: settings.token_hash,
         repository: settings.repository,
         applied: Some(view.applied().0),
         revision: Some(view.revision()),

@@ -36,7 +36,7 @@ pub(crate) fn options(host: usize) -> Options {
         forces: false,
         is_first_start: true,
         expects_peers: true,
-        lineage: None,
+        token_hash: None,
         repository: None,
         waits: Waits {
             election: Duration::from_secs(5),

@@ -65,7 +65,7 @@ pub struct Options {
     /// Whether the peer URLs are meant for other members: not on loopback, or with TLS.
     pub expects_peers: bool,
     /// See [`crate::LogReport`] for these two.
-    pub lineage: Option<u64>,
+    pub token_hash: Option<u64>,
     pub repository: Option<u64>,
     pub waits: Waits,
     pub endpoints: Endpoints,

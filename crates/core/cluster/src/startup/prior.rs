@@ -89,10 +89,10 @@ pub(super) fn former_self<'a>(
     cluster: &'a RemoteCluster,
 ) -> Option<&'a Member> {
     // An unrelated cluster may still list this address. A default token on either side proves nothing.
-    let theirs = cluster.log.and_then(|log| log.lineage);
+    let theirs = cluster.log.and_then(|log| log.token_hash);
     let is_unrelated = cluster.id != me.cluster_id
-        && is_foreign(options.lineage, theirs, true)
-        && is_foreign(theirs, options.lineage, true);
+        && is_foreign(options.token_hash, theirs, true)
+        && is_foreign(theirs, options.token_hash, true);
 
     cluster.members.iter().find(|member| {
         let has_own_url = member

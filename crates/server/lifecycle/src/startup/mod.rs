@@ -90,7 +90,7 @@ impl Starter<'_> {
             forces: config.force_new_cluster,
             is_first_start: self.control.is_first_start(),
             expects_peers: own_urls.iter().any(is_public),
-            lineage: settings::lineage(config),
+            token_hash: settings::token_hash(config),
             repository: settings::repository(config),
             waits: Waits {
                 election: config.waits.election,

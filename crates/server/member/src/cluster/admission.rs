@@ -201,7 +201,7 @@ fn policy(member: &Member, roster: &Roster, members: &[ClusterMember]) -> Policy
         || requires_client_certificates;
 
     Policy {
-        lineage: member.settings().lineage,
+        token_hash: member.settings().token_hash,
         is_open: roster.statefulset.is_none() && (has_certificate || !needs_credentials),
         requires_peer_tls: members
             .iter()

@@ -29,7 +29,7 @@ fn machine(forces: bool) -> Startup {
         forces,
         is_first_start: true,
         expects_peers: true,
-        lineage: None,
+        token_hash: None,
         repository: None,
         waits: Waits {
             election: LATE,

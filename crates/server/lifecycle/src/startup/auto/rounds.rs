@@ -76,7 +76,7 @@ impl<'a> Rounds<'a> {
             peer_urls: auto.roster.own_urls.clone(),
             is_read_replica: starter.config.raft.read_replica,
             has_repository: auto.repository.is_some(),
-            lineage: crate::settings::lineage(starter.config),
+            token_hash: crate::settings::token_hash(starter.config),
             accepts_any_client: auto.accepts_any_client,
             accepts_any_peer: auto.accepts_any_peer,
             plaintext: auto.roster.plaintext,
