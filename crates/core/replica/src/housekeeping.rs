@@ -271,6 +271,11 @@ impl Scheduler {
         &self.apply
     }
 
+    /// See [`ApplyWorker::resize`].
+    pub fn resize(&mut self, sizes: &storage::segments::SegmentsOptions) {
+        self.apply.resize(sizes);
+    }
+
     /// Handles any input except a batch. Most are only noted for [`Scheduler::hand_out`].
     fn note(&mut self, input: Input, effects: &mut Vec<Effect>) -> Result<(), Fault> {
         match input {

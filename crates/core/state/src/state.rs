@@ -345,6 +345,11 @@ impl State {
         self.store.segments.seal_early();
     }
 
+    /// See [`Segments::resize`].
+    pub fn resize(&mut self, sizes: &SegmentsOptions) {
+        self.store.segments.resize(sizes);
+    }
+
     /// See [`Segments::seal_sparse`].
     pub fn seal_sparse(&mut self, live_share_max: f64) -> bool {
         self.store.segments.seal_sparse(live_share_max)

@@ -18,8 +18,6 @@ use crate::{Access, Backend, Identity, Location, Recipient, age, lock};
 
 /// Objects that are read at once. Each waits in memory for its turn.
 const LANES: usize = 4;
-/// An inventory gets one of this many parts of the memory. Its users hold up to three copies.
-const LISTING_PARTS: u64 = 32;
 const LISTING_OBJECTS: (u64, u64) = (4_096, 1 << 20);
 
 /// A repository. Cheap to clone.
@@ -247,7 +245,7 @@ impl Archive {
 }
 
 fn objects_max(memory_limit: u64) -> usize {
-    let objects = memory_limit / LISTING_PARTS / OBJECT_BYTES;
+    let objects = machine::shares::Share::BackupListing.of(memory_limit) / OBJECT_BYTES;
     objects.clamp(LISTING_OBJECTS.0, LISTING_OBJECTS.1) as usize
 }
 

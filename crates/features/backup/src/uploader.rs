@@ -334,6 +334,11 @@ impl Uploader {
         self.late = self.tail.last.index;
     }
 
+    /// Changes the bounds for what is queued or uploaded from now on.
+    pub fn resize(&mut self, sizes: Sizes) {
+        self.options.sizes = sizes;
+    }
+
     /// Says which term this member leads, if any.
     pub fn lead(&mut self, term: Option<u64>, now: Now) {
         if term != self.state.leadership().map(|leadership| leadership.term) {

@@ -26,7 +26,10 @@ const CONNECTIONS_MAX: usize = 2_048;
 
 /// What the process around a server gives it.
 pub struct Host {
+    /// The limits at the start.
     pub limits: Limits,
+    /// The limits under the current memory limit, if that is known.
+    pub current_limits: Box<dyn Fn() -> Option<Limits> + Send>,
     /// Contains the panics of DNS and the catalog.
     pub boundary: Boundary,
     /// Whether the source's data is wrong or outdated, so that nothing may be served. It must not block.
@@ -40,6 +43,7 @@ impl Host {
     pub(crate) fn standalone() -> Host {
         Host {
             limits: Limits::of_process(),
+            current_limits: Box::new(|| machine::memory::is_readable().then(Limits::of_process)),
             boundary: Boundary::new("services"),
             is_wrong: Box::new(|| false),
             on_refusal: Box::new(|_| {}),

@@ -47,7 +47,7 @@ impl Trial<'_> {
         };
 
         let mut sizes = backups.options.sizes;
-        sizes.tail_bytes = (self.store.memory_limit / 8).min(sizes.tail_bytes as u64) as usize;
+        sizes.tail_bytes = machine::shares::Share::TrialTail.usize_of(self.store.memory_limit);
         self.store.start_uploader(backup::Options {
             sizes,
             cluster_id: self.store.dir.marker().cluster_id,

@@ -20,8 +20,6 @@ use tokio::time::{Instant, timeout};
 use crate::Interruption;
 use crate::budget::Permit;
 
-/// Bounds of the limit on a response. A larger revision is taken from a snapshot.
-const MESSAGE_BYTES: (u64, u64) = (16 << 20, 256 << 20);
 /// Time limit of a pause in a snapshot.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// As a key, the first one. As the end of a range, none.
@@ -123,8 +121,9 @@ impl Source {
             return Ok(channel);
         }
         let channel = Channel::new(self.options.clone()).map_err(Interruption::Unavailable)?;
-        // Applying a response takes about three times its size.
-        let fits = (machine::memory::limit() / 16).clamp(MESSAGE_BYTES.0, MESSAGE_BYTES.1);
+        // Applying a response takes about three times its size. A larger revision is taken from a
+        // snapshot.
+        let fits = machine::shares::Share::TrialResponse.of(machine::memory::limit());
         let channel =
             channel.with_answers_up_to(self.options.message_bytes_max.1.min(fits as usize));
         // In these cases, a login or a read would only time out.

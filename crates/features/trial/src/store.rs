@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use backup::{Now, TRIAL_TERM_MIN, Uploader};
+use machine::shares::Share;
 use proto::raftpb::Entry;
 use state::{Applied, Importer, Params, ReadView, State};
 use storage::catalog::Catalog;
@@ -241,7 +242,7 @@ impl Store {
         let footprint = self.view().footprint().bytes();
         // The footprint overstates keys with common prefixes, so a measurement must confirm it.
         if budget::memory_needed(footprint) > self.memory_limit
-            && machine::memory::used().is_none_or(|used| used > self.memory_limit / 4 * 3)
+            && machine::memory::used().is_none_or(|used| used > Share::Tight.of(self.memory_limit))
         {
             return Err(self.lack_memory(footprint));
         }
@@ -252,7 +253,7 @@ impl Store {
     fn lack_memory(&self, footprint: u64) -> Error {
         let shortage = MemoryShortage {
             limit: self.memory_limit,
-            needed: budget::memory_needed(footprint).max(self.memory_limit / 4 * 5),
+            needed: budget::memory_needed(footprint).max(self.memory_limit.saturating_mul(5) / 4),
         };
         match self
             .dir

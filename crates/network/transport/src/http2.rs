@@ -173,6 +173,9 @@ pub async fn serve<S: Socket, H: Handler>(
     handler: Rc<H>,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut options = options.clone();
+    handler.fit_to_memory(&mut options);
+    let options = &options;
     let shared = Rc::new(Shared {
         connection: RefCell::new(Connection::new(limits(options))),
         task: Cell::new(None),

@@ -117,6 +117,9 @@ pub trait Handler: 'static {
         Some(Box::new(()))
     }
 
+    /// Lowers the limits of a new HTTP/2 connection to what the memory allows.
+    fn fit_to_memory(&self, _options: &mut Options) {}
+
     /// Whether connections with many streams must not open more.
     fn is_short_of_memory(&self) -> bool {
         false

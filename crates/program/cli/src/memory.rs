@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use machine::shares::Share;
 use storage::human::size;
 
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -15,7 +16,7 @@ pub fn watched<T>(command: impl FnOnce() -> T) -> T {
     let (running, ended) = mpsc::channel::<()>();
     let watch = move || {
         let limit = machine::memory::limit();
-        while machine::memory::used().is_none_or(|used| used < limit / 4 * 3) {
+        while machine::memory::used().is_none_or(|used| used < Share::Tight.of(limit)) {
             if ended.recv_timeout(LOOK_EVERY) != Err(RecvTimeoutError::Timeout) {
                 return;
             }

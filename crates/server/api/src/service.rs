@@ -68,11 +68,7 @@ impl Api {
     }
 
     pub(crate) fn shard(&self, number: usize, deliveries: Arc<watching::Mailbox>) -> Rc<Shard> {
-        let limits = Limits::new(
-            self.budgets.clone(),
-            self.threads,
-            &self.member.settings().memory,
-        );
+        let limits = Limits::new(self.budgets.clone(), self.threads);
         Shard::new(
             self.member.clone(),
             self.settings.clone(),
@@ -143,6 +139,20 @@ impl Handler for Service {
         Some(Box::new(
             admit_now(&client, Cost::Open(Open::Connection)).ok()?,
         ))
+    }
+
+    fn fit_to_memory(&self, options: &mut transport::Options) {
+        /// Memory that one waiting call uses.
+        const STREAM_BYTES: u64 = 2 << 10;
+
+        let memory = &self.0.member.settings().memory;
+        let lower = |limit: u32, to: u64| u32::try_from(to).map_or(limit, |to| to.min(limit));
+        let streams = memory.share(limits::Share::ConnectionStreams) / STREAM_BYTES;
+        options.streams_max = lower(options.streams_max, streams);
+        options.receive_window = lower(
+            options.receive_window,
+            memory.share(limits::Share::ReceiveWindow),
+        );
     }
 
     fn is_short_of_memory(&self) -> bool {

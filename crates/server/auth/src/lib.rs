@@ -153,6 +153,11 @@ impl Credentials {
         }
     }
 
+    /// Replaces [`Options::token_bytes`].
+    pub fn limit_tokens(&self, bytes: u64) {
+        self.tokens.resize(bytes);
+    }
+
     /// Finds the user that a call names: by its token, or else by the verified certificate. `None`
     /// if it names no user.
     ///

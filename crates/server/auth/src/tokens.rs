@@ -24,8 +24,6 @@ const SWEEP_BYTES_MIN: u64 = 1_000 * TOKEN_BYTES;
 /// The valid tokens.
 pub(crate) struct Tokens {
     ttl_ms: u64,
-    /// Above this size, the least recently used tokens are evicted, and their clients log in again.
-    bytes_max: u64,
     clock: Instant,
     /// Locked for reading by every call with a token, and for writing by logins and logouts.
     table: RwLock<Table>,
@@ -37,11 +35,20 @@ struct Table {
     tokens: HashMap<String, Known>,
     /// Memory of the tokens at the last sweep, plus that of all tokens assigned since.
     bytes: u64,
+    /// Above this size, the least recently used tokens are evicted, and their clients log in again.
+    bytes_max: u64,
     /// Value of `bytes` that triggers the next sweep.
     sweep_at: u64,
 }
 
 impl Table {
+    fn new(bytes_max: u64) -> Table {
+        Table {
+            bytes_max,
+            ..Table::default()
+        }
+    }
+
     fn count_bytes(&mut self) -> u64 {
         self.bytes = self.tokens.values().map(Known::bytes).sum();
         self.bytes
@@ -64,10 +71,16 @@ impl Tokens {
     pub(crate) fn new(ttl: Duration, bytes_max: u64) -> Self {
         Tokens {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-            bytes_max,
             clock: Instant::now(),
-            table: RwLock::default(),
+            table: RwLock::new(Table::new(bytes_max)),
         }
+    }
+
+    /// Takes effect with the next login.
+    pub(crate) fn resize(&self, bytes_max: u64) {
+        let mut table = self.write();
+        table.bytes_max = bytes_max;
+        table.sweep_at = table.sweep_at.min(bytes_max);
     }
 
     /// The user that a token belongs to. `None` if it is unknown or has expired.
@@ -96,10 +109,10 @@ impl Tokens {
                 .tokens
                 .retain(|_, known| !self.is_expired(known, now_ms));
             // Leave room, so that not every login needs a sweep.
-            while table.count_bytes() > self.bytes_max / 8 * 7 {
+            while table.count_bytes() > table.bytes_max / 8 * 7 {
                 forget_half(&mut table.tokens);
             }
-            table.sweep_at = (2 * table.bytes).max(SWEEP_BYTES_MIN).min(self.bytes_max);
+            table.sweep_at = (2 * table.bytes).max(SWEEP_BYTES_MIN).min(table.bytes_max);
         }
 
         let known = Known {
@@ -115,7 +128,7 @@ impl Tokens {
         let mut table = self.write();
         match user {
             Some(user) => table.tokens.retain(|_, known| &*known.user != user),
-            None => *table = Table::default(),
+            None => *table = Table::new(table.bytes_max),
         }
     }
 

@@ -92,8 +92,10 @@ impl ServiceDiscovery {
             Some(member) => member.notices().clear(Topic::SERVICES_USER),
             None => {}
         };
+        let memory = member.settings().memory.clone();
         let host = Host {
-            limits: Limits::within(member.settings().memory.limit()),
+            limits: Limits::within(memory.limit()),
+            current_limits: Box::new(move || Some(Limits::within(memory.limit()))),
             boundary: member.metrics.services.clone(),
             is_wrong: Box::new(is_wrong),
             on_refusal: Box::new(on_refusal),

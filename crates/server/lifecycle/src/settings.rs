@@ -1,7 +1,6 @@
 //! Derives the settings of the member's components from the configuration.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,16 +44,7 @@ pub(super) fn boot_params(
     let drawn = draw();
 
     let usual = replica::Config::new(member);
-    let segments = SegmentsOptions::default();
     let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
-    // Files on tmpfs take memory, and are allocated, rewritten and freed as a whole.
-    let file_bytes = |dir: &Path, usual| {
-        if memory::is_on_tmpfs(dir) {
-            memory.share(Share::TmpfsFile).min(usual).max(1 << 20)
-        } else {
-            usual
-        }
-    };
     let wal = wal::Options::default();
     let wal_dir = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
 
@@ -78,13 +68,11 @@ pub(super) fn boot_params(
             log_limits: LogLimits {
                 spare: memory.share(Share::LogSpare),
                 lacked: memory.share(Share::LogLacked),
-                recovering: if memory::is_on_tmpfs(wal_dir) {
-                    memory.share(Share::TmpfsRecovering)
-                } else {
+                recovering: memory.tmpfs_recovery_bytes().unwrap_or_else(|| {
                     // Beyond the quota, another snapshot is smaller than the entries.
                     let quota = config.quota_bytes.unwrap_or(u64::MAX);
                     quota.clamp(usual.log_limits.recovering, RECOVERY_BYTES_MAX)
-                },
+                }),
             },
             checkpoint_bytes: memory.share(Share::Checkpoint),
             held_bytes_max: memory.share(Share::HeldWrites),
@@ -125,7 +113,11 @@ pub(super) fn boot_params(
             ..state::Params::default()
         },
         wal: wal::Options {
-            segment_bytes: file_bytes(wal_dir, wal.segment_bytes),
+            segment_bytes: if memory::is_on_tmpfs(wal_dir) {
+                memory.tmpfs_file_bytes(wal.segment_bytes)
+            } else {
+                wal.segment_bytes
+            },
             spares_max: if memory::is_on_tmpfs(wal_dir) {
                 let affordable = Share::TmpfsSpares.of(memory.fatal_limit()) / wal.segment_bytes;
                 affordable.clamp(2, wal.spares_max as u64) as usize
@@ -136,19 +128,9 @@ pub(super) fn boot_params(
             ..wal
         },
         segments: SegmentsOptions {
-            // Rewrites and startup load a whole footer, which can be as large as its segment.
-            segment_bytes: file_bytes(&config.data_dir, memory.share(Share::Segment)),
             salt: identity.member_id as u32,
-            hot_bytes: memory.share(Share::RecentWrites),
-            // The cache grows slowly with the limit, because the page cache holds the rest in less
-            // memory.
-            cache_bytes: memory
-                .share(Share::Cache)
-                .min(segments.cache_bytes + memory.share(Share::CacheGrowth)),
-            // Writing these tombstones takes about three times their size, because of the footer.
-            spill_bytes: memory.share(Share::Tombstones),
             open_files: file_limit().map_or(1, |files| (files / 8).min(4_096) as usize),
-            ..segments
+            ..memory.store_sizes()
         },
         on_torn_tail: log_torn_tail,
         ..boot::Params::new(layout, identity, drawn)
@@ -249,10 +231,9 @@ pub fn witness_access(config: &Config) -> witness::Access {
 /// messages above 4 MiB by default, even where `--max-request-bytes` is larger.
 pub(super) const FRAGMENT_BYTES_MAX: usize = 2 << 20;
 
-pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
+pub(super) fn watch_limits(config: &Config) -> watch::Limits {
     let usual = watch::Limits::default();
     watch::Limits {
-        total_bytes: memory.share_usize(Share::QueuedEvents),
         message_bytes: (config.limits.request_bytes_max + (512 << 10)).min(FRAGMENT_BYTES_MAX),
         progress_interval_us: u64::try_from(config.monitoring.watch_progress.as_micros())
             .unwrap_or(0),
@@ -260,25 +241,13 @@ pub(super) fn watch_limits(config: &Config, memory: &Memory) -> watch::Limits {
     }
 }
 
-/// Memory that one waiting call uses.
-const STREAM_BYTES: u64 = 2 << 10;
-
-pub(super) fn transport_options(
-    config: &Config,
-    threads: usize,
-    files: u64,
-    memory: &Memory,
-) -> transport::Options {
-    // etcd's receive window grows up to 16 MiB.
-    let receive_window = memory.share(Share::ReceiveWindow);
-    let streams_max = memory.share(Share::ConnectionStreams) / STREAM_BYTES;
-    let streams_max = u32::try_from(streams_max).unwrap_or(u32::MAX);
-
+pub(super) fn transport_options(config: &Config, threads: usize, files: u64) -> transport::Options {
     transport::Options {
-        receive_window: u32::try_from(receive_window).unwrap_or(u32::MAX),
+        // etcd's receive window grows up to 16 MiB.
+        receive_window: 16 << 20,
         threads,
         connections_max: connections_max(files),
-        streams_max: config.limits.concurrent_streams_max.min(streams_max),
+        streams_max: config.limits.concurrent_streams_max,
         keepalive_interval: config.keepalive.ping.map(|(interval, _)| interval),
         keepalive_timeout: config
             .keepalive

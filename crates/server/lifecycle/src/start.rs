@@ -231,7 +231,7 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let peers =
         Peers::start(peer_options, member.clone(), snapshots, sockets.peers).map_err(no_thread)?;
 
-    let options = transport_options(&config, shards, files, &memory);
+    let options = transport_options(&config, shards, files);
     let api_settings = api::Settings::new(&config, checked.root_password.is_some());
     let traces = checked.traces.map(Arc::new);
     let api = Api::new(
@@ -384,7 +384,7 @@ fn start_workers(
         member: member.clone(),
         mailboxes: queues.answers.clone(),
         watch_sink: watching::sink(queues.deliveries.clone()),
-        watch_limits: watch_limits(config, &member.settings().memory),
+        watch_limits: watch_limits(config),
         tick: Duration::from_millis(config.raft.heartbeat_ms),
         scrub: config.checks.scrub,
         probes_disks: config.raft.disk_stall_timeout.is_some(),

@@ -14,20 +14,18 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use machine::memory::is_on_tmpfs;
-use machine::memory::{Group, Unreclaimable};
+use machine::memory::{Group, SOCKET_BYTES, Unreclaimable};
 pub use machine::shares::Pressure;
 use state::Footprint;
+use storage::segments::SegmentsOptions;
 use tokio::sync::watch;
 
 use crate::Share;
 use crate::decision::{Open, Totals, Usage};
 
-/// Others may exceed `memory.high`, but the shares that are fixed at the start must stay usable.
+/// Others may exceed `memory.high`, but the shares must stay usable.
 /// Even an empty member is short of memory with this much.
 const AVAILABLE_MIN: u64 = 16 << 20;
-/// The part of a connection that is in the kernel. The cgroup pays for it, but the measurement does
-/// not see it.
-const SOCKET_BYTES: u64 = 4 << 10;
 
 /// The limit, and whether the program is near it.
 #[derive(Debug)]
@@ -40,8 +38,9 @@ pub struct Memory {
     removal: AtomicU64,
     /// The cgroup that has a limit.
     group: Mutex<Option<Group>>,
-    /// Whether the cgroup's files on tmpfs count as the member's.
-    has_data_on_tmpfs: bool,
+    /// If either is true, the cgroup's files on tmpfs count as the member's.
+    has_store_on_tmpfs: bool,
+    has_wal_on_tmpfs: bool,
     /// Bytes of the member's files on tmpfs, which are part of `used`.
     tmpfs: AtomicU64,
     /// See [`Memory::foreign`].
@@ -65,7 +64,8 @@ impl Memory {
             footprint: AtomicU64::new(0),
             removal: AtomicU64::new(0),
             group: Mutex::new(machine::memory::group()),
-            has_data_on_tmpfs: false,
+            has_store_on_tmpfs: false,
+            has_wal_on_tmpfs: false,
             tmpfs: AtomicU64::new(0),
             foreign: AtomicU64::new(0),
             open: Default::default(),
@@ -78,7 +78,8 @@ impl Memory {
     /// Names the directories of the member's data, which take memory if they are on tmpfs.
     #[must_use]
     pub fn with_data_in(mut self, data_dir: &Path, wal_dir: Option<&Path>) -> Memory {
-        self.has_data_on_tmpfs = is_on_tmpfs(data_dir) || wal_dir.is_some_and(is_on_tmpfs);
+        self.has_store_on_tmpfs = is_on_tmpfs(data_dir);
+        self.has_wal_on_tmpfs = is_on_tmpfs(wal_dir.unwrap_or(data_dir));
         self
     }
 
@@ -178,6 +179,39 @@ impl Memory {
         usize::try_from(self.share(share)).unwrap_or(usize::MAX)
     }
 
+    /// The default options of the store, with the sizes that the current limit allows.
+    pub fn store_sizes(&self) -> SegmentsOptions {
+        let usual = SegmentsOptions::default();
+        // Rewrites and startup load a whole footer, which can be as large as its segment.
+        let mut segment_bytes = self.share(Share::Segment);
+        if self.has_store_on_tmpfs {
+            segment_bytes = self.tmpfs_file_bytes(segment_bytes);
+        }
+        SegmentsOptions {
+            segment_bytes,
+            hot_bytes: self.share(Share::RecentWrites),
+            // The cache grows slowly with the limit, because the page cache holds the rest in less
+            // memory.
+            cache_bytes: self
+                .share(Share::Cache)
+                .min(usual.cache_bytes + self.share(Share::CacheGrowth)),
+            // Writing these tombstones takes about three times their size, because of the footer.
+            spill_bytes: self.share(Share::Tombstones),
+            ..usual
+        }
+    }
+
+    /// The size of a file on tmpfs, which is allocated, rewritten and freed as a whole.
+    pub fn tmpfs_file_bytes(&self, usual: u64) -> u64 {
+        self.share(Share::TmpfsFile).min(usual).max(1 << 20)
+    }
+
+    /// The WAL that may be kept for a recovering follower. `None`: it takes no memory.
+    pub fn tmpfs_recovery_bytes(&self) -> Option<u64> {
+        self.has_wal_on_tmpfs
+            .then(|| self.share(Share::TmpfsRecovering))
+    }
+
     #[inline]
     fn pressure(&self) -> Pressure {
         match self.pressure.load(Ordering::Relaxed) {
@@ -245,24 +279,29 @@ impl Memory {
         // Otherwise, what this process has allocated meanwhile would count as foreign.
         let own = own.max(machine::memory::used()?);
         let beyond = group.limit.saturating_sub(self.limit());
-        Some(Beside::of(held, own, beyond, self.has_data_on_tmpfs))
+        let has_data_on_tmpfs = self.has_store_on_tmpfs || self.has_wal_on_tmpfs;
+        Some(Beside::of(held, own, beyond, has_data_on_tmpfs))
     }
 
     fn group(&self) -> MutexGuard<'_, Option<Group>> {
         self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the limit of the cgroup, which may change while the member runs.
-    pub fn review_limit(&self) {
+    /// Follows the limit of the cgroup, which may change while the member runs. Returns whether it
+    /// has changed.
+    #[must_use]
+    pub fn review_limit(&self) -> bool {
         if !machine::memory::is_readable() {
-            return;
+            return false;
         }
 
+        let before = self.limit();
         let group = machine::memory::group();
         *self.group() = group;
         if !self.is_configured {
             self.set_limit(machine::memory::limit());
         }
+        self.limit() != before
     }
 
     fn set_limit(&self, limit: u64) {

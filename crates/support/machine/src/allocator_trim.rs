@@ -17,6 +17,8 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use tokio::sync::Notify;
 
+use crate::shares::Share;
+
 /// Longest sleep of a thread without an event loop. Other threads may free its memory meanwhile.
 pub const SLEEP_MAX: Duration = Duration::from_secs(1);
 
@@ -178,7 +180,7 @@ impl Churn {
         self.held_from = self.held_from.or(begins).filter(|from| {
             now.cpu_ms >= last.cpu_ms + BUSY_MS
                 && now.resident <= from + HELD_BYTES_MAX
-                && limit() / 2 >= now.resident.max(ROOM_BYTES)
+                && Share::AllocatorHolds.of(limit()) >= now.resident.max(ROOM_BYTES)
         });
         self.held_from.is_some()
     }

@@ -7,6 +7,10 @@ use crate::os::{self, read_kernel_file as read};
 /// The mount point of the memory controller in version 1 of control groups.
 const V1_ROOT: &str = "/sys/fs/cgroup/memory";
 
+/// The part of a connection that is in the kernel. The cgroup pays for it, but [`used`] does not
+/// see it.
+pub const SOCKET_BYTES: u64 = 4 << 10;
+
 /// The smallest limit of the control groups of this process, and of the machine.
 #[must_use]
 pub fn limit() -> u64 {

@@ -1,4 +1,4 @@
-//! Every share of a member's memory limit. `docs/reference/resource-limits.md` has a generated copy.
+//! Every share of the memory limit. `docs/reference/resource-limits.md` has a generated copy.
 //!
 //! The shares add up to more than the limit, because no load fills all of them. The measured usage
 //! is the backstop: see [`Pressure`].
@@ -70,6 +70,7 @@ macro_rules! shares {
 // Name, fraction, minimum, usual maximum, behavior under pressure, purpose.
 shares! {
     // Levels of usage.
+    AllocatorHolds 1/2, 0, ANY, FIXED, "Usage up to which a busy member keeps freed memory for reuse";
     Raised 9/16, 0, ANY, FIXED, "Usage above which budgets begin to shrink";
     Tight 3/4, 0, ANY, FIXED, "Usage above which stalled clients are disconnected";
     Short 7/8, 0, ANY, FIXED, "Usage above which memory is low, and additions are rejected";
@@ -92,7 +93,6 @@ shares! {
     QueuedEvents 1/16, 0, 256 * MIB, FIXED, "Pending watch events, beyond which only idle streams get more";
     Events 1/8, 0, ANY, SHRINKS, "Pending watch events, beyond which revisions over 16 KiB wait";
     Tokens 1/32, 0, 32 * MIB, FIXED, "Simple tokens";
-    ServiceListing 1/2, 0, ANY, FIXED, "The limit from which the console derives its budgets for listing services";
 
     // Writes and the log.
     Writes 1/128, 0, 8 * MIB, FIXED, "Writes in flight, which every member copies";
@@ -124,6 +124,22 @@ shares! {
     BackupPart 1/128, 0, 2 * MIB, FIXED, "One part of a full backup";
     BackupWalRead 1/16, 0, 128 * MIB, FIXED, "Entries between two waypoints, when backups resume from the WAL";
     BackupWalOnTmpfs 1/32, 0, ANY, FIXED, "WAL files on tmpfs that are retained for backups";
+    BackupListing 1/32, 0, ANY, FIXED, "One of three copies of a repository's listing";
+
+    // Service discovery.
+    ServiceKeys 1/8, 256 * KIB, 512 * MIB, FIXED, "The keys of services. Agents take this and the next four shares of twice their limit";
+    DnsAnswers 1/64, 0, 32 * MIB, FIXED, "Cached DNS answers";
+    CatalogResponses 1/32, MIB, 64 * MIB, FIXED, "Unread responses of the service catalog";
+    ServicePage 1/16, 8 * MIB, 32 * MIB, FIXED, "One page of service keys";
+    ServiceV2Keys 1/32, 256 * KIB, 32 * MIB, FIXED, "The response with all service keys of the v2 API";
+    ServiceListing 1/2, 0, ANY, FIXED, "The limit of which the console takes those shares";
+
+    // Other programs.
+    ProxyStreams 3/4, 0, ANY, FIXED, "gRPC proxy: usage above which new streams are rejected";
+    ProxyConnections 7/8, 0, ANY, FIXED, "gRPC proxy: usage above which new connections are closed";
+    ProxyUnfinished 1/4, 0, ANY, FIXED, "gRPC proxy: requests that have not arrived completely";
+    TrialTail 1/8, 0, 64 * MIB, FIXED, "Trial: changes that await upload";
+    TrialResponse 1/16, 16 * MIB, 256 * MIB, FIXED, "Trial: one response of etcd";
 }
 
 impl Share {
@@ -140,6 +156,11 @@ impl Share {
         let row = self.row();
         let halvings = if row.shrinks { pressure as u8 } else { 0 };
         ((limit / row.denominator * row.numerator) >> halvings).clamp(row.least, row.usual)
+    }
+
+    /// Like [`Share::of`], for sizes of buffers.
+    pub fn usize_of(self, limit: u64) -> usize {
+        usize::try_from(self.of(limit)).unwrap_or(usize::MAX)
     }
 }
 

@@ -21,6 +21,15 @@ impl Replica {
         self.config.held_bytes_max = held;
     }
 
+    /// Replaces [`super::Config::checkpoint_bytes`], and the limit on the WAL for a recovering
+    /// follower if there is a new one.
+    pub fn limit_wal(&mut self, checkpoint: u64, recovering: Option<u64>) {
+        self.config.checkpoint_bytes = checkpoint;
+        if let Some(bytes) = recovering {
+            self.config.log_limits.recovering = bytes;
+        }
+    }
+
     /// Bytes left in the backlog. While there are any, it takes a message of any size.
     pub fn backlog_room(&self) -> u64 {
         let bytes = self.core.held_bytes() + self.unapplied_bytes + self.checkpoint.lag_bytes();

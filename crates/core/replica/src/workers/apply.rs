@@ -415,6 +415,11 @@ impl ApplyWorker {
         self.state.hashed(done);
     }
 
+    /// Changes the sizes of the store's buffers.
+    pub fn resize(&mut self, sizes: &storage::segments::SegmentsOptions) {
+        self.state.resize(sizes);
+    }
+
     /// Closes the segment that is being written, if it has dead data. After the next checkpoint a
     /// rewrite can then reach it too.
     pub fn seal_early(&mut self) {

@@ -23,7 +23,7 @@ const OVERHEAD_BYTES: u64 = 112;
 /// The limit and the eviction order of a store's cached records.
 #[derive(Debug)]
 pub(super) struct Cache {
-    bytes_max: u64,
+    bytes_max: AtomicU64,
     /// The current limit: at most `bytes_max`.
     allowed: AtomicU64,
     /// The cost of all records that were read from files. It measures the windows.
@@ -121,11 +121,16 @@ impl CachedRecords {
 impl Cache {
     pub(super) fn new(bytes_max: u64) -> Cache {
         Cache {
-            bytes_max,
+            bytes_max: bytes_max.into(),
             allowed: bytes_max.into(),
             missed: AtomicU64::new(0),
             queue: Mutex::default(),
         }
+    }
+
+    /// Takes effect with the next [`SegmentsView::fit_cache`].
+    pub(super) fn resize(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Notes that a verified record was read from its file, and keeps it if that happens often.
@@ -170,8 +175,9 @@ impl Cache {
     fn fit(&self, room: Option<u64>) {
         let mut queue = lock(&self.queue);
         let allowed = room.map_or(0, |room| queue.bytes.saturating_add(room));
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
         self.allowed
-            .store(allowed.min(self.bytes_max), Ordering::Relaxed);
+            .store(allowed.min(bytes_max), Ordering::Relaxed);
         self.evict(&mut queue);
         if queue.entries.is_empty() {
             queue.entries.shrink_to_fit();

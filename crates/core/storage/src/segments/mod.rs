@@ -441,9 +441,20 @@ impl Segments {
         Ok(successor)
     }
 
-    /// The options that this store was opened with.
+    /// The current options.
     pub fn options(&self) -> &SegmentsOptions {
         &self.options
+    }
+
+    /// Takes the sizes in bytes from `sizes`. They apply to what is written or read from now on.
+    pub fn resize(&mut self, sizes: &SegmentsOptions) {
+        self.options = SegmentsOptions {
+            open_files: self.options.open_files,
+            salt: self.options.salt,
+            sequence_first: self.options.sequence_first,
+            ..*sizes
+        };
+        self.shared.cache.resize(sizes.cache_bytes);
     }
 
     /// Removes the files of a store that no commit names.

@@ -135,12 +135,17 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
             leases: leases::Leases::default(),
             permits: shared::Shared::default(),
             snapshots: Arc::new(Semaphore::new(calls::SNAPSHOTS_MAX)),
-            open: open::Open::new(),
-            unfinished: unfinished::budget(),
+            open: open::Open::default(),
+            unfinished: transport::unfinished::Budget::new(0),
             metrics: monitoring::Metrics::default(),
         });
+        proxy.fit_to_memory_limit();
         (proxy.clone(), async move {
-            tokio::join!(members::register(&proxy), members::follow(&proxy));
+            tokio::join!(
+                members::register(&proxy),
+                members::follow(&proxy),
+                proxy.follow_memory_limit()
+            );
         })
     });
     let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
@@ -150,6 +155,24 @@ async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
         ended = accept_all(Some(clients), Protocols::Both, &transport) => ended,
         ended = accept_all(metrics, Protocols::Metrics, &transport) => ended,
         () = identities.watch() => Err("the TLS reload task has exited".to_owned()),
+    }
+}
+
+impl Proxy {
+    fn fit_to_memory_limit(&self) {
+        let limit = machine::memory::limit();
+        self.open.limit.set(limit);
+        self.unfinished
+            .resize(machine::shares::Share::ProxyUnfinished.usize_of(limit));
+    }
+
+    async fn follow_memory_limit(&self) {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if machine::memory::is_readable() {
+                self.fit_to_memory_limit();
+            }
+        }
     }
 }
 

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use machine::memory::SOCKET_BYTES;
+use machine::shares::Share;
+
 /// The memory is measured before every so many admissions, which cannot fill the margin.
 const MEASURE_EVERY: usize = 32;
-/// The part of a connection that is in the kernel. The cgroup pays for it, but the measurement does
-/// not see it.
-const SOCKET_BYTES: u64 = 4 << 10;
 /// One stream and one connection are always admitted for so many bytes of the limit, because freed
 /// memory may not return to the system.
 const BYTES_PER_GUARANTEED: u64 = 256 << 10;
@@ -18,7 +18,8 @@ pub(super) type Permit = Rc<()>;
 /// The streams and connections of all clients.
 #[derive(Default)]
 pub(super) struct Open {
-    limit: u64,
+    /// The memory limit.
+    pub limit: Cell<u64>,
     streams: Counter,
     connections: Counter,
 }
@@ -38,30 +39,23 @@ impl Counter {
 }
 
 impl Open {
-    pub(super) fn new() -> Open {
-        Open {
-            limit: machine::memory::limit(),
-            ..Open::default()
-        }
-    }
-
     /// Streams are rejected first, which leaves room for the connections of other calls.
     pub(super) fn stream(&self) -> Option<Permit> {
-        self.admit(&self.streams, "streams", self.limit / 4 * 3)
+        self.admit(&self.streams, "streams", Share::ProxyStreams)
     }
 
     pub(super) fn connection(&self) -> Option<Permit> {
-        self.admit(&self.connections, "connections", self.limit / 8 * 7)
+        self.admit(&self.connections, "connections", Share::ProxyConnections)
     }
 
-    fn admit(&self, counter: &Counter, name: &str, used_max: u64) -> Option<Permit> {
-        let open = counter.count();
-        if open < self.limit / BYTES_PER_GUARANTEED {
+    fn admit(&self, counter: &Counter, name: &str, level: Share) -> Option<Permit> {
+        let (open, limit) = (counter.count(), self.limit.get());
+        if open < limit / BYTES_PER_GUARANTEED {
             return Some(counter.permits.clone());
         }
 
         let unmeasured = match counter.unmeasured.get() {
-            0 if self.used() > used_max => {
+            0 if self.used() > level.of(limit) => {
                 if !counter.is_short.replace(true) {
                     tracing::warn!(open, "rejecting new {name}: raise the memory limit");
                 }

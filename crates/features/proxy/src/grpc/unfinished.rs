@@ -12,13 +12,6 @@ use transport::grpc::frame::Messages;
 use transport::grpc::status::Status;
 use transport::unfinished::{Budget, Charge, Evicted};
 
-/// Unfinished requests may use the proxy's memory limit divided by this.
-const PARTS: u64 = 4;
-
-pub(super) fn budget() -> Arc<Budget> {
-    Budget::new(usize::try_from(machine::memory::limit() / PARTS).unwrap_or(usize::MAX))
-}
-
 /// Reads the requests of one call.
 pub(super) struct Reader {
     budget: Arc<Budget>,

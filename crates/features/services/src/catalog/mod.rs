@@ -5,6 +5,7 @@ mod consul;
 mod lookup;
 mod prometheus;
 
+use std::cell::Cell;
 use std::cell::Ref;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -47,6 +48,8 @@ pub(crate) struct Catalog {
     /// `None`: Consul's paths are not served.
     datacenter: Option<String>,
     unsent: Arc<Semaphore>,
+    /// All permits of `unsent`, including those in use.
+    unsent_max: Cell<usize>,
 }
 
 /// A status and its text.
@@ -132,7 +135,7 @@ impl Handler for Catalog {
     }
 
     fn is_memory_tight(&self) -> bool {
-        self.unsent.available_permits() < self.mirror.host.limits.unsent_bytes as usize / 2
+        self.unsent.available_permits() < self.unsent_max.get() / 2
     }
 }
 
@@ -142,12 +145,12 @@ impl Catalog {
         counters: Arc<Counters>,
         datacenter: Option<String>,
     ) -> Catalog {
-        let unsent = Arc::new(Semaphore::new(mirror.host.limits.unsent_bytes as usize));
         Catalog {
             mirror,
             counters,
             datacenter,
-            unsent,
+            unsent: Arc::new(Semaphore::new(0)),
+            unsent_max: Cell::new(0),
         }
     }
 
@@ -288,12 +291,23 @@ impl Catalog {
         }
     }
 
+    /// Moves the memory for answers toward the current limit, and returns it. Only free permits
+    /// can be removed.
+    fn resize_unsent(&self) -> usize {
+        let (size, wanted) = (self.unsent_max.get(), self.mirror.limits.get().unsent_bytes);
+        let added = wanted.saturating_sub(size);
+        self.unsent.add_permits(added);
+        let removed = self.unsent.forget_permits(size.saturating_sub(wanted));
+        self.unsent_max.set(size + added - removed);
+        wanted
+    }
+
     /// An answer that `write` makes of the directory, within the memory for answers.
     async fn json(
         &self,
         mut write: impl FnMut(&Directory) -> String,
     ) -> Result<Response<Body>, Refusal> {
-        let most = self.mirror.host.limits.unsent_bytes;
+        let most = u32::try_from(self.resize_unsent()).unwrap_or(u32::MAX);
         let making = async {
             // DNS has its turn between two answers.
             tokio::task::yield_now().await;

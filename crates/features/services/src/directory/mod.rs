@@ -134,7 +134,7 @@ pub(crate) struct Directory {
     /// Estimate of the memory of all keys.
     bytes: usize,
     /// Keys beyond this are counted and not kept.
-    bytes_max: usize,
+    pub bytes_max: usize,
     /// Puts that found no room since the last complete read.
     pub overflow: u64,
 }

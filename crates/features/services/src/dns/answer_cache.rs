@@ -25,7 +25,7 @@ pub(super) struct AnswerCache {
     by_kind: BTreeMap<u16, BTreeMap<Box<str>, Kept>>,
     bytes: usize,
     /// Beyond this size, all is forgotten.
-    bytes_max: usize,
+    pub bytes_max: usize,
 }
 
 impl AnswerCache {

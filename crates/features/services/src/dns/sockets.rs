@@ -143,6 +143,7 @@ impl Dns {
         out: &mut Vec<u8>,
     ) -> Vec<Question> {
         let (mirror, mut responder) = (&self.mirror, self.responder.borrow_mut());
+        responder.answer_cache.bytes_max = mirror.limits.get().memo_bytes;
         let ms = mirror.now_ms();
         let now = Now {
             ms,

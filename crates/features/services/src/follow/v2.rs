@@ -219,7 +219,13 @@ async fn session(
     let mut connection = connect().await?;
     let reading = shared.reading.lock().await;
     let asked_ms = mirror.now_ms();
-    let answer = get(source, &mut connection, target, mirror.host.limits.v2_bytes).await?;
+    let answer = get(
+        source,
+        &mut connection,
+        target,
+        mirror.limits.get().v2_bytes,
+    )
+    .await?;
     if answer.status().is_server_error() {
         return Err(answer.status().to_string());
     }

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::directory::{Api, Directory, Key, Lifetime};
 use crate::follow::{Follower, Source, Subscriber, Update, reason, v2};
 use crate::layout::{Prefixes, SKYDNS, Span};
+use crate::limits::Limits;
 use crate::listing::{Listing, Staleness};
 use crate::names::quoted;
 use crate::server::Host;
@@ -32,6 +33,8 @@ use freshness::{Freshness, GRACE_MS, STALE_AFTER_MS};
 const GATHER: Duration = Duration::from_millis(20);
 /// Interval at which the log and a watched listing notice that the keys have become stale.
 const STALE_POLL: Duration = Duration::from_secs(1);
+/// Interval at which the memory limit is read again.
+const LIMIT_POLL: Duration = Duration::from_secs(5);
 /// If a cache is older, and the cluster responds at the start, then this host was off. That is no
 /// reason to doubt a deletion.
 const CACHE_TRUST_MS: u64 = 5 * 60_000;
@@ -50,6 +53,7 @@ const UNKNOWN: &str = "cannot read services, and there is no cached data to serv
 pub(crate) struct Mirror {
     pub prefixes: Prefixes,
     pub host: Host,
+    pub limits: Cell<Limits>,
     spans: Vec<Span>,
     /// Never borrowed across an await.
     directory: RefCell<Directory>,
@@ -98,6 +102,7 @@ impl Mirror {
             )
             .into(),
             prefixes,
+            limits: Cell::new(host.limits),
             host,
             spans,
             freshness: Cell::default(),
@@ -135,6 +140,18 @@ impl Mirror {
             never = follower.run() => never,
             never = v2::follow(self, source) => never,
             never = self.warn_while_stale(source) => never,
+            never = self.follow_limits() => never,
+        }
+    }
+
+    /// A full directory that gains room is loaded again.
+    async fn follow_limits(&self) -> Infallible {
+        loop {
+            sleep(LIMIT_POLL).await;
+            if let Some(limits) = (self.host.current_limits)() {
+                self.limits.set(limits);
+                self.directory.borrow_mut().bytes_max = limits.directory_bytes;
+            }
         }
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Budgets {
     /// For the watchers that are created while memory is short.
     pub(super) watchers: Arc<FairBudget>,
     response_max: AtomicUsize,
+    /// Bytes of a write that add one to its weight.
+    write_bytes: AtomicU64,
     writes: Arc<MemberGate>,
     tables: Arc<MemberGate>,
     long_ranges: Arc<MemberGate>,
@@ -51,6 +53,7 @@ impl Budgets {
             waiting: FairBudget::new(0),
             watchers: FairBudget::new(0),
             response_max: AtomicUsize::new(0),
+            write_bytes: AtomicU64::new(1),
             writes: MemberGate::new(WRITES_WEIGHT_MAX),
             tables: MemberGate::new(TABLES_WEIGHT_MAX),
             // `limits::long_calls` limits how many of them run.
@@ -84,6 +87,10 @@ impl Budgets {
         self.waiting.resize(share(Share::WaitingCalls));
         self.watchers.resize(share(Share::Watchers));
 
+        let write_bytes = (share(Share::Writes) / WRITES_WEIGHT_MAX).max(1);
+        self.write_bytes
+            .store(write_bytes as u64, Ordering::Relaxed);
+
         let responses = share(Share::Responses);
         self.response_max.store(responses / 6, Ordering::Relaxed);
         self.responses.resize(responses);
@@ -106,15 +113,13 @@ pub(crate) struct Limits {
     long_ranges: Gate,
     disk_reads: Gate,
     pub(super) refusals: Refusals,
-    /// Bytes of a write that add one to its weight.
-    write_bytes: u64,
     /// Bytes of requests that `Budgets::unmeasured` does not include yet.
     unreported: Cell<u64>,
 }
 
 impl Limits {
     /// `threads` is the number of connection threads.
-    pub(crate) fn new(budgets: Arc<Budgets>, threads: usize, memory: &Memory) -> Limits {
+    pub(crate) fn new(budgets: Arc<Budgets>, threads: usize) -> Limits {
         // A thread leaves half of the writes to the other threads, if there are any.
         let writes = WRITES_WEIGHT_MAX / threads.min(2);
         Limits {
@@ -124,7 +129,6 @@ impl Limits {
             disk_reads: Gate::new(&budgets.disk_reads, DISK_READS_AT_ONCE),
             budgets,
             refusals: Refusals::default(),
-            write_bytes: (memory.share(Share::Writes) / WRITES_WEIGHT_MAX as u64).max(1),
             unreported: Cell::new(0),
         }
     }
@@ -134,11 +138,15 @@ impl Limits {
         self.budgets.response_max.load(Ordering::Relaxed)
     }
 
+    fn write_bytes(&self) -> u64 {
+        self.budgets.write_bytes.load(Ordering::Relaxed)
+    }
+
     /// The queue in which a write or a long range takes its turn, and its weight there.
     pub(super) fn queue_for(&self, cost: Cost) -> (&Gate, usize) {
         match cost {
             Cost::Write(bytes) | Cost::V2Write(bytes) => {
-                (&self.writes, 1 + (bytes / self.write_bytes) as usize)
+                (&self.writes, 1 + (bytes / self.write_bytes()) as usize)
             }
             Cost::Tables(bytes) => (&self.tables, 1 + (bytes / WRITE_BYTES) as usize),
             Cost::DiskRead => (&self.disk_reads, 1),
@@ -183,7 +191,7 @@ impl Limits {
             Cost::V2Write(added @ 1..) => Demand::V2Write {
                 added,
                 stored: member.view.load().v2().memory_bytes(),
-                in_flight: self.budgets.writes.weight() as u64 * self.write_bytes,
+                in_flight: self.budgets.writes.weight() as u64 * self.write_bytes(),
                 headroom: memory.headroom(),
             },
             Cost::Tables(added) => Demand::Tables {

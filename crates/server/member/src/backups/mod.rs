@@ -75,9 +75,23 @@ pub(crate) fn random() -> u32 {
     u32::from_le_bytes(bytes)
 }
 
+fn sizes(memory: &Memory) -> Sizes {
+    Sizes {
+        tail_bytes: memory.share_usize(Share::BackupTail),
+        segment_bytes: memory.share_usize(Share::BackupSegment),
+        part_bytes: memory.share_usize(Share::BackupPart),
+        ..Sizes::default()
+    }
+}
+
 impl Backups {
     /// Creates the backups of a member that starts with `view`.
-    pub fn new(settings: Settings, cluster_id: u64, view: ReadView, memory: &Memory) -> Arc<Self> {
+    pub fn new(
+        settings: Settings,
+        cluster_id: u64,
+        view: ReadView,
+        memory: &Arc<Memory>,
+    ) -> Arc<Self> {
         let location = settings.archive.location();
         let timeline_file = TimelineFile::new(&settings.member_dir, location);
         let options = Options {
@@ -87,12 +101,7 @@ impl Backups {
             is_directory: matches!(location, Location::Directory(_)),
             previous_timeline: timeline_file.read(),
             settings: settings.uploader,
-            sizes: Sizes {
-                tail_bytes: memory.share_usize(Share::BackupTail),
-                segment_bytes: memory.share_usize(Share::BackupSegment),
-                part_bytes: memory.share_usize(Share::BackupPart),
-                ..Sizes::default()
-            },
+            sizes: sizes(memory),
         };
 
         settings.archive.set_memory_limit(memory.limit());
@@ -120,6 +129,12 @@ impl Backups {
         uploader.recall(WaypointFile::new(&settings.member_dir, cluster_id).read());
         *backups.lock() = Some(uploader);
         Arc::new(backups)
+    }
+
+    /// Sizes the queues and listings for the current memory limit.
+    pub(crate) fn resize(&self, memory: &Memory) {
+        self.archive.set_memory_limit(memory.limit());
+        self.with(|uploader, _| uploader.resize(sizes(memory)));
     }
 
     /// The hold that keeps the log worker from deleting WAL segments that await upload.

@@ -17,24 +17,19 @@ pub(crate) struct RetainedWal {
     pub(super) hold: Arc<WalHold>,
     dir: PathBuf,
     budget_bytes: u64,
-    /// Memory for the entries between two waypoints, which are far apart only after a power failure.
-    read_bytes_max: usize,
+    /// On tmpfs, the retained segments occupy memory.
+    is_on_tmpfs: bool,
+    memory: Arc<Memory>,
 }
 
 impl RetainedWal {
     /// Keeps all entries until the position of the uploads is known.
-    pub(super) fn new(dir: PathBuf, budget_bytes: u64, memory: &Memory) -> RetainedWal {
-        // On tmpfs, the retained segments occupy memory.
-        let budget_bytes = if memory::is_on_tmpfs(&dir) {
-            memory.share(Share::BackupWalOnTmpfs).min(budget_bytes)
-        } else {
-            budget_bytes
-        };
-
+    pub(super) fn new(dir: PathBuf, budget_bytes: u64, memory: &Arc<Memory>) -> RetainedWal {
         let wal = RetainedWal {
             hold: Arc::default(),
             budget_bytes,
-            read_bytes_max: memory.share_usize(Share::BackupWalRead),
+            is_on_tmpfs: memory::is_on_tmpfs(&dir),
+            memory: memory.clone(),
             dir,
         };
         wal.keep_from(0);
@@ -45,15 +40,21 @@ impl RetainedWal {
         let is_short = OsDisk
             .free_space(&self.dir)
             .is_ok_and(|free| free < DISK_RESERVE);
-        self.hold
-            .set(index, if is_short { 0 } else { self.budget_bytes });
+        let affordable = match (is_short, self.is_on_tmpfs) {
+            (true, _) => 0,
+            (false, true) => self.memory.share(Share::BackupWalOnTmpfs),
+            (false, false) => u64::MAX,
+        };
+        self.hold.set(index, self.budget_bytes.min(affordable));
     }
 }
 
 impl LocalLog for RetainedWal {
     fn read(&self, first: u64, last: &Point) -> Option<Vec<Entry>> {
         let last = (last.index, last.term);
-        storage::wal::read_range(&OsDisk, &self.dir, first, last, self.read_bytes_max)
+        // Two waypoints are far apart only after a power failure.
+        let bytes_max = self.memory.share_usize(Share::BackupWalRead);
+        storage::wal::read_range(&OsDisk, &self.dir, first, last, bytes_max)
             .inspect_err(|fault| {
                 tracing::warn!(
                     error = fault.finding(),

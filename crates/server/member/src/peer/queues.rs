@@ -15,6 +15,7 @@
 //! pipeline. Source: upstream `server/etcdserver/api/rafthttp/peer.go`, `pick`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Instant;
@@ -40,7 +41,7 @@ const TAKE_BYTES: usize = 256 << 10;
 pub(crate) struct PeerQueues {
     local: u64,
     /// Limit on a queue for appends, which can keep entries alive after the log has dropped them.
-    append_bytes_max: usize,
+    append_bytes_max: AtomicUsize,
     /// Locked to add, take or look up. No other lock is taken meanwhile.
     links: Mutex<BTreeMap<u64, Link>>,
     /// Notified when the membership may have changed.
@@ -139,10 +140,16 @@ impl PeerQueues {
     pub(crate) fn new(local: u64, memory_limit: u64) -> PeerQueues {
         PeerQueues {
             local,
-            append_bytes_max: limits::Share::PeerQueue.of(memory_limit) as usize,
+            append_bytes_max: limits::Share::PeerQueue.usize_of(memory_limit).into(),
             links: Mutex::default(),
             members_changed: Notify::new(),
         }
+    }
+
+    /// Sizes the queues for another memory limit.
+    pub(crate) fn resize(&self, memory_limit: u64) {
+        let bytes = limits::Share::PeerQueue.usize_of(memory_limit);
+        self.append_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Queues messages for their receivers. Returns the peers whose queue was full, each once.
@@ -165,7 +172,7 @@ impl PeerQueues {
             );
 
             let bytes_max = match kind {
-                MessageType::MsgApp => self.append_bytes_max,
+                MessageType::MsgApp => self.append_bytes_max.load(Ordering::Relaxed),
                 _ => QUEUE_BYTES_MAX,
             };
             let is_sent = match link.pick(kind) {

@@ -52,6 +52,8 @@ pub(super) enum ApplyInput {
     ),
     /// Release all unused disk space, then answer.
     Defragment(oneshot::Sender<()>),
+    /// The memory limit has changed.
+    Resize,
     /// Check for work.
     Wake,
     /// Write a last checkpoint, answer, and end.
@@ -248,6 +250,10 @@ impl Applier {
                     self.defragmentations += 1;
                     self.defragmenting.push((self.defragmentations, done));
                     work.push(housekeeping::Input::Defragment(self.defragmentations));
+                }
+                ApplyInput::Resize => {
+                    let memory = &self.to.member.settings().memory;
+                    self.scheduler.resize(&memory.store_sizes());
                 }
                 ApplyInput::Wake => {}
                 ApplyInput::Stop(done) => {

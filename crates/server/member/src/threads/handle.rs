@@ -239,7 +239,9 @@ impl ReplicaHandle {
         let memory = &member.settings().memory;
         if limit_reviewed.elapsed() >= Duration::from_secs(1) {
             *limit_reviewed = Instant::now();
-            memory.review_limit();
+            if memory.review_limit() {
+                self.follow_limit(&member);
+            }
         } else if memory.headroom() > AMPLE_BYTES {
             return;
         }
@@ -250,6 +252,23 @@ impl ReplicaHandle {
         member.view.load().segments().fit_cache(room);
         if memory.is_short() {
             allocator_trim::ask();
+        }
+    }
+
+    /// Resizes the budgets whose owners do not read their share at each use.
+    fn follow_limit(&self, member: &Member) {
+        let memory = &member.settings().memory;
+        if let Some(driver) = self.lock().as_mut() {
+            let checkpoint = memory.share(Share::Checkpoint);
+            driver
+                .replica
+                .limit_wal(checkpoint, memory.tmpfs_recovery_bytes());
+            driver.apply.send(ApplyInput::Resize);
+        }
+        member.credentials.limit_tokens(memory.share(Share::Tokens));
+        member.links.resize(memory.limit());
+        if let Some(backups) = &member.backups {
+            backups.resize(memory);
         }
     }
 

@@ -20,8 +20,6 @@ pub(super) struct HubDriver {
     hub: Mutex<Hub<ReadView>>,
     hubs: Arc<Hubs>,
     number: usize,
-    /// `watch::Limits::total_bytes` for all hubs together.
-    total_bytes: usize,
     sink: Sink,
     member: Arc<Member>,
     alarm: Alarm,
@@ -40,7 +38,6 @@ impl HubDriver {
             hub: Mutex::new(Hub::new(context.watch_limits.clone(), view)),
             hubs: hubs.clone(),
             number,
-            total_bytes: context.watch_limits.total_bytes,
             sink: context.watch_sink.clone(),
             member: context.member.clone(),
             alarm,
@@ -84,13 +81,9 @@ impl HubDriver {
     /// Divides the memory for events among the hubs that have streams.
     fn share_memory(&self, hub: &mut Hub<ReadView>) {
         let in_use = self.hubs.in_use().max(1);
-        let hard = self
-            .member
-            .settings()
-            .memory
-            .share_usize(limits::Share::Events);
-        hub.set_hard_bytes((hard / in_use).max(1));
-        hub.set_total_bytes(self.total_bytes / in_use);
+        let memory = &self.member.settings().memory;
+        hub.set_hard_bytes((memory.share_usize(limits::Share::Events) / in_use).max(1));
+        hub.set_total_bytes(memory.share_usize(limits::Share::QueuedEvents) / in_use);
     }
 
     /// Handles inputs and posts their effects. Returns whether watchers need to catch up.

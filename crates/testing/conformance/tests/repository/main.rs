@@ -254,15 +254,15 @@ fn core_crates_name_no_clock_thread_socket_file_or_random_order() {
 }
 
 #[test]
-fn only_the_table_of_shares_divides_the_memory_limit_of_a_member() {
+fn only_the_table_of_shares_divides_the_memory_limit() {
     let mut wrong = Vec::new();
-    for name in ["limits", "auth", "member", "api", "lifecycle"] {
+    let crates = crates();
+    for (name, _) in crates.iter().filter(|(_, it)| it.group != "testing") {
         for file in rust_files(&in_crate(name, "src")) {
             for (number, line) in file.code_lines() {
-                if ["limit() /", "memory_limit /"]
-                    .iter()
-                    .any(|it| line.contains(it))
-                {
+                let divides = line.contains("limit() /") || line.contains("memory_limit /");
+                // That quotient is a number of threads.
+                if divides && !line.contains("MEMORY_PER_THREAD") {
                     wrong.push(format!("{}:{number}", file.name));
                 }
             }
@@ -270,7 +270,7 @@ fn only_the_table_of_shares_divides_the_memory_limit_of_a_member() {
     }
     assert!(
         wrong.is_empty(),
-        "add a row to `limits::Share` instead:\n{}",
+        "add a row to `machine::shares::Share` instead:\n{}",
         wrong.join("\n")
     );
 }

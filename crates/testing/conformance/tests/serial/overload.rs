@@ -6,6 +6,7 @@
 
 pub mod capped;
 mod cgroups;
+mod changed_limit;
 mod large_effects;
 mod loads;
 mod open;
@@ -20,7 +21,8 @@ use std::time::{Duration, Instant};
 use conformance::cluster::{Cluster, admin};
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Grpc};
-use conformance::server::{Launch, http_get, metric};
+use conformance::programs::Program;
+use conformance::server::{Launch, Server, http_get, metric};
 use conformance::snapshots::{self, Tool, text};
 use conformance::suite::{self, Rng};
 use conformance::{need, programs, wait};
@@ -38,6 +40,19 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn status(member: std::net::SocketAddr) -> pb::StatusResponse {
     let path = "/etcdserverpb.Maintenance/Status";
     admin::call(member, path, &pb::StatusRequest::default()).expect("a status")
+}
+
+/// The password of `root` is `secret`.
+fn enable_auth(program: &Program, server: &Server) {
+    let ctl = Ctl::ours(program, server.address());
+    for command in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        let output = ctl.run(&command.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.code, 0, "{output:?}");
+    }
 }
 
 #[test]
@@ -228,54 +243,6 @@ fn watchers_that_arrive_one_by_one_and_never_read_keep_no_reader_from_its_events
 }
 
 #[test]
-fn a_limit_that_changes_counts_and_a_member_that_is_short_says_so() {
-    let program = need!(SUITE, programs::quorate());
-    let (launch, high) = need!(SUITE, capped::memory_high(&program, 32 << 20));
-    let server = launch.start();
-    let member = server.socket();
-    let long_key = |number: usize| format!("{number:06}{}", "k".repeat(100_000));
-    let refused = (0..1_000).find_map(|number| put(member, &long_key(number), 0).err());
-    assert_eq!(refused.expect("100 MB do not fit").message(), TOO_MANY);
-
-    high.set(4 << 20);
-    wait::until(TIMEOUT, "the lower limit", || {
-        metric(member, "quorate_memory_limit_bytes") == 4 << 20
-    });
-    wait::until(TIMEOUT, "the metric", || {
-        metric(member, "quorate_memory_short") == 1
-    });
-    assert!(status(member).errors.concat().contains("memory is short"));
-
-    high.set(1 << 30);
-    wait::until(TIMEOUT, "room for puts", || put(member, "key", 10).is_ok());
-    assert_eq!(metric(member, "quorate_memory_short"), 0);
-    assert_eq!(status(member).errors, [""; 0]);
-}
-
-#[test]
-fn the_log_for_a_stopped_follower_shrinks_with_a_lowered_limit() {
-    let program = need!(SUITE, programs::quorate());
-    let (_, high) = need!(SUITE, capped::memory_high(&program, 4 << 30));
-    let mut cluster = Cluster::unstarted(&high.around(&program), 3);
-    cluster.bootstrap(&[]);
-    let leader = cluster.leader().expect("a leader");
-    cluster.kill((leader + 1) % 3);
-    let member = cluster.address(leader);
-    high.set(128 << 20);
-    wait::until(TIMEOUT, "the lower limit", || {
-        metric(member, "quorate_memory_limit_bytes") == 128 << 20
-    });
-
-    for _ in 0..70 {
-        admin::persist(TIMEOUT, || put(member, "key", 1_000_000)).expect("a put");
-    }
-    // Under the first limit, the log alone would keep 64 MiB.
-    wait::until(TIMEOUT, "a short log", || {
-        metric(member, "quorate_memory_used_bytes") < 60 << 20
-    });
-}
-
-#[test]
 fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
     let program = need!(SUITE, programs::quorate());
     let (_, high) = need!(SUITE, capped::memory_high(&program, 1 << 30));
@@ -299,15 +266,7 @@ fn a_tool_that_is_short_of_memory_says_so_and_goes_on() {
 fn a_burst_of_logins_with_one_password_is_accepted() {
     let program = need!(SUITE, programs::quorate());
     let server = Launch::new(&program).flags(["--bcrypt-cost=12"]).start();
-    let ctl = Ctl::ours(&program, server.address());
-    for command in [
-        "user add root:secret",
-        "user grant-role root root",
-        "auth enable",
-    ] {
-        let output = ctl.run(&command.split(' ').collect::<Vec<_>>());
-        assert_eq!(output.code, 0, "{output:?}");
-    }
+    enable_auth(&program, &server);
 
     grpc::block_on(async {
         let client = Grpc::connect(server.socket()).await.expect("a connection");

@@ -1,4 +1,4 @@
-//! Unfinished requests are charged for their memory, and may take any time.
+//! Unfinished requests and unread responses are charged for their memory, and may take any time.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use proto::etcdserverpb as pb;
 
 use super::capped::{self, Capped};
 use super::loads::{self, put};
-use super::{EVICTED, SUITE, TIMEOUT};
+use super::{EVICTED, SUITE, TIMEOUT, enable_auth};
 
 #[test]
 fn a_slow_deletion_succeeds_while_memory_is_short() {
@@ -55,6 +55,52 @@ fn stalled_uploads_cost_their_own_address_nothing_while_memory_is_plentiful() {
     assert!(reply.expect("a response").status < 300);
     put(member, "key", 1_000_000).expect("a put");
     assert_eq!(metric(member, EVICTED), 0);
+    capped.check();
+}
+
+#[test]
+fn a_stalled_reader_does_not_block_other_connections_of_its_user() {
+    let program = need!(SUITE, programs::quorate());
+    let mut capped = Capped::start(&program);
+    let member = capped.server.socket();
+    for number in 0..40 {
+        put(member, &format!("key-{number}"), 1_000_000).expect("a put");
+    }
+    enable_auth(&program, &capped.server);
+    let login = pb::AuthenticateRequest {
+        name: "root".into(),
+        password: "secret".into(),
+    };
+    let everything = pb::RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+
+    grpc::block_on(async {
+        let connect = async || Grpc::connect(member).await.expect("a connection");
+        let path = "/etcdserverpb.Auth/Authenticate";
+        let stalled = connect().await;
+        let login: pb::AuthenticateResponse = stalled.call(path, &login).await.expect("a token");
+        let stalled = stalled.with_token(&login.token);
+        let mut unread = Vec::new();
+        for _ in 0..40 {
+            let mut call = stalled.open(grpc::RANGE).await.expect("a call");
+            call.send(&everything).await.expect("sent");
+            call.close_sending().expect("closed");
+            unread.push(call);
+        }
+        let started = "grpc_server_started_total{grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
+        let arrival = move || wait::until(TIMEOUT, "the calls", || metric(member, started) >= 40);
+        tokio::task::spawn_blocking(arrival).await.expect("arrived");
+
+        let neighbor = connect().await.with_token(&login.token);
+        for _ in 0..3 {
+            let response = neighbor.call(grpc::RANGE, &everything).await;
+            let response: pb::RangeResponse = response.expect("a response");
+            assert_eq!(response.kvs.len(), 40);
+        }
+    });
     capped.check();
 }
 
