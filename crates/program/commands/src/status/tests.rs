@@ -9,7 +9,8 @@ use crate::parse::Parsed;
 use crate::tests::parser;
 
 const FILE: &str = "/srv/m1.conf";
-const TABLE_START: &str = "| Reason | Meaning | Remedy |\n|---|---|---|\n";
+/// The end of the comment after which `member-states.md` is generated.
+const GENERATED_START: &str = "the_table_of_reasons_is_current -->\n";
 
 /// Each setup, as a running member reports it and as `status FILE` finds it.
 fn installations() -> Vec<Installation> {
@@ -144,25 +145,68 @@ fn every_command_within_a_remedy_parses() {
     }
 }
 
+/// The remedy's code, as in the JSON output.
+fn code(remedy: Remedy) -> String {
+    let json = serde_json::to_value(remedy).unwrap();
+    json.as_str().unwrap().to_owned()
+}
+
+/// The manual's section for one remedy: its text, and then the reasons that lead to it.
+fn section(choice: &Advice, reasons: &[(Reason, Advice)]) -> String {
+    // The alternative has its own section.
+    let alone = Advice {
+        alternative: None,
+        ..choice.clone()
+    };
+    let text = alone.to_string().replace('"', "`");
+    let mut section = format!("\n### Remedy: {}\n\n{text}\n", code(choice.remedy));
+
+    let mut list = String::new();
+    let mut alternative_for = Vec::new();
+    for (reason, advice) in reasons {
+        let alternative = advice.alternative.as_ref().map(|other| other.remedy);
+        if advice.remedy == choice.remedy {
+            list += &format!("- `{}`: {}", reason.name(), reason.summary());
+            if let Some(other) = alternative.map(code) {
+                list += &format!(" (alternative: [{other}](#remedy-{other}))");
+            }
+            list.push('\n');
+        } else if alternative == Some(choice.remedy) {
+            alternative_for.push(format!("`{}`", reason.name()));
+        }
+    }
+
+    if !list.is_empty() {
+        section += &format!("\n{list}");
+    }
+    if !alternative_for.is_empty() {
+        let names = alternative_for.join(", ");
+        section += &format!("\nThis is the alternative for {names}.\n");
+    }
+    section
+}
+
 #[test]
 fn the_table_of_reasons_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/repair/member-states.md");
     let page = std::fs::read_to_string(&path).unwrap();
-    let (introduction, _) = page.split_once(TABLE_START).unwrap();
+    let (introduction, _) = page.split_once(GENERATED_START).unwrap();
     let installation = Installation {
         lacks_unit: true,
         ..Installation::default()
     };
+    let reasons: Vec<(Reason, Advice)> = Reason::ALL
+        .into_iter()
+        .map(|reason| (reason, health::remedy(&reason.into(), &installation)))
+        .collect();
 
-    let mut expected = format!("{introduction}{TABLE_START}");
-    for reason in Reason::ALL {
-        let advice = health::remedy(&reason.into(), &installation).to_string();
-        expected += &format!(
-            "| `{}` | {} | {} |\n",
-            reason.name(),
-            reason.summary(),
-            advice.replace('"', "`")
-        );
+    let mut expected = format!("{introduction}{GENERATED_START}");
+    let mut written = Vec::new();
+    for choice in reasons.iter().flat_map(|(_, advice)| choices(advice)) {
+        if !written.contains(&choice.remedy) {
+            written.push(choice.remedy);
+            expected += &section(choice, &reasons);
+        }
     }
 
     if std::env::var_os("UPDATE_DOCS").is_some() {
