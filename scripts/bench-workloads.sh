@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds and runs the workload benchmark of docs/reference/performance.md. Needs Go; -help lists the flags.
+# Builds and runs the workload benchmark of crates/testing/bench/README.md.
+# Needs Go; -help lists the flags.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
 

@@ -1,5 +1,5 @@
 // Workloads compares the CPU time and memory that one member of Quorate and of etcd need for the
-// same requests. docs/reference/performance.md describes the method. It runs only on Linux.
+// same requests. ../README.md describes the method. It runs only on Linux.
 package main
 
 import (
@@ -84,7 +84,7 @@ func parseFlags() (options, []string) {
 	flags.Func("sizes", "comma-separated `multiples` of each group's base size (default 10)", numbers(&o.sizes))
 	flags.Func("cpus", "comma-separated `numbers` of CPUs that Quorate sees (default: the real number)", numbers(&o.cpus))
 	flags.StringVar(&o.out, "out", "", "JSON `file` to merge the results into")
-	flags.StringVar(&o.docs, "docs", "", "`root` of the repository whose tables and plot to rewrite from -out")
+	flags.StringVar(&o.docs, "docs", "", "`root` of the repository whose summary and plot to rewrite from -out")
 	flags.StringVar(&o.perf, "perf", "", "`directory` for a perf profile of each of Quorate's workloads")
 	flags.BoolVar(&o.checks, "check", false, "exit with status 3 if a result misses its target")
 	flags.BoolVar(&o.showsLog, "v", false, "show the servers' logs")
@@ -212,7 +212,7 @@ func (s *selection) parse(text string) error {
 	for name := range strings.SplitSeq(text, ",") {
 		groupName, _, _ := strings.Cut(name, "/")
 		if !slices.ContainsFunc(groups, func(g group) bool { return g.name == groupName }) {
-			return fmt.Errorf("unknown group %q; docs/reference/performance.md lists them", groupName)
+			return fmt.Errorf("unknown group %q; crates/testing/bench/README.md lists them", groupName)
 		}
 		*s = append(*s, name)
 	}

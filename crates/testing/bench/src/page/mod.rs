@@ -13,6 +13,9 @@ use std::path::Path;
 const END: &str = "<!-- /bench -->";
 const PLOT: &str = "img/rates.svg";
 
+/// Published sections that have no table on the page. Their results are only in the JSON file.
+const WITHOUT_TABLE: [&str; 4] = ["sweep-cloud", "slow-disks", "largest", "faults"];
+
 /// The READMEs. Each array of two texts below has their languages in this order.
 const READMES: [&str; 2] = ["README.md", "README.zh-CN.md"];
 const MISSING: [&str; 2] = ["Not measured yet.\n", "尚未测量。\n"];
@@ -95,7 +98,7 @@ const HEADLINES: [([&str; 3], [&str; 2]); 12] = [
 pub fn write(results: &Results, root: &Path) -> Result<()> {
     let page = root.join("docs/reference/performance.md");
     replace(&page, "setup", &setup(results))?;
-    for name in suite::published() {
+    for name in suite::published().filter(|name| !WITHOUT_TABLE.contains(name)) {
         let format = if name.starts_with("sweep") {
             row::compact_table
         } else {

@@ -1,4 +1,5 @@
-// Writes results into the manual, between `<!-- workloads -->` and `<!-- /workloads -->`.
+// Writes a summary into the manual, between `<!-- workloads -->` and `<!-- /workloads -->`, and
+// formats the full tables for standard output.
 
 package report
 
@@ -18,7 +19,7 @@ const (
 	plotPath   = "img/workloads.svg"
 )
 
-// WritePages rewrites the plot and both generated blocks in the repository at root.
+// WritePages rewrites the plot and the performance page's summary in the repository at root.
 func (r Results) WritePages(root string) error {
 	rows := r.plotted()
 	if len(rows) == 0 {
@@ -28,8 +29,7 @@ func (r Results) WritePages(root string) error {
 	docs := filepath.Join(root, "docs")
 	return errors.Join(
 		os.WriteFile(filepath.Join(docs, plotPath), []byte(r.plot(rows)), 0o644),
-		replaceBlock(filepath.Join(docs, "reference/performance.md"), summary(rows)),
-		replaceBlock(filepath.Join(docs, "reference/workloads.md"), r.setup()+r.Tables()),
+		replaceBlock(filepath.Join(docs, "reference/performance.md"), r.summary(rows)),
 	)
 }
 
@@ -48,7 +48,7 @@ func replaceBlock(path, content string) error {
 }
 
 // summary takes the sorted rows of the plot.
-func summary(rows []comparison) string {
+func (r Results) summary(rows []comparison) string {
 	var losses []string
 	for _, c := range rows {
 		if c.ratio() > 1 {
@@ -62,6 +62,7 @@ func summary(rows []comparison) string {
 	if len(losses) > 0 {
 		text += fmt.Sprintf(" It needs more than etcd in %d: %s.", len(losses), strings.Join(losses, ", "))
 	}
+	text += fmt.Sprintf(" The machine has %s.", r.Machine)
 	return text + "\n\n![Quorate's CPU time and memory against etcd's, by workload](../" + plotPath + ")\n\n"
 }
 
@@ -79,7 +80,7 @@ func (r Results) setup() string {
 	return fmt.Sprintf("- Machine: %s\n- Programs, by SHA-256, with their number of samples: %s\n\n", r.Machine, strings.Join(builds, ", "))
 }
 
-// Tables returns the results as Markdown.
+// Tables returns the machine, the builds and all results as Markdown.
 func (r Results) Tables() string {
 	var costs, others, growth, hosts []string
 	for _, s := range r.ours() {
@@ -101,7 +102,8 @@ func (r Results) Tables() string {
 		hosts = append(hosts, row(c.ours, string(c.metric), fmt.Sprint(c.ours.CPUs, " / ", c.baseline.CPUs), c.cells()))
 	}
 
-	return table("CPU time and memory", "Per | CPU, µs | etcd | Ratio | Memory, MiB | etcd | Ratio | CPU baseline", "---|--:|--:|--:|--:|--:|--:|---", costs) +
+	return r.setup() +
+		table("CPU time and memory", "Per | CPU, µs | etcd | Ratio | Memory, MiB | etcd | Ratio | CPU baseline", "---|--:|--:|--:|--:|--:|--:|---", costs) +
 		table("Other measurements", "Measurement | Quorate | etcd | Ratio", "---|--:|--:|--:", others) +
 		table("Growth with the size", "Smaller size | Per | CPU, µs | At the smaller size | Ratio", "--:|---|--:|--:|--:", growth) +
 		table("Apparent CPUs", "Measurement | CPUs | With more | With fewer | Ratio", "---|--:|--:|--:|--:", hosts)

@@ -72,9 +72,12 @@ func TestTheRealPagesShowALossToTheBetterEtcdFirst(t *testing.T) {
 	)
 	succeed(t, results.WritePages(root))
 
+	if tables, want := results.Tables(), "| 3,000 | 2,000 | 1.50 |"; !strings.Contains(tables, want) {
+		t.Errorf("the tables lack %q:\n%s", want, tables)
+	}
+
 	for page, parts := range map[string][]string{
-		"reference/performance.md": {"more than etcd in 1: `b/lost` (1.50x)", plotPath},
-		"reference/workloads.md":   {"| 3,000 | 2,000 | 1.50 |"},
+		"reference/performance.md": {"more than etcd in 1: `b/lost` (1.50x)", "The machine has here.", plotPath},
 		plotPath:                   {"b/lost", lossColor, "a/won", winColor},
 	} {
 		text, err := os.ReadFile(filepath.Join(root, "docs", page))
