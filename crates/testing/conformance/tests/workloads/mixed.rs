@@ -46,8 +46,8 @@ struct EtcdDiffers(String);
 
 /// Runs the whole test with the etcd in this folder of the peers.
 ///
-/// Once, three members of etcd 3.4.23 had different data after a few thousand writes without any
-/// member of ours. The test can't go on with them, so it begins again, once.
+/// Members of etcd 3.4.23 can diverge from each other before a Quorate member joins. The test
+/// cannot continue with such a cluster, so it retries once.
 fn tell(folder: &str) {
     for is_last in [false, true] {
         let Err(why) = std::panic::catch_unwind(|| replace_all(folder)) else {
