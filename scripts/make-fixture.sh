@@ -6,6 +6,7 @@
 #   data/                  a member's data directory after `kill -9`: a compressed segment, a plain one, and entries that only the WAL has
 #   backups/               its backup repository: two full backups and the log, up to the last write
 #   agent/                 the cache of an agent
+#   export, export.json, export.yaml   the keys below pods/, from `keys export`
 #   trial/                 the directory of a trial of that member, without its last writes
 #   member.txt, agent.txt  what the binary served: a line `METHOD PATH BODY`, then a line with the response, and so on
 #
@@ -111,6 +112,10 @@ etcdctl put a 3
 etcdctl del pods/10
 etcdctl user add late:secret
 v2 keys/dir/late -d value=3
+"$binary" service drain web 1 --force --reason maintenance --endpoints "$member" >/dev/null
+for target in export export.json export.yaml; do
+    "$binary" keys export pods/ "$target" --endpoints "$member" >/dev/null
+done
 etcdctl put late in-the-log --lease 2
 
 "$binary" agent --endpoints "$member" --data-dir agent 2>"$work/agent.log" &

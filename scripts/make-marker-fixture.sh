@@ -139,17 +139,11 @@ scenario_forced() {
     put 2 k v
 }
 
-# Two of three members were restored from different snapshots.
+# Two of three members were restored from different snapshots. Lineage IDs would keep them apart, so
+# the data is that of a release without them.
 scenario_disputed() {
-    for n in 1 2; do
-        start 3
-        put 3 k "value $n"
-        ctl 3 snapshot save /srv/snapshot 2>>"$log"
-        stop 3
-        rm -r m3
-        "$binary" etcdutl snapshot restore /srv/snapshot --name m$n --data-dir m$n "$three" \
-            --initial-advertise-peer-urls unix://m$n:0 2>>"$log"
-    done
+    tar --extract --file "${fixture%/*}/cd950833-markers.tar.gz" --directory .. disputed
+    rm -f m?/member/disputed
     start 1
     start 2
     wait_for test -e m1/member/disputed

@@ -14,11 +14,11 @@ use conformance::server::{Launch, Server, free_ports, http};
 use conformance::wait;
 use tempfile::TempDir;
 
-const RELEASES: &[&str] = &["017664bb", "cd950833"];
+const RELEASES: &[&str] = &["017664bb", "cd950833", "4d6f9956"];
 /// The releases with an ancestry, an intent and `cluster.json`. The first fixture has only those.
-const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833"];
-/// The first release with history IDs. Its fixture has only the markers that were new then.
-const WITH_HISTORY: &str = "3514d9d9";
+const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833", "4d6f9956"];
+/// The releases with lineage IDs. The first fixture has only the markers that were new then.
+const WITH_LINEAGE: &[&str] = &["3514d9d9", "4d6f9956"];
 /// The directory in which the scenarios were written.
 const ORIGIN: &str = "/srv/fixture";
 /// The witness's store, as recorded in the membership.
@@ -260,80 +260,92 @@ fn a_founder_without_data_waits_for_its_recorded_peers() {
 
 #[test]
 fn a_fence_names_the_successor_and_ends_when_the_recovery_is_undone() {
-    let scenario = Scenario::unpack(WITH_HISTORY, "replaced");
-    let alone = scenario
-        .member("m2", "m2")
-        .environment("QUORATE_TEST_WAIT_PERCENT", "10");
-    assert_refused(alone, "was replaced by cluster");
-    assert_fence_is_a_warning(&scenario, "m2");
+    for commit in WITH_LINEAGE {
+        let scenario = Scenario::unpack(commit, "replaced");
+        let alone = scenario
+            .member("m2", "m2")
+            .environment("QUORATE_TEST_WAIT_PERCENT", "10");
+        assert_refused(alone, "was replaced by cluster");
+        assert_fence_is_a_warning(&scenario, "m2");
 
-    let original = scenario.member("m1", "before").spawn();
-    wait_log(&original, "restarting local member");
-    let fenced = scenario.member("m2", "m2").start();
-    wait_log(&fenced, "lifted the fence");
-    assert_has_data(&fenced);
+        let original = scenario.member("m1", "before").spawn();
+        wait_log(&original, "restarting local member");
+        let fenced = scenario.member("m2", "m2").start();
+        wait_log(&fenced, "lifted the fence");
+        assert_has_data(&fenced);
+    }
 }
 
 #[test]
 fn the_fence_of_a_blank_founder_ends_when_all_members_are_empty() {
-    let scenario = Scenario::unpack(WITH_HISTORY, "blank");
-    assert_fence_is_a_warning(&scenario, "m1");
+    for commit in WITH_LINEAGE {
+        let scenario = Scenario::unpack(commit, "blank");
+        assert_fence_is_a_warning(&scenario, "m1");
 
-    let cluster = "--initial-cluster=m1=unix://m1:0,m2=unix://m2:0,m3=unix://m3:0";
-    let members =
-        ["m2", "m3", "m1"].map(|name| scenario.member(name, name).flags([cluster]).spawn());
-    wait_log(&members[2], "lifted the fence");
+        let cluster = "--initial-cluster=m1=unix://m1:0,m2=unix://m2:0,m3=unix://m3:0";
+        let members =
+            ["m2", "m3", "m1"].map(|name| scenario.member(name, name).flags([cluster]).spawn());
+        wait_log(&members[2], "lifted the fence");
+    }
 }
 
 #[test]
 fn a_member_remembers_the_restores_that_it_awaits_or_has_accepted() {
     const WAIT: &str = "so that it does not undo the restore";
-    let scenario = Scenario::unpack(WITH_HISTORY, "restores");
-    // The restored member is down, so only the marker knows of it.
-    wait_log(&scenario.member("m1", "m1").spawn(), WAIT);
+    for commit in WITH_LINEAGE {
+        let scenario = Scenario::unpack(commit, "restores");
+        // The restored member is down, so only the marker knows of it.
+        wait_log(&scenario.member("m1", "m1").spawn(), WAIT);
 
-    let restored = scenario.member("m3", "m3").start();
-    let accepted = scenario.member("m1", "accepted").spawn();
-    let _second = scenario.member("m2", "m2").start();
-    assert!(!accepted.log().contains(WAIT), "{}", accepted.log());
-    wait_log(&restored, "another history, so this member continues");
+        let restored = scenario.member("m3", "m3").start();
+        let accepted = scenario.member("m1", "accepted").spawn();
+        let _second = scenario.member("m2", "m2").start();
+        assert!(!accepted.log().contains(WAIT), "{}", accepted.log());
+        wait_log(&restored, "another history, so this member continues");
+    }
 }
 
 #[test]
 fn a_corrupt_catalog_is_repaired_from_the_last_known_peers() {
-    let scenario = Scenario::unpack(WITH_HISTORY, "known");
-    let _second = scenario.member("m2", "m2").spawn();
-    let _third = scenario.member("m3", "m3").start();
+    for commit in WITH_LINEAGE {
+        let scenario = Scenario::unpack(commit, "known");
+        let _second = scenario.member("m2", "m2").spawn();
+        let _third = scenario.member("m3", "m3").start();
 
-    let marker = scenario.path("m1/member/last-known");
-    let hidden = scenario.path("last-known");
-    fs::rename(&marker, &hidden).expect("the marker");
-    assert_refused(scenario.member("m1", "m1"), "catalog");
+        let marker = scenario.path("m1/member/last-known");
+        let hidden = scenario.path("last-known");
+        fs::rename(&marker, &hidden).expect("the marker");
+        assert_refused(scenario.member("m1", "m1"), "catalog");
 
-    fs::rename(&hidden, &marker).expect("the marker");
-    assert_has_data(&scenario.member("m1", "m1").start());
+        fs::rename(&hidden, &marker).expect("the marker");
+        assert_has_data(&scenario.member("m1", "m1").start());
+    }
 }
 
 #[test]
 fn status_reports_the_stored_reason_of_a_stop() {
-    let scenario = Scenario::unpack(WITH_HISTORY, "stopped");
-    let status = ["status", "-w", "json", &scenario.write_options("m1")];
-    let output = scenario.launch().bare().flags(status).run_to_end().output;
-    assert!(output.contains(r#""reason":"corrupt""#), "{output}");
+    for commit in WITH_LINEAGE {
+        let scenario = Scenario::unpack(commit, "stopped");
+        let status = ["status", "-w", "json", &scenario.write_options("m1")];
+        let output = scenario.launch().bare().flags(status).run_to_end().output;
+        assert!(output.contains(r#""reason":"corrupt""#), "{output}");
+    }
 }
 
 #[test]
 fn a_rollback_without_a_cluster_version_uses_the_recorded_release() {
     const ROLLBACK: &str = "migrate back --data-dir=m1";
-    let output = Scenario::unpack(WITH_HISTORY, "release").run(ROLLBACK);
-    assert!(output.contains("etcd 3.5"), "{output}");
+    for commit in WITH_LINEAGE {
+        let output = Scenario::unpack(commit, "release").run(ROLLBACK);
+        assert!(output.contains("etcd 3.5"), "{output}");
 
-    let scenario = Scenario::unpack(WITH_HISTORY, "release");
-    fs::remove_file(scenario.path("m1/member/etcd-release")).expect("the marker");
-    assert_refused(
-        scenario.launch().bare().flags(ROLLBACK.split(' ')),
-        "has no version yet",
-    );
+        let scenario = Scenario::unpack(commit, "release");
+        fs::remove_file(scenario.path("m1/member/etcd-release")).expect("the marker");
+        assert_refused(
+            scenario.launch().bare().flags(ROLLBACK.split(' ')),
+            "has no version yet",
+        );
+    }
 }
 
 /// One directory of an unpacked fixture.

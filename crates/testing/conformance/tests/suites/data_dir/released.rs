@@ -17,9 +17,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const SUITE: &str = "data of released commits";
-const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833"];
+const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833", "4d6f9956"];
 /// The releases whose fixture also has the directory of a trial.
-const WITH_TRIAL: &[&str] = &["cd950833"];
+const WITH_TRIAL: &[&str] = &["cd950833", "4d6f9956"];
+/// The releases whose fixture also has a drained instance and exports of keys.
+const WITH_EXPORTS: &[&str] = &["4d6f9956"];
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -132,6 +134,30 @@ fn a_trial_resumes_its_copy_and_verifies_it() {
         let after = marker();
         assert_eq!(after["verifiedRevision"], revision);
         assert_eq!(after["snapshotRevision"], before["snapshotRevision"]);
+    }
+}
+
+#[test]
+fn a_drain_still_applies_and_exports_equal_their_keys() {
+    let program = need!(SUITE, programs::quorate());
+    for commit in WITH_EXPORTS {
+        let fixture = Fixture::unpack(&program, commit);
+        let server = fixture.member("data").start();
+        let run = |args: &[&str]| {
+            let mut command = Command::new(&program.path);
+            let output = process::run(command.args(args).args(["--endpoints", &server.address()]));
+            assert_eq!(output.code, 0, "{commit}: {output:?}");
+            output.out
+        };
+
+        let listed = run(&["service", "list", "web"]);
+        assert!(
+            listed.contains("drained") && listed.contains("maintenance"),
+            "{listed}"
+        );
+        for export in ["export", "export.json", "export.yaml"] {
+            run(&["keys", "diff", "pods/", &fixture.path(export)]);
+        }
     }
 }
 
