@@ -154,3 +154,19 @@ impl Enrollment {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_enrollment_of_version_1_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = include_bytes!("../../fixtures/agent-1.json");
+        std::fs::write(dir.path().join("agent.json"), stored).unwrap();
+
+        let enrollment = Enrollment::load(dir.path()).unwrap().unwrap();
+        assert_eq!(enrollment.name, "app1");
+        assert_eq!(enrollment.token, ca::fingerprint("secret"));
+    }
+}
