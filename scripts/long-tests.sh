@@ -144,7 +144,7 @@ chart() {
 upgrade() {
     if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
         mkdir -p "$target/previous"
-        git archive cd950833 | tar -x -C "$target/previous"
+        git archive 4d6f9956 | tar -x -C "$target/previous"
         (cd "$target/previous" && cargo build --locked --target-dir target)
         export QUORATE_PREVIOUS_BIN=$target/previous/target/debug/quorate
     fi

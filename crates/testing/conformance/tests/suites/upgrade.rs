@@ -1,5 +1,7 @@
 //! Rolling upgrades from the release in `QUORATE_PREVIOUS_BIN`.
 
+mod agents;
+
 use crate::discovery;
 use conformance::cluster::{Bootstrap, Cluster, Parameters, Plan, TIMEOUT, admin};
 use conformance::dns::Dns;
@@ -20,7 +22,7 @@ fn previous() -> Program {
     }
 }
 
-/// `None` until the member has a history ID.
+/// `None` until the member has a lineage ID.
 fn history_id(cluster: &Cluster, member: usize) -> Option<u64> {
     let path = "/console/api/overview";
     let headers = "X-Quorate-Console: 1\r\n";
@@ -38,7 +40,7 @@ fn history_id(cluster: &Cluster, member: usize) -> Option<u64> {
     history["id"].as_u64().filter(|id| *id != 0)
 }
 
-/// Checks the members' health and data, and returns their common history ID.
+/// Checks the members' health and data, and returns their common lineage ID.
 fn verify(cluster: &Cluster) -> u64 {
     let members = cluster.present();
     let mut ids = Vec::new();
@@ -46,7 +48,7 @@ fn verify(cluster: &Cluster) -> u64 {
         cluster.wait_status(member, "Tolerates 1");
         let lines = cluster.etcdctl(member, "get k --prefix").lines().count();
         assert_eq!(lines, 2 * members.len());
-        ids.push(wait::for_answer(TIMEOUT, "a history ID", || {
+        ids.push(wait::for_answer(TIMEOUT, "a lineage ID", || {
             history_id(cluster, member)
         }));
     }
@@ -76,7 +78,7 @@ fn upgrade(cluster: &mut Cluster, program: &Program, wiped: Option<usize>) {
     for &member in &members {
         cluster.start(member).unwrap();
     }
-    assert_eq!(verify(cluster), id, "a restart keeps the history");
+    assert_eq!(verify(cluster), id, "a restart keeps the lineage");
 }
 
 fn form_and_upgrade(parameters: Parameters) {
