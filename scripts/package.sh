@@ -50,9 +50,8 @@ gzip --best --no-name "$share"/man/man1/*
 mkdir "$share/quorate"
 cp packaging/{service.sh,etcd.service,etcd.conf,drop-ins/*} "$share/quorate"
 mkdir -p "$share/doc/quorate"
-cp CHANGELOG.md ${QUORATE_LEGAL:+"$QUORATE_LEGAL"/*} "$share/doc/quorate"
-# Messages cite these pages.
-cp -r docs "$share/doc/quorate"
+[[ -z ${QUORATE_LEGAL:-} ]] || cp "$QUORATE_LEGAL"/* "$share/doc/quorate"
+copy_manual "$share/doc/quorate"
 # Debian Policy 12.7.
 gzip --best --no-name >"$share/doc/quorate/changelog.Debian.gz" <<END
 quorate ($version-1) unstable; urgency=medium

@@ -94,7 +94,8 @@ archive() {
     for program in etcd etcdctl etcdutl; do
         cp "$work/$top/quorate" "$work/$top/$program"
     done
-    cp -r ./*.md docs "$3"/* "$work/$top"
+    cp "$3"/* "$work/$top"
+    copy_manual "$work/$top"
     ln -s docs "$work/$top/Documentation"
     tarball "$work" "$top" >"$stage/$top.tar.gz"
 }

@@ -106,3 +106,12 @@ reproducible_tar() {
     tar --create --format=gnu --sort=name --mtime="@$SOURCE_DATE_EPOCH" \
         --owner=0 --group=0 --numeric-owner "$@"
 }
+
+# copy_manual DIRECTORY: the pages, which messages cite, and the examples, alert rules and chart files
+# that they link to.
+copy_manual() {
+    tar --create --directory "$repository" --exclude target --exclude node_modules --exclude __pycache__ \
+        {ARCHITECTURE,CHANGELOG,CONTRIBUTING,README,README.zh-CN,SECURITY}.md docs examples \
+        packaging/agent-alerts.yaml packaging/helm/quorate/{files,values.yaml,values-bitnami.yaml} |
+        tar --extract --no-same-owner --directory "$1"
+}

@@ -110,7 +110,14 @@ fn a_pasted_file_waits_for_its_peer_and_serves_a_third_host() {
     ] {
         assert_has(&status, part);
     }
-    first.insist("test -f /usr/share/doc/quorate/docs/operate/security.md");
+    for file in [
+        "docs/operate/security.md",
+        "examples/python/follow.py",
+        "packaging/agent-alerts.yaml",
+        "packaging/helm/quorate/files/dashboard.json",
+    ] {
+        first.insist(&format!("test -f /usr/share/doc/quorate/{file}"));
+    }
 
     paste(client, 2);
     client.insist(r#"echo 'ETCD_PROXY="on" ##修改' >>/etc/etcd/etcd.conf"#);
