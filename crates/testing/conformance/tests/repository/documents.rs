@@ -109,6 +109,26 @@ fn links_between_documents_lead_somewhere() {
     assert!(wrong.is_empty(), "dead links:\n{}", wrong.join("\n"));
 }
 
+/// Messages and comments cite pages by their paths.
+#[test]
+fn pages_that_the_sources_cite_exist() {
+    let mut wrong = Vec::new();
+    let others = ["crates/features/console/web/zh.js", "Containerfile"];
+    let others = others.map(|name| (name.to_owned(), read(name)));
+    let sources = all_rust_files().into_iter().map(|it| (it.name, it.text));
+    for (name, text) in sources.chain(others) {
+        for (at, _) in text.match_indices("docs/") {
+            let is_in_path = |c: char| c.is_ascii_alphanumeric() || "/-.".contains(c);
+            let path = text[at..].split(|c| !is_in_path(c)).next().expect("a path");
+            let path = path.trim_end_matches('.');
+            if path.ends_with(".md") && !repository().join(path).exists() {
+                wrong.push(format!("{name}: {path}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "no such pages:\n{}", wrong.join("\n"));
+}
+
 fn has_heading(page: &Path, anchor: &str) -> bool {
     let text = std::fs::read_to_string(page).expect("UTF-8");
     let mut headings = text.lines().filter(|line| line.starts_with('#'));
