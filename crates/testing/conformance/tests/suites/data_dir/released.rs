@@ -24,6 +24,8 @@ const WITH_TRIAL: &[&str] = &["cd950833", "4d6f9956"];
 const WITH_EXPORTS: &[&str] = &["4d6f9956"];
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
+/// Segments of version 3 have LZ4 frames, and those of version 2 Zstandard frames.
+const LZ4_HEADER: &[u8] = b"QRTSEGMT\x03";
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 #[test]
@@ -33,7 +35,7 @@ fn a_data_directory_serves_all_its_data() {
         let fixture = Fixture::unpack(&program, commit);
         let is_compressed = |file: &Path| {
             let bytes = std::fs::read(file).expect("a file");
-            bytes.windows(4).any(|window| window == ZSTD_MAGIC)
+            bytes.starts_with(LZ4_HEADER) || bytes.windows(4).any(|window| window == ZSTD_MAGIC)
         };
         let store = super::files(Path::new(&fixture.path("data/member/store")));
         assert!(store.iter().any(|file| is_compressed(file)), "{store:?}");
