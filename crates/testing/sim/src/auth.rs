@@ -156,7 +156,8 @@ impl Member {
 mod tests {
     #[test]
     fn members_and_the_model_agree_about_users_and_permissions() {
-        for seed in 1..=40 {
+        // In the last two, a role gets one range twice.
+        for seed in (1..=40).chain([355, 505]) {
             super::run(seed).expect("no difference");
         }
     }

@@ -20,8 +20,8 @@ pub struct Model {
     changes: u64,
     /// Roles of each user.
     pub users: BTreeMap<String, BTreeSet<String>>,
-    /// Permissions of each role: range and type.
-    pub roles: BTreeMap<String, BTreeMap<Range, i32>>,
+    /// Permissions of each role: range and type, oldest first.
+    pub roles: BTreeMap<String, Vec<(Range, i32)>>,
     /// Lease of each key; 0 is none.
     keys: BTreeMap<u8, i64>,
     leases: BTreeSet<i64>,
@@ -136,7 +136,7 @@ impl Model {
             .filter_map(|role| self.roles.get(role))
             .flatten();
         let granted: BTreeSet<usize> = permissions
-            .filter(|(_, given)| **given == Type::Readwrite as i32 || **given == kind as i32)
+            .filter(|(_, given)| *given == Type::Readwrite as i32 || *given == kind as i32)
             .flat_map(|((key, end), _)| places(key, end))
             .collect();
         roles.contains("root") || places(key, end).all(|place| granted.contains(&place))
@@ -237,13 +237,19 @@ impl Model {
         } else if let Some(grant) = &request.auth_role_grant_permission {
             let permission = grant.perm.clone().unwrap_or_default();
             let range = (permission.key.to_vec(), permission.range_end.to_vec());
-            let role = self.roles.get_mut(&grant.name);
-            role.map(|role| role.insert(range, permission.perm_type))
-                .is_some()
+            let Some(role) = self.roles.get_mut(&grant.name) else {
+                return false;
+            };
+            // etcd replaces only the first permission that begins with the same key.
+            match role.iter_mut().find(|((key, _), _)| *key == range.0) {
+                Some((first, kind)) if *first == range => *kind = permission.perm_type,
+                _ => role.push((range, permission.perm_type)),
+            }
+            true
         } else if let Some(revoke) = &request.auth_role_revoke_permission {
             let range = (revoke.key.to_vec(), revoke.range_end.to_vec());
             let role = self.roles.get_mut(&revoke.role);
-            role.is_some_and(|role| role.remove(&range).is_some())
+            role.is_some_and(|role| role.extract_if(.., |(it, _)| *it == range).count() > 0)
         } else {
             true
         }
