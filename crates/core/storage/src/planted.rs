@@ -104,9 +104,6 @@ defects! {
     SnapshotForgetsCompaction,
     /// A member accepts raft messages addressed to another member (PR 17813).
     ForeignMessageTaken,
-    /// When a newer snapshot replaces one being received, the end of the old one counts as the end
-    /// of the new one. (#18055 is another mistake with two snapshots in a row.)
-    SnapshotOverSnapshot,
     /// A start does not notice that the last process installed a snapshot in the store but not yet
     /// in the log.
     InstallLeftHalfDone,

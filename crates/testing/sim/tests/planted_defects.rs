@@ -107,7 +107,6 @@ mod hunt {
                 "another entry",
                 "both lead term",
             ],
-            Defect::SnapshotOverSnapshot => &["does not come to rest"],
             Defect::InstallLeftHalfDone => &["but the store has applied"],
             Defect::IdsComeAgain => &["applied twice", "two owners", "wrong answer", "stale read"],
             Defect::AuthNotRestored => &["members differ"],
@@ -165,8 +164,7 @@ mod hunt {
             | Defect::SnapshotSkipsV2Events
             | Defect::SnapshotForgetsLeases
             | Defect::InstallLeftHalfDone
-            | Defect::SnapshotForgetsCompaction
-            | Defect::SnapshotOverSnapshot => Theme::Snapshots,
+            | Defect::SnapshotForgetsCompaction => Theme::Snapshots,
             Defect::WipedMemberVotes
             | Defect::RemovedMemberCounts
             | Defect::LaggingLearnerPromoted

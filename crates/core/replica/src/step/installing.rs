@@ -32,9 +32,7 @@ impl Replica {
             return;
         };
         *count -= 1;
-        let is_last = *count == 0;
-        planted!(SnapshotOverSnapshot: is_last = true);
-        if is_last {
+        if *count == 0 {
             self.sending.remove(&to);
             self.core.report_snapshot(to, is_sent);
         }

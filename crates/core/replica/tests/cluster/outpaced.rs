@@ -180,3 +180,29 @@ fn a_former_leader_releases_the_entries() {
     cluster.tick(1);
     assert_holds(&cluster, false);
 }
+
+#[test]
+fn the_failure_of_a_superseded_snapshot_starts_no_third_one() {
+    let (mut cluster, _) = during_a_snapshot();
+    // In a new term, the leader knows nothing of the snapshot that is still on its way.
+    cluster.deaf = Some(FOLLOWER);
+    move_leader(&mut cluster, 2);
+    move_leader(&mut cluster, LEADER);
+    cluster.held = Some(Vec::new());
+    cluster.deaf = None;
+    cluster.tick(2);
+    assert_eq!(cluster.snapshots_sent, 2);
+
+    // The receiver drops the first one when the second begins.
+    let leader = cluster.nodes.get_mut(&LEADER).expect("a member");
+    leader.inbox.push_back(Input::SnapshotSent {
+        to: MemberId(FOLLOWER),
+        is_sent: false,
+    });
+    cluster.tick(5);
+    assert_eq!(cluster.snapshots_sent, 2);
+
+    let (_, mut second) = cluster.held.take().expect("held").remove(0);
+    cluster.deliver_snapshot(LEADER, FOLLOWER, &mut second);
+    assert_eq!(catch_up(&mut cluster), 2);
+}
