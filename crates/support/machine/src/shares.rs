@@ -110,7 +110,7 @@ shares! {
     V2Keys 3/8, 0, ANY, FIXED, "v2 keys and their last 1,000 changes";
     V2SmallWrites 1/2, 0, ANY, FIXED, "v2 data plus 1,000 sets like the next one, within which that set may exceed the cap";
     V2Checkpoint 1/4, 0, 128 * MIB, FIXED, "The most free memory that a v2 set requires for its checkpoint";
-    RecentWrites 1/48, 0, 2 * MIB, FIXED, "The newest records";
+    RecentWrites 1/48, 0, 2 * MIB, FIXED, "The newest versions of keys, which stay in memory";
     Cache 1/8, 0, ANY, FIXED, "Upper bound of the read cache";
     CacheGrowth 1/128, 0, ANY, FIXED, "Size of the read cache beyond 48 MiB";
     Segment 1/40, 0, 24 * MIB, FIXED, "One segment, whose footer is loaded as a whole";
@@ -122,7 +122,7 @@ shares! {
     BackupTail 1/16, 0, 64 * MIB, FIXED, "Entries that await upload";
     BackupSegment 1/64, 0, 4 * MIB, FIXED, "One log object of a backup";
     BackupPart 1/128, 0, 2 * MIB, FIXED, "One part of a full backup";
-    BackupWalRead 1/16, 0, 128 * MIB, FIXED, "Entries between two waypoints, when backups resume from the WAL";
+    BackupWalRead 1/16, 0, 128 * MIB, FIXED, "Entries that backups read back from the WAL at once";
     BackupWalOnTmpfs 1/32, 0, ANY, FIXED, "WAL files on tmpfs that are retained for backups";
     BackupListing 1/32, 0, ANY, FIXED, "One of three copies of a repository's listing";
 
@@ -132,7 +132,7 @@ shares! {
     CatalogResponses 1/32, MIB, 64 * MIB, FIXED, "Unread responses of the service catalog";
     ServicePage 1/16, 8 * MIB, 32 * MIB, FIXED, "One page of service keys";
     ServiceV2Keys 1/32, 256 * KIB, 32 * MIB, FIXED, "The response with all service keys of the v2 API";
-    ServiceListing 1/2, 0, ANY, FIXED, "The limit of which the console takes those shares";
+    ServiceListing 1/2, 0, ANY, FIXED, "The limit from which those shares are calculated for the console";
 
     // Other programs.
     ProxyStreams 3/4, 0, ANY, FIXED, "gRPC proxy: usage above which new streams are rejected";

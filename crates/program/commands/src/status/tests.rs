@@ -156,10 +156,14 @@ fn section(choice: &Advice, reasons: &[(Reason, Advice)]) -> String {
     // The alternative has its own section.
     let alone = Advice {
         alternative: None,
+        commands: Vec::new(),
         ..choice.clone()
     };
     let text = alone.to_string().replace('"', "`");
     let mut section = format!("\n### Remedy: {}\n\n{text}\n", code(choice.remedy));
+    if !choice.commands.is_empty() {
+        section += &format!("\n```sh\n{}\n```\n", choice.commands.join("\n"));
+    }
 
     let mut list = String::new();
     let mut alternative_for = Vec::new();
