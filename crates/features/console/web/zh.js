@@ -98,7 +98,7 @@ export default {
   'Check': '检查',
   'Your permissions': '你的权限',
   'Permissions': '权限',
-  'History ID': '历史 ID',
+  'Lineage ID': '谱系 ID',
   'State': '状态',
   'starting': '启动中',
   'waiting': '等待中',

@@ -40,7 +40,7 @@ function summary(overview) {
     : tolerated === 0 && t('Losing a voting member would stop writes.');
   const { keys, v2Keys, revision, size: bytes, witness, history } = (leader?.report?.revision ? leader : answering.find((member) => member.report?.revision))?.report ?? {};
   const facts = [[t('Leader'), leader && nameOf(leader)], [v2Keys ? t('v3 keys') : t('Keys'), keys !== undefined && number(keys)],
-    [t('v2 keys'), !!v2Keys && number(v2Keys)], [t('Revision'), revision], [t('Size'), bytes !== undefined && size(bytes)], [t('History ID'), history], [t('Witness'), witness?.url]];
+    [t('v2 keys'), !!v2Keys && number(v2Keys)], [t('Revision'), revision], [t('Size'), bytes !== undefined && size(bytes)], [t('Lineage ID'), history], [t('Witness'), witness?.url]];
   return h('section', { class: `card verdict ${kind}` },
     h('div', { class: 'head' },
       h('div', {}, h('h2', {}, title), note(t('{0} of {1} members reachable.', answering.length, overview.members.length), ' ', margin)),
