@@ -202,7 +202,7 @@ fn members_that_replace_etcd_3_7_agree_on_v2_keys() {
         ok(cluster.lead(old));
         let new = ok(cluster.add(&ours, true, old));
         ok(cluster.promote(new, old));
-        assert!(cluster.log(new).contains("saved database snapshot"));
+        cluster.wait_log(new, "saved database snapshot");
         ok(cluster.lead(new));
         ok(cluster.remove(old, new));
     }
@@ -232,7 +232,7 @@ fn a_member_keeps_its_v2_keys_through_a_snapshot_of_etcd_3_7() {
     ok(cluster.stop(0));
     // Of these two only etcd can lead.
     ok(cluster.start_again(1));
-    assert!(cluster.log(1).contains("saved database snapshot"));
+    cluster.wait_log(1, "saved database snapshot");
     ok(cluster.start_again(0));
     ok(cluster.lead(0));
     ok(cluster.remove(etcd, 0));
