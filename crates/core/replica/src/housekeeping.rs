@@ -138,6 +138,7 @@ impl Hub {
     fn view(&mut self, number: usize, view: &ReadView, events: Arc<[watch::Event]>) -> Effect {
         self.compacted = view.compact_revision();
         let view = view.clone();
+        let view = Box::new(view);
         Effect::Feed(number, watch::Input::Published { view, events })
     }
 }

@@ -26,6 +26,9 @@ use crate::decision::{Open, Totals, Usage};
 /// Others may exceed `memory.high`, but the shares must stay usable.
 /// Even an empty member is short of memory with this much.
 const AVAILABLE_MIN: u64 = 16 << 20;
+/// Reserved for each stream: the message that it gets however short memory is, and its entries in
+/// the queues between threads. One event, or a network failure, concerns all streams at once.
+const STREAM_RESERVE_BYTES: u64 = 1 << 10;
 
 /// The limit, and whether the program is near it.
 #[derive(Debug)]
@@ -227,7 +230,8 @@ impl Memory {
         self.pressures.subscribe()
     }
 
-    /// Bytes in use at the last measurement, including the member's sockets and files on tmpfs.
+    /// Bytes in use at the last measurement, including the member's sockets, the reserve for its
+    /// streams, and its files on tmpfs.
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
@@ -266,7 +270,8 @@ impl Memory {
             }
         }
         let sockets = self.open_count(Open::Connection) * SOCKET_BYTES;
-        self.note(own + sockets + self.tmpfs.load(Ordering::Relaxed));
+        let streams = self.open_count(Open::Stream) * STREAM_RESERVE_BYTES;
+        self.note(own + sockets + streams + self.tmpfs.load(Ordering::Relaxed));
         Some(own)
     }
 

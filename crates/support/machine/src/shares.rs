@@ -91,7 +91,7 @@ shares! {
     WaitingCalls 1/8, 0, 64 * MIB, FIXED, "Requests that wait for the budget of responses";
     Watchers 1/32, 0, 256 * MIB, FIXED, "Watchers that are created in low memory";
     QueuedEvents 1/16, 0, 256 * MIB, FIXED, "Pending watch events, beyond which only idle streams get more";
-    Events 1/8, 0, ANY, SHRINKS, "Pending watch events, beyond which revisions over 16 KiB wait";
+    Events 1/8, 0, ANY, SHRINKS, "Pending watch events, beyond which large revisions wait";
     Tokens 1/32, 0, 32 * MIB, FIXED, "Simple tokens";
 
     // Writes and the log.

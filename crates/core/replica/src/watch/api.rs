@@ -20,13 +20,15 @@ pub const NO_WATCH_ID: i64 = -1;
 
 /// An input of the hub. The hub ignores inputs about a stream that is not open, because a stream
 /// may close at any moment.
+///
+/// Large fields are boxed, because a queue can hold an input for every stream at once.
 #[derive(Debug)]
 pub enum Input<V> {
     /// Entries were applied. `view` is the state after them. `events` are their changes in order of
     /// revision, each revision complete. `view` may be further ahead than `events`, after the
     /// installation of a snapshot or a batch with very many events. Then all watchers fall behind
     /// and read the missing events from the view. Every hub gets all of these inputs, in order.
-    Published { view: V, events: Arc<[Event]> },
+    Published { view: Box<V>, events: Arc<[Event]> },
     /// A client stream begins. `jitter` is any random number. It delays the stream's progress
     /// notifications by up to a tenth of the interval, so that streams opened together do not
     /// notify together.
@@ -37,7 +39,7 @@ pub enum Input<V> {
     /// goes through the hub because clients match creations to answers by order.
     Create {
         stream: StreamId,
-        request: WatchCreateRequest,
+        request: Box<WatchCreateRequest>,
         revision: i64,
         refusal: Option<Cow<'static, str>>,
     },

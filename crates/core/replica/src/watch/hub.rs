@@ -52,7 +52,7 @@ impl<V: History> Hub<V> {
     ) -> Result<(), Fault> {
         self.registry.now_us = now.monotonic_us;
         match input {
-            Input::Published { view, events } => self.publish(view, &events, effects)?,
+            Input::Published { view, events } => self.publish(*view, &events, effects)?,
             Input::Open { stream, jitter } => self.open(now, stream, jitter),
             Input::Create {
                 stream,
@@ -61,7 +61,7 @@ impl<V: History> Hub<V> {
                 refusal,
             } => {
                 if let Some(stream) = self.stream(stream) {
-                    self.create(stream, request, revision, refusal, effects);
+                    self.create(stream, *request, revision, refusal, effects);
                 }
             }
             Input::Cancel { stream, watch_id } => {
@@ -121,6 +121,11 @@ impl<V: History> Hub<V> {
     pub fn set_hard_bytes(&mut self, bytes: usize) {
         assert!(bytes > 0, "a hub that owes nothing has room");
         self.registry.limits.hard_bytes = bytes;
+    }
+
+    /// Changes [`Limits::small_bytes`].
+    pub fn set_small_bytes(&mut self, bytes: usize) {
+        self.registry.limits.small_bytes = bytes;
     }
 
     /// Changes [`Limits::total_bytes`].

@@ -90,7 +90,7 @@ impl Bed {
         assert!(applied.outcome.is_ok(), "{:?}", applied.outcome);
         let view = self.state.view();
         self.step(Input::Published {
-            view,
+            view: view.into(),
             events: applied.events.into(),
         });
     }
@@ -129,7 +129,7 @@ impl Bed {
         while self.state.maintain(1000) {}
         let view = self.state.view();
         self.step(Input::Published {
-            view,
+            view: view.into(),
             events: Arc::new([]),
         });
     }
@@ -140,13 +140,13 @@ impl Bed {
         let before = self.received.len();
         let mut wants_turn = self.step(Input::Create {
             stream: STREAM,
-            request: pb::WatchCreateRequest {
+            request: Box::new(pb::WatchCreateRequest {
                 key: "\0".into(),
                 range_end: "\0".into(),
                 start_revision,
                 prev_kv: true,
                 ..Default::default()
-            },
+            }),
             revision: self.hub.revision(),
             refusal: None,
         });

@@ -17,6 +17,9 @@ const FULL_WATCHERS: usize = 16_384;
 /// Input of a hub.
 pub type HubInput = Input<ReadView>;
 
+// Part of what `limits::memory` reserves for each stream.
+const _: () = assert!(size_of::<HubInput>() <= 64);
+
 /// The hubs of the member, with one inbox each.
 ///
 /// Nothing here waits for room. A hub with many watchers may need seconds for what it has, and all
@@ -102,7 +105,7 @@ impl HubHandle {
         }
     }
 
-    fn streams(&self) -> usize {
+    pub(crate) fn streams(&self) -> usize {
         self.streams.load(Ordering::Relaxed)
     }
 

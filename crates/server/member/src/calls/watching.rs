@@ -381,7 +381,7 @@ impl Stream {
     ) {
         self.send(Input::Create {
             stream: self.id,
-            request,
+            request: request.into(),
             revision,
             refusal,
         });

@@ -11,6 +11,9 @@ use crate::Member;
 use crate::calls::hubs::{HubInput, Hubs, RunningHub};
 use crate::calls::watching::Sink;
 
+/// Bounds of `watch::Limits::small_bytes`. The memory reserve of a stream covers the lower one.
+const SMALL_BYTES_MIN: usize = 512;
+const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Time for which small batches gather at a hub without streams, which only has to free them.
 const DOZE: Duration = Duration::from_secs(1);
 
@@ -82,7 +85,11 @@ impl HubDriver {
     fn share_memory(&self, hub: &mut Hub<ReadView>) {
         let in_use = self.hubs.in_use().max(1);
         let memory = &self.member.settings().memory;
-        hub.set_hard_bytes((memory.share_usize(limits::Share::Events) / in_use).max(1));
+        let hard = (memory.share_usize(limits::Share::Events) / in_use).max(1);
+        hub.set_hard_bytes(hard);
+        // Every stream may get one small message beyond that, so together they get as much again.
+        let streams = self.hubs.get(self.number).streams().max(1);
+        hub.set_small_bytes((hard / streams).clamp(SMALL_BYTES_MIN, SMALL_BYTES_MAX));
         hub.set_total_bytes(memory.share_usize(limits::Share::QueuedEvents) / in_use);
     }
 

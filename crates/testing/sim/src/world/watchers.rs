@@ -536,7 +536,7 @@ impl World {
             member,
             watch::Input::Create {
                 stream,
-                request,
+                request: request.into(),
                 revision,
                 refusal: None,
             },

@@ -138,7 +138,7 @@ fn a_refusal_by_the_edge_keeps_its_place_among_the_answers() {
     bed.create(1, on("a"));
     bed.step(Input::Create {
         stream: StreamId(1),
-        request: on("secret"),
+        request: on("secret").into(),
         revision: 1,
         refusal: Some(reason.into()),
     });

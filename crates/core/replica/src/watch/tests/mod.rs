@@ -285,7 +285,7 @@ impl Bed {
     fn create_at(&mut self, stream: u64, request: WatchCreateRequest, revision: i64) {
         self.step(Input::Create {
             stream: StreamId(stream),
-            request,
+            request: request.into(),
             revision,
             refusal: None,
         });
@@ -316,7 +316,7 @@ impl Bed {
         let seen = self.hub.revision();
         let events = self.store.events(seen + 1..self.store.revision + 1);
         self.step(Input::Published {
-            view: self.store.view(),
+            view: self.store.view().into(),
             events: events.into(),
         });
     }
@@ -325,7 +325,7 @@ impl Bed {
     /// snapshot.
     fn publish_jump(&mut self) {
         self.step(Input::Published {
-            view: self.store.view(),
+            view: self.store.view().into(),
             events: Arc::new([]),
         });
     }

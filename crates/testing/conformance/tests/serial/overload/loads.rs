@@ -189,6 +189,7 @@ pub fn watch_streams(member: SocketAddr, count: u32) -> TcpStream {
     let request = pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: "watched".into(),
+            prev_kv: true,
             ..Default::default()
         })),
     };

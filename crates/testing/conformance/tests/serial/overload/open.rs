@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use conformance::grpc::{self, Grpc};
-use conformance::server::{Server, http_get, metric};
+use conformance::server::{Server, http, http_get, metric};
 use conformance::{need, programs, suite, wait};
 use proto::etcdserverpb as pb;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -26,6 +26,7 @@ fn more_watch_streams_than_fit_are_rejected_and_reads_continue() {
     let mut capped = Capped::within(&program, 128 << 20, |launch| launch);
     let member = capped.server.socket();
     put(member, "witness", 10).expect("a put");
+    put(member, "watched", 10_000).expect("a put");
 
     // Together they need about 180 MB.
     let open: Vec<_> = (0..300)
@@ -36,8 +37,15 @@ fn more_watch_streams_than_fit_are_rejected_and_reads_continue() {
     let value = http_get(member, "/v3/text/witness").map(|reply| reply.body.len());
     assert_eq!(value, Ok(10));
 
+    // An event for all streams, and then the end of all, each need memory at once.
+    http(member, "DELETE", "/v3/text/watched", "").expect("a deletion");
+    wait::until(TIMEOUT, "the events", || {
+        metric(member, "etcd_debugging_mvcc_events_total") > 0
+    });
+    capped.check();
     drop(open);
     wait::until(TIMEOUT, "room for streams", || watch(member).is_ok());
+    capped.check();
 }
 
 #[test]
