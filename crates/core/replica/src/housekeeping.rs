@@ -74,6 +74,7 @@ pub enum Input {
 }
 
 /// Work for the driver, to be carried out in the order in which it was added.
+#[allow(clippy::large_enum_variant, reason = "every batch has the large one")]
 pub enum Effect {
     /// Let readers see this view from now on.
     Publish(Published),
