@@ -24,11 +24,12 @@ use tokio::sync::oneshot;
 
 use super::apply::{ApplyHandle, ApplyInput};
 use super::{Alarm, ReplicaHandle};
+use crate::peer_versions::PeerVersion;
 
 /// The reason that an incoming snapshot was rejected. The sender receives an error, and Raft
 /// retries.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub(crate) enum SnapshotError {
     #[error("another snapshot is being installed")]
     Busy,
     #[error("member stopping")]
@@ -57,11 +58,11 @@ pub struct SnapshotReceiver {
 
 /// How a snapshot arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// From Quorate.
     Rows,
-    /// A backend file, and whether its sender keeps a v2 store.
-    File { has_v2: bool },
+    /// A backend file. Quorate sends one too, until it has learned that the receiver is no etcd.
+    File { sender: PeerVersion },
 }
 
 impl SnapshotReceiver {
@@ -97,7 +98,7 @@ impl SnapshotReceiver {
     ///
     /// # Errors
     /// [`SnapshotError`].
-    pub fn take(
+    pub(crate) fn take(
         &self,
         message: raftpb::Message,
         form: Form,
@@ -105,7 +106,11 @@ impl SnapshotReceiver {
     ) -> Result<(), SnapshotError> {
         let _one = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
         let mut incoming = self.begin(message)?;
-        if form == (Form::File { has_v2: false }) {
+        if form
+            == (Form::File {
+                sender: PeerVersion::EtcdWithoutV2,
+            })
+        {
             incoming.importer().keep_v2();
         }
         let (received, message) = self.fill(incoming, form, rows)?;
@@ -180,7 +185,10 @@ impl SnapshotReceiver {
         }
 
         // etcd keeps the row with the history ID even through a restore.
-        if form != Form::Rows {
+        if let Form::File {
+            sender: PeerVersion::EtcdWithV2 | PeerVersion::EtcdWithoutV2,
+        } = form
+        {
             incoming.importer().forget_history();
         }
         incoming.finish_file().map_err(|fault| self.judge(fault))

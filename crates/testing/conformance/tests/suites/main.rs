@@ -59,6 +59,7 @@ mod salvage;
 mod secure;
 mod services;
 mod snapshot;
+mod snapshot_form;
 mod snapshot_restore;
 mod startup;
 mod status;

@@ -49,7 +49,7 @@ pub(crate) async fn receive(
 ) -> Result<(), SnapshotError> {
     let began = Instant::now();
     let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
-    let has_v2 = program(request.headers()) != PeerVersion::EtcdWithoutV2;
+    let sender = program(request.headers());
 
     let mut body = ChunkReader {
         body: request.into_body(),
@@ -90,7 +90,7 @@ pub(crate) async fn receive(
     };
 
     log("receiving database snapshot", 0);
-    match save(context, body, message, is_rows, has_v2).await {
+    match save(context, body, message, is_rows, sender).await {
         Ok(bytes) => {
             log("received and saved database snapshot", bytes);
             metrics.received_bytes.add(bytes);
@@ -186,7 +186,7 @@ async fn save(
     mut body: ChunkReader,
     message: Message,
     is_rows: bool,
-    has_v2: bool,
+    sender: PeerVersion,
 ) -> Result<u64, String> {
     let door = context.snapshots.clone();
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
@@ -197,7 +197,7 @@ async fn save(
         let taken = if is_rows {
             take_rows(&door, &mut arriving, message)
         } else {
-            take_file(&door, &mut arriving, message, has_v2)
+            take_file(&door, &mut arriving, message, sender)
         };
         // Fails only if the request was dropped meanwhile.
         let _ = done.send(taken.map(|()| arriving.bytes));
@@ -271,7 +271,7 @@ fn take_file(
     door: &SnapshotReceiver,
     arriving: &mut BodyReceiver,
     message: Message,
-    has_v2: bool,
+    sender: PeerVersion,
 ) -> Result<(), String> {
     let mut file = door.incoming_file().map_err(|fault| fault.to_string())?;
     while let Some(piece) = arriving.next()? {
@@ -279,7 +279,7 @@ fn take_file(
     }
 
     let reader = file.reader().map_err(|fault| fault.to_string())?;
-    let taken = door.take(message, Form::File { has_v2 }, |take| {
+    let taken = door.take(message, Form::File { sender }, |take| {
         reader.for_each(|entry| match entry {
             // Ignore a bucket whose name is not UTF-8: etcd has none, and unknown
             // buckets are ignored anyway.
