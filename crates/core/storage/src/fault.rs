@@ -41,8 +41,7 @@ pub enum Diagnosis {
 }
 
 /// The advice of offline tools, which do not know how the member is installed.
-const REPLACE: &str = " Replace the member, or restore from a snapshot. If neither is possible, try \
-    `quorate verify DIR --salvage FILE`.";
+const REPLACE: &str = " Replace the member, or restore from a snapshot.";
 
 /// Kinds of faults, for programs to match on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
