@@ -5,7 +5,7 @@
 (function extendSearch() {
   const CHINESE = /\p{Script=Han}/u;
   const VARIABLE = /^ETCD_\w+$/i;
-  const OPTION_REFERENCE = 'configuration.html';
+  const OPTION_REFERENCE = 'reference/configuration.html';
   const TITLE_WEIGHT = 10;
 
   const searchIndex = elasticlunr.Index.prototype.search;

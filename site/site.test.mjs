@@ -21,11 +21,11 @@ const DEVICES = {
 
 const PAGES_WITH_DIAGRAMS = [
   'start/concepts',
-  'start/two-machines',
-  'start/two-machines.zh-CN',
   'operate/clusters',
   'operate/backup',
   'repair/disaster-recovery',
+  'start/two-machines',
+  'start/two-machines.zh-CN',
 ];
 
 /** The name of the page in `FOLDER/PAGE#ANCHOR`. */
