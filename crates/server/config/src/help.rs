@@ -152,7 +152,7 @@ a unit on a numeric option, so avoid them while you may roll back.
 
 Options marked *Shared* should be equal on all members. They are not replicated: `quorate status`
 reports each difference with the lines to set, and `quorate join` copies them unless `--set` gives
-another value. Members before Quorate 0.3.0 report only their backup URL and whether they encrypt.
+another value.
 
 Secrets never leave a member. For credentials files and `--auth-token`, `status` compares only
 whether they are set, and `join` names what you must copy.
