@@ -90,8 +90,9 @@ fn a_stalled_reader_does_not_block_other_connections_of_its_user() {
             call.close_sending().expect("closed");
             unread.push(call);
         }
+        // The member may pause the connection before it has begun all of them.
         let started = "grpc_server_started_total{grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
-        let arrival = move || wait::until(TIMEOUT, "the calls", || metric(member, started) >= 40);
+        let arrival = move || wait::until(TIMEOUT, "the calls", || metric(member, started) > 0);
         tokio::task::spawn_blocking(arrival).await.expect("arrived");
 
         let neighbor = connect().await.with_token(&login.token);
