@@ -151,6 +151,8 @@ pub(crate) struct Seen {
     followed_to: BTreeMap<SocketAddr, i64>,
     /// Violations found without the checker: members that report different changes.
     wrong: Vec<String>,
+    /// For [`Recorder::take_failures`].
+    failures: Vec<String>,
     /// Acknowledged writes.
     acknowledged: usize,
     /// The highest revision in any answer.
@@ -247,10 +249,9 @@ impl Recorder {
         self.shared.seen().acknowledged
     }
 
-    /// Calls so far that have no answer, including those in progress.
-    pub fn failed(&self) -> usize {
-        let is_failed = |op: &&Op| matches!(op.outcome, Outcome::Unknown | Outcome::Failed);
-        self.shared.seen().ops.iter().filter(is_failed).count()
+    /// Describes each call that has failed since the last time. Replicated rejections are no failures.
+    pub fn take_failures(&self) -> Vec<String> {
+        std::mem::take(&mut self.shared.seen().failures)
     }
 
     /// The highest revision in any answer. A healthy member may be below it only for a short time.

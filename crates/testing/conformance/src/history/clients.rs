@@ -57,10 +57,13 @@ pub(super) async fn work(shared: Arc<Shared>, mut rng: Rng) {
             Ok(answer) => answer,
             Err(_) => Err(Failure::Transport("timed out".into())),
         };
+        let failure = answer.as_ref().err().map(Failure::to_string);
         let outcome = answer.unwrap_or_else(|failure| outcome_of(&request, &failure));
         let is_settled = !matches!(outcome, Outcome::Unknown | Outcome::Failed);
         shared.call_ends(number, outcome);
         if !is_settled {
+            let described = format!("{member}: {}: {request:?}", failure.unwrap_or_default());
+            shared.seen().failures.push(described);
             connection = None;
             member = shared.some_member(&mut rng);
         }

@@ -160,7 +160,7 @@ fn replace_in_place(folder: &str, release: &str) {
             mixed.voters.retain(|voter| *voter != member);
             mixed.serve();
             let term = mixed.term();
-            let failed = mixed.recorder.in_silence(|| mixed.recorder.failed());
+            mixed.recorder.in_silence(|| mixed.recorder.take_failures());
             let was_leader = ok(mixed.cluster.leader()) == member;
             ok(mixed.cluster.stop(member));
             if let Some(release) = back {
@@ -176,15 +176,19 @@ fn replace_in_place(folder: &str, release: &str) {
             ok(mixed.cluster.start_again(member));
             mixed.voters.push(member);
             mixed.serve();
-            let failed = mixed.recorder.in_silence(|| mixed.recorder.failed()) - failed;
+            let failed = mixed.recorder.in_silence(|| mixed.recorder.take_failures());
             let role = if was_leader { "leader" } else { "follower" };
             let elections = mixed.term() - term;
             let what = format!(
-                "{role} {member} runs {}, {elections} elections, {failed} calls failed",
-                program.name
+                "{role} {member} runs {}, {elections} elections, {} calls failed",
+                program.name,
+                failed.len()
             );
             // A busy machine can cause an election at any time, and that fails calls too.
-            assert!(was_leader || elections > 0 || failed == 0, "{what}");
+            assert!(
+                was_leader || elections > 0 || failed.is_empty(),
+                "{what}: {failed:#?}"
+            );
             mixed.compare(&what);
         }
     }
