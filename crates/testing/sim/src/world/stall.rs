@@ -6,11 +6,14 @@ use replica::{DiskHealth, DiskState, Disks, Input};
 
 use super::World;
 use super::machine::Machine;
+use crate::checker::history::{Op, Request};
 
 const STALL_US: u64 = 16_000_000;
 /// Time for a member to withdraw once the others have committed an entry that it lacks.
 const WITHDRAW_US: u64 = 7_000_000;
 const RETURN_US: u64 = 30_000_000;
+/// Time for some client to send a put to a member with a working disk.
+const PICK_US: u64 = 120_000_000;
 
 impl World {
     pub(super) fn block_data_disk(&mut self, member: usize, state: DiskState) {
@@ -51,7 +54,20 @@ impl World {
         self.run_until(self.now_us + STALL_US);
 
         let index = self.ledger.index_last();
-        let commits = self.run_while(RETURN_US, |world| world.ledger.index_last() == index);
+        let is_unchanged = |world: &World| world.ledger.index_last() == index;
+
+        // Clients pick a machine at random after each timeout, so they may miss the working ones.
+        let calls = self.history.ops.len();
+        self.run_while(PICK_US, |world| {
+            let puts_elsewhere = |op: &Op| {
+                let called = op.member as usize - 1;
+                let is_working = called != member && world.machines[called].life.is_some();
+                is_working && matches!(op.request, Request::Put(_))
+            };
+            is_unchanged(world) && !world.history.ops[calls..].iter().any(puts_elsewhere)
+        });
+
+        let commits = self.run_while(RETURN_US, is_unchanged);
         let leads = self.machines[member].leads();
         if self.failure.is_none() && !self.is_over && (leads || !commits) {
             self.fail_liveness(format!(
