@@ -536,6 +536,6 @@ fn op(request: InTxn) -> pb::RequestOp {
     }
 }
 
-fn record_member(op: &Op) -> usize {
+pub(super) fn record_member(op: &Op) -> usize {
     op.member as usize - 1
 }

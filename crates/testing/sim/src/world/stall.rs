@@ -5,6 +5,7 @@
 use replica::{DiskHealth, DiskState, Disks, Input};
 
 use super::World;
+use super::clients::record_member;
 use super::machine::Machine;
 use crate::checker::history::{Op, Request};
 
@@ -60,7 +61,7 @@ impl World {
         let calls = self.history.ops.len();
         self.run_while(PICK_US, |world| {
             let puts_elsewhere = |op: &Op| {
-                let called = op.member as usize - 1;
+                let called = record_member(op);
                 let is_working = called != member && world.machines[called].life.is_some();
                 is_working && matches!(op.request, Request::Put(_))
             };
