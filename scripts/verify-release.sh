@@ -18,6 +18,7 @@ read -ra archs <<<"${QUORATE_ARCHS:-amd64 arm64}"
 skopeo=$(peer skopeo/bin/skopeo)
 umoci=$(peer umoci/umoci)
 helm=$(peer helm/helm)
+lychee=$(peer site/lychee)
 peer rpm/bin/rpmbuild >/dev/null
 peer cyclonedx/cyclonedx >/dev/null
 smoke_test=$repository/scripts/release/smoke-test.sh
@@ -89,6 +90,11 @@ archive() {
     tar -xzf "$release/$top.tar.gz"
     same_contents "$top/etcd" "$top"
     "$smoke_test" "$top" 0 / /etcd
+}
+
+# The excluded addresses are placeholders in the help of options.
+manual() {
+    "$lychee" --offline --include-fragments --no-progress --exclude '/(PATH|HOST:PORT)$' "$top/**/*.md"
 }
 
 binary() {
@@ -176,6 +182,7 @@ check 'the image lists every architecture' image_index
 for arch in "${archs[@]}"; do
     top=$name-linux-$arch
     check "$arch: put and get from the archive" archive
+    check "$arch: the links of the archive's manual resolve" manual
     check "$arch: put and get from the .deb" deb
     check "$arch: put and get from the .rpm" rpm
     check "$arch: put and get from the image, as root" container 0

@@ -107,11 +107,19 @@ reproducible_tar() {
         --owner=0 --group=0 --numeric-owner "$@"
 }
 
-# copy_manual DIRECTORY: the pages, which messages cite, and the examples, alert rules and chart files
-# that they link to.
+# copy_manual DIRECTORY: the pages, which messages cite, the examples, and every file that they link to.
 copy_manual() {
-    tar --create --directory "$repository" --exclude target --exclude node_modules --exclude __pycache__ \
-        {ARCHITECTURE,CHANGELOG,CONTRIBUTING,README,README.zh-CN,SECURITY}.md docs examples \
-        packaging/agent-alerts.yaml packaging/helm/quorate/{files,values.yaml,values-bitnami.yaml} |
-        tar --extract --no-same-owner --directory "$1"
+    local paths=({ARCHITECTURE,CHANGELOG,CONTRIBUTING,README,README.zh-CN,SECURITY}.md docs examples)
+    local copied=() page link
+    while ((${#paths[@]})); do
+        tar --create --directory "$repository" --exclude target --exclude node_modules --exclude __pycache__ \
+            "${paths[@]}" | tar --extract --no-same-owner --directory "$1"
+        copied=("${paths[@]}") paths=()
+        # URLs have a colon. What is missing from the repository is code that looks like a link.
+        while IFS=: read -r page link; do
+            link=${page%"${page##*/}"}$link
+            [[ -e $1/$link || ! -e $repository/$link ]] ||
+                paths+=("$(realpath --no-symlinks --relative-to "$repository" "$repository/$link")")
+        done < <(cd "$1" && grep -rHoP --include '*.md' '\]\(\K[^):#\s]+(?=[)#])' "${copied[@]}")
+    done
 }

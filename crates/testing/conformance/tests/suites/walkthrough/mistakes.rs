@@ -115,6 +115,7 @@ fn a_pasted_file_waits_for_its_peer_and_serves_a_third_host() {
         "examples/python/follow.py",
         "packaging/agent-alerts.yaml",
         "packaging/helm/quorate/files/dashboard.json",
+        "crates/core/proto/protos/rpc.proto",
     ] {
         first.insist(&format!("test -f /usr/share/doc/quorate/{file}"));
     }
