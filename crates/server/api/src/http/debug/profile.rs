@@ -437,15 +437,13 @@ mod tests {
         );
     }
 
+    /// Does a fixed amount of work, so that it gets as many samples on a loaded machine.
     #[inline(never)]
-    fn busy_for_the_profile(time: Duration) -> u64 {
-        let (begun, mut sum) = (Instant::now(), 0_u64);
-        while begun.elapsed() < time {
-            for number in 0..10_000_u64 {
-                sum = std::hint::black_box(sum.wrapping_mul(31) ^ number);
-            }
+    fn busy_for_the_profile() {
+        let mut sum = 0_u64;
+        for number in 0..100_000_000_u64 {
+            sum = std::hint::black_box(sum.wrapping_mul(31) ^ number);
         }
-        sum
     }
 
     #[test]
@@ -479,9 +477,9 @@ mod tests {
     fn a_profile_names_the_function_that_was_busy() {
         let guard = begin().expect("no other profile");
         assert!(begin().is_err(), "one at a time");
-        let took = Duration::from_millis(500);
-        busy_for_the_profile(took);
-        let encoded = finish(guard, took).expect("a profile");
+        let begun = Instant::now();
+        busy_for_the_profile();
+        let encoded = finish(guard, begun.elapsed()).expect("a profile");
         let profile = Profile::decode(&encoded[..]).expect("a message");
         assert_eq!(profile.string_table[0], "");
         let text = |at: i64| profile.string_table[at as usize].as_str();
