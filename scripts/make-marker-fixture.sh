@@ -119,7 +119,8 @@ scenario_fenced() {
     stop 1
     start 1 --election-timeout 5000
     start 2 --election-timeout 50000
-    put 2 k v
+    # An unacknowledged entry would make m1 refill m2's log before a heartbeat reveals the rollback.
+    for n in 1 2; do put $n k v; done
     stop 2
     rm -r m2
     mv old m2
