@@ -14,11 +14,11 @@ use conformance::server::{Launch, Server, free_ports, http};
 use conformance::wait;
 use tempfile::TempDir;
 
-const RELEASES: &[&str] = &["017664bb", "cd950833", "4d6f9956"];
+const RELEASES: &[&str] = &["017664bb", "cd950833", "4d6f9956", "08fab302"];
 /// The releases with an ancestry, an intent and `cluster.json`. The first fixture has only those.
-const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833", "4d6f9956"];
+const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833", "4d6f9956", "08fab302"];
 /// The releases with lineage IDs. The first fixture has only the markers that were new then.
-const WITH_LINEAGE: &[&str] = &["3514d9d9", "4d6f9956"];
+const WITH_LINEAGE: &[&str] = &["3514d9d9", "4d6f9956", "08fab302"];
 /// The directory in which the scenarios were written.
 const ORIGIN: &str = "/srv/fixture";
 /// The witness's store, as recorded in the membership.

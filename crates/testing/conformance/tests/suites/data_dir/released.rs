@@ -17,11 +17,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const SUITE: &str = "data of released commits";
-const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833", "4d6f9956"];
+const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833", "4d6f9956", "08fab302"];
 /// The releases whose fixture also has the directory of a trial.
-const WITH_TRIAL: &[&str] = &["cd950833", "4d6f9956"];
+const WITH_TRIAL: &[&str] = &["cd950833", "4d6f9956", "08fab302"];
 /// The releases whose fixture also has a drained instance and exports of keys.
-const WITH_EXPORTS: &[&str] = &["4d6f9956"];
+const WITH_EXPORTS: &[&str] = &["4d6f9956", "08fab302"];
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
 /// Segments of version 3 have LZ4 frames, and those of version 2 Zstandard frames.
