@@ -13,6 +13,8 @@ because 3.5 then holds something else and not only answers something else:
 - A user who may read a key may watch all keys from there on (GHSA-xg4h-6gfc-h4m8). Root does that.
 - An update of a learner makes it a voter in 3.5. It gets the id of no member.
 - 3.5 shows the permissions that the role root was granted, and 3.7 that it may do everything. Another role gets them.
+- If two permissions have the same start key, 3.5 and 3.7 may disagree on whether a user may access an inverted range (decision 0009).
+  After such grants, root sends the requests that have one.
 
 And against 3.5.1 (its name comes first), for bugs that 3.5.30 has not, these watches, they and all that follows on their stream:
 
@@ -27,7 +29,7 @@ Against all releases, for differences that docs/migrate/compat.md explains:
 - It ends watches without a user when authentication is enabled, and watches whose user has lost the permission. All watches are
   closed before such a change.
 - With authentication, a client without a user is refused before its request is read. A transaction that names no key, which etcd lets pass, gets a
-  comparison. Raw requests are sent by root, so that what the decoders say is compared.
+  comparison. Raw requests are sent by root with a new token, so that what the decoders say is compared.
 - With authentication, etcd cannot remove the key of a client that stops waiting for a lock, because the removal has no user. One user makes all requests
   about a lock or an election, so that nobody waits.
 
@@ -98,6 +100,17 @@ def flatten(branch: list) -> Iterator[dict]:
         yield from flatten(nested.get("success", []) + nested.get("failure", []))
 
 
+def has_inverted_range(message: object) -> bool:
+    """Whether a range anywhere in the message ends at or before its start."""
+    if isinstance(message, list):
+        return any(map(has_inverted_range, message))
+    if not isinstance(message, dict):
+        return False
+    end = message.get("range_end", "")
+    is_inverted = end not in ("", "\0") and end <= message.get("key", "")
+    return is_inverted or any(map(has_inverted_range, message.values()))
+
+
 # Changes after which a user may have fewer permissions.
 ENDS_WATCHES = ("user_delete", "user_revoke", "user_passwd", "role_delete", "role_grant", "role_revoke", "auth_disable")
 
@@ -108,6 +121,7 @@ class Gen(gen.Gen):
         self.compactions = {0}  # every episode begins with one
         self.watched = set()  # streams
         self.new_keys = 0
+        self.granted: set[tuple[str, str]] = set()  # start and end keys
 
     def next(self):
         ops, new = [], super().next()
@@ -134,6 +148,8 @@ class Gen(gen.Gen):
                     op["m"].setdefault("compare", [{"target": 0, "key": "a"}])
             is_open_watch = op["op"] == "watch_open" and op["m"].get("range_end") == "\0"
             if self.auth and (is_full or is_open_watch or op.get("rpc", op["op"]) in ("status", "auth_status")):
+                op["as"] = ["root", self.pw["root"]]
+            if self.auth and "as" in op and self.has_shared_start() and has_inverted_range(op.get("m")):
                 op["as"] = ["root", self.pw["root"]]
             if op.get("rpc", op["op"]) == "role_grant" and op.get("m", {}).get("name") == "root":
                 op["m"]["name"] = "r1"
@@ -163,6 +179,10 @@ class Gen(gen.Gen):
                     op.setdefault("form" if "form" in op else "query", {})["value"] = "1"
         return ops
 
+    def has_shared_start(self) -> bool:
+        """Whether two different ranges with the same start key were granted in this episode."""
+        return len({start for start, _ in self.granted}) < len(self.granted)
+
     def keep_a_key(self, txn: dict) -> None:
         """Only a deletion without an upper bound may overlap a put of its transaction."""
         for branch in (txn.get("success", []), txn.get("failure", [])):
@@ -176,6 +196,9 @@ class Gen(gen.Gen):
         # A failed login is no success of the operation.
         if "authfail" not in res:
             super().feedback(op, res)
+            if op["op"] == "role_grant" and "error" not in res:
+                permission = op["m"]["perm"]
+                self.granted.add((permission["key"], permission.get("range_end", "")))
 
     def mend(self, watch):
         if watch.get("watch_id") == -1:
@@ -214,6 +237,11 @@ class Side(difftest.Side):
 
 
 class Tester(difftest.Tester):
+    def md(self, side: difftest.Side, op: dict) -> tuple | None:
+        if op["op"] == "raw" and "as" in op:
+            side.tokens.pop(tuple(op["as"]), None)
+        return super().md(side, op)
+
     def unary(self, op, timeout=5):
         answers = super().unary(op, timeout)
         # If one side reports a mistake before it looks at the token, both users must log in again nevertheless.
