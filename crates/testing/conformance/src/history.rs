@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     workload: Workload,
     /// Members that clients may use.
     addresses: Mutex<Vec<SocketAddr>>,
+    /// Counts the calls of [`Recorder::serve_by`]. A connection is used in one generation only.
+    generation: AtomicUsize,
     begin: Instant,
     /// Clients make no new calls while this is set.
     hold: AtomicBool,
@@ -180,6 +182,7 @@ impl Recorder {
         let shared = Arc::new(Shared {
             workload: workload.clone(),
             addresses: Mutex::new(addresses.to_vec()),
+            generation: AtomicUsize::new(0),
             hold: AtomicBool::new(false),
             pace: Mutex::new(Pace::of(&workload)),
             calling: AtomicUsize::new(0),
@@ -210,9 +213,11 @@ impl Recorder {
         }
     }
 
-    /// From now on clients use only these members.
+    /// From now on clients use only these members, and send requests only over new connections. So
+    /// no later call fails because a member was restarted while its client was idle.
     pub fn serve_by(&mut self, addresses: &[SocketAddr]) {
         *self.shared.addresses() = addresses.to_vec();
+        self.shared.generation.fetch_add(1, Ordering::SeqCst);
         for address in addresses {
             if !self.followed.contains(address) {
                 self.followed.push(*address);
@@ -323,6 +328,10 @@ impl Shared {
         self.addresses
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn generation(&self) -> usize {
+        self.generation.load(Ordering::SeqCst)
     }
 
     /// A random member for a request.

@@ -28,12 +28,14 @@ const REFUSED: [&str; 1] = ["etcdserver: too many requests"];
 
 /// Sends requests until the test stops it.
 pub(super) async fn work(shared: Arc<Shared>, mut rng: Rng) {
+    let mut generation = shared.generation();
     let mut member = shared.some_member(&mut rng);
     let mut connection: Option<Grpc> = None;
     while !shared.stop_calling.load(Ordering::Relaxed) {
         let think = shared.pace().think.as_micros() as u64;
         tokio::time::sleep(Duration::from_micros(rng.below(think.max(1)))).await;
-        if rng.below(100) == 0 || !shared.serves(member) {
+        if rng.below(100) == 0 || generation != shared.generation() {
+            generation = shared.generation();
             connection = None;
             member = shared.some_member(&mut rng);
         }
@@ -47,7 +49,7 @@ pub(super) async fn work(shared: Arc<Shared>, mut rng: Rng) {
             continue;
         };
         // The member may have been taken out of service while the client connected.
-        if !shared.serves(member) {
+        if generation != shared.generation() {
             continue;
         }
         let number = shared.call_begins(member, &mut rng);
