@@ -8,7 +8,8 @@
 //!
 //! A lease never expires early. The leader starts its clock after the response to the grant. A new
 //! leader restarts the clock with the remaining time, and adds an election timeout (upstream
-//! `Promote`).
+//! `Promote`). Pauses of the leader extend a lease by a bounded time ([`super::pauses`]). A pause
+//! changes no lease: the extension is added whenever a deadline is read.
 //!
 //! # Checkpoints
 //!
@@ -22,6 +23,7 @@ use std::ops::Bound;
 
 use storage::planted;
 
+use super::pauses::{PauseMark, Pauses};
 use crate::Now;
 
 /// Maximum number of revokes that are proposed and not yet applied, so that many expiring leases
@@ -44,8 +46,11 @@ struct Clock {
     ttl_s: i64,
     /// Remaining time from the last checkpoint; 0: the whole TTL.
     remaining_s: i64,
-    /// Valid only if `started_in` is the current leadership; see [`Lead::deadline_us`].
+    /// Without the extension for pauses. Valid only if `started_in` is the current leadership; see
+    /// [`Lead::deadline_us`].
     deadline_us: u64,
+    /// The pauses after this mark extend the deadline. Valid whenever `deadline_us` is.
+    renewed: PauseMark,
     /// Place in the queue, or [`REVOKING`]. Valid only if `queued_in` is the current leadership.
     queued_us: u64,
     started_in: u32,
@@ -74,6 +79,7 @@ struct Lead {
     number: u32,
     since_us: u64,
     extend_us: u64,
+    pauses: Pauses,
     /// Each lease once, ordered by the time of its next check.
     queue: BTreeSet<(u64, i64)>,
     /// Leases from this id on are not in the queue yet, and the time of the next slice.
@@ -90,9 +96,16 @@ struct Lead {
 
 impl Lead {
     fn deadline_us(&self, clock: &Clock) -> u64 {
-        if clock.started_in == self.number {
-            return clock.deadline_us;
-        }
+        let (deadline_us, renewed) = if clock.started_in == self.number {
+            (clock.deadline_us, clock.renewed)
+        } else {
+            (self.inherited_deadline_us(clock), PauseMark::default())
+        };
+        deadline_us.saturating_add(self.pauses.extension_us(renewed))
+    }
+
+    /// The deadline, without pauses, of a lease that was not renewed in this leadership.
+    fn inherited_deadline_us(&self, clock: &Clock) -> u64 {
         let seconds = if clock.remaining_s > 0 {
             clock.remaining_s
         } else {
@@ -106,11 +119,27 @@ impl Lead {
         deadline_us
     }
 
-    /// Sets the deadline of a lease, and requeues it only if it expires before its next check.
+    /// Stores an inherited deadline, so that a checkpoint no longer changes it. This is no renewal,
+    /// and so allows no further extension.
+    fn pin_deadline(&self, clock: &mut Clock) {
+        if clock.started_in != self.number {
+            clock.deadline_us = self.inherited_deadline_us(clock);
+            clock.renewed = PauseMark::default();
+            clock.started_in = self.number;
+        }
+    }
+
+    /// Sets the deadline of a lease that is granted or renewed now. Requeues the lease only if it
+    /// expires before its next check.
     fn set_deadline(&mut self, id: i64, clock: &mut Clock, deadline_us: u64) {
         clock.deadline_us = deadline_us;
+        clock.renewed = self.pauses.mark();
         clock.started_in = self.number;
+        self.requeue_if_earlier(id, clock);
+    }
 
+    fn requeue_if_earlier(&mut self, id: i64, clock: &mut Clock) {
+        let deadline_us = self.deadline_us(clock);
         let is_queued = clock.queued_in == self.number && clock.queued_us != REVOKING;
         if is_queued && deadline_us < clock.queued_us {
             let was_queued = self.queue.remove(&(clock.queued_us, id));
@@ -160,6 +189,7 @@ impl Leases {
             ttl_s,
             remaining_s,
             deadline_us: u64::MAX,
+            renewed: PauseMark::default(),
             queued_us: 0,
             started_in: 0,
             queued_in: 0,
@@ -206,14 +236,16 @@ impl Leases {
             return;
         };
 
-        let mut deadline_us = lead.deadline_us(clock);
         // A renewal that is applied after the revocation was proposed cannot save the lease.
         if remaining_s == 0 && !lead.revoking.contains_key(&id) {
             // The previous leader may have confirmed this renewal to its client.
             let renewed_us = now.monotonic_us.saturating_add(micros(clock.ttl_s));
-            deadline_us = deadline_us.max(renewed_us);
+            let deadline_us = lead.deadline_us(clock).max(renewed_us);
+            lead.set_deadline(id, clock, deadline_us);
+        } else {
+            lead.pin_deadline(clock);
+            lead.requeue_if_earlier(id, clock);
         }
-        lead.set_deadline(id, clock, deadline_us);
     }
 
     /// Notes that this leader's log has an entry that revokes the lease, which may not exist yet.
@@ -244,6 +276,7 @@ impl Leases {
             number: self.leaderships,
             since_us: now.monotonic_us,
             extend_us: self.extend_us,
+            pauses: Pauses::default(),
             queue: BTreeSet::new(),
             unqueued: Some((i64::MIN, now.monotonic_us)),
             revoking: BTreeMap::new(),
@@ -251,6 +284,13 @@ impl Leases {
             logged: BTreeMap::new(),
             checked: (i64::MIN, now.monotonic_us),
         });
+    }
+
+    /// Notes a pause of the process that has just ended.
+    pub fn paused(&mut self, pause_us: u64) {
+        if let Some(lead) = &mut self.lead {
+            lead.pauses.add(pause_us);
+        }
     }
 
     pub fn demote(&mut self) {
@@ -298,7 +338,7 @@ impl Leases {
             assert_eq!((clock.queued_in, clock.queued_us), (lead.number, at_us));
             let deadline_us = lead.deadline_us(clock);
             if deadline_us > now_us {
-                // The lease was renewed since it was queued.
+                // The lease was renewed, or extended by a pause, since it was queued.
                 lead.put(id, clock, deadline_us);
                 continue;
             }
@@ -340,7 +380,7 @@ impl Leases {
             };
             let left_us = deadline_us.saturating_sub(now_us);
             if left_us > 0 && left_us + self.checkpoint_us <= micros(known_s) {
-                lead.set_deadline(*id, clock, deadline_us);
+                lead.pin_deadline(clock);
                 clock.is_shortened = true;
                 due.push((*id, left_us.div_ceil(1_000_000) as i64));
             }
@@ -606,6 +646,55 @@ mod tests {
             "all are queued before the first is due"
         );
         assert_eq!(leases.renew(at(SECOND), COUNT - 1), Renewal::Done(1001));
+    }
+
+    #[test]
+    fn a_pause_leaves_the_queue_to_slices_of_bounded_size() {
+        let count = 3 * LOOKS_MAX;
+        let mut leases = leader();
+        (0..count as i64).for_each(|id| leases.granted(at(0), id, 5));
+        leases.paused(60 * SECOND);
+
+        let due = |leases: &Leases| {
+            let queue = &leases.lead.as_ref().expect("it leads").queue;
+            queue.range(..(61 * SECOND, 0)).count()
+        };
+        for slices in 0..3 {
+            assert_eq!(due(&leases), count - slices * LOOKS_MAX);
+            assert!(leases.expired(at(61 * SECOND)).is_empty());
+        }
+        assert_eq!(expiry(&mut leases, u64::MAX), Some(65 * SECOND));
+    }
+
+    #[test]
+    fn a_pause_does_not_revive_an_expired_lease() {
+        let mut leases = leader();
+        leases.granted(at(0), 7, 2);
+        assert_eq!(leases.expired(at(2 * SECOND)), [7]);
+        leases.paused(60 * SECOND);
+        assert_eq!(leases.renew(at(62 * SECOND), 7), Renewal::Expiring);
+    }
+
+    #[test]
+    fn checkpoints_allow_no_further_extension_for_pauses() {
+        for is_inherited in [false, true] {
+            let mut leases = follower();
+            if is_inherited {
+                leases.known(7, 1000, 0);
+                leases.promote(at(0));
+            } else {
+                leases.promote(at(0));
+                leases.granted(at(SECOND), 7, 1000);
+            }
+
+            let mut written = 0;
+            for second in (10..1000).step_by(10) {
+                leases.paused(9 * SECOND);
+                written += checkpoints(&mut leases, second, 1).len();
+            }
+            assert_eq!(written, 3);
+            assert_eq!(expiry(&mut leases, u64::MAX), Some(1019 * SECOND));
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 mod compactor;
 mod leases;
+mod pauses;
 mod quota_alarm;
 mod v2_clock;
 
@@ -93,10 +94,7 @@ pub struct Proposal {
 pub struct Duties {
     config: Config,
     is_leader: bool,
-    /// Runs on [`Duties::lease_clock`].
     leases: Leases,
-    /// Total time for which this process was paused.
-    paused_us: u64,
     compactor: Compactor,
     v2_clock: V2Clock,
     cluster_version_known: bool,
@@ -119,7 +117,6 @@ impl Duties {
         Duties {
             is_leader: false,
             leases: Leases::new(config.election_us, config.lease_checkpoint_us),
-            paused_us: 0,
             compactor: Compactor::new(config.auto_compaction),
             v2_clock: V2Clock::default(),
             cluster_version_known: false,
@@ -190,22 +187,13 @@ impl Duties {
         self.is_quarantined
     }
 
-    /// Notes that the process has not run for this time, which then does not count for leases.
+    /// Notes that the process has not run for this time, which may extend leases.
     pub fn paused(&mut self, pause_us: u64) {
-        self.paused_us += pause_us;
-    }
-
-    /// A clock that stands still during pauses.
-    fn lease_clock(&self, now: Now) -> Now {
-        Now {
-            monotonic_us: now.monotonic_us.saturating_sub(self.paused_us),
-            ..now
-        }
+        self.leases.paused(pause_us);
     }
 
     /// Notes an applied change.
     pub fn observe(&mut self, now: Now, fact: &Fact) {
-        let now = self.lease_clock(now);
         self.quota_alarm.observe(fact);
         match fact {
             Fact::LeaseGranted { id, ttl_s } => self.leases.granted(now, *id, *ttl_s),
@@ -235,7 +223,7 @@ impl Duties {
         );
         self.is_leader = is_leader;
         if is_leader {
-            self.leases.promote(self.lease_clock(now));
+            self.leases.promote(now);
         } else {
             self.leases.demote();
         }
@@ -290,12 +278,12 @@ impl Duties {
 
     /// Time at which [`Duties::revokes`] has something to do.
     pub fn next_expiry_us(&self) -> Option<u64> {
-        Some(self.leases.next_us()?.saturating_add(self.paused_us))
+        self.leases.next_us()
     }
 
     /// Proposals to revoke the leases whose time is up.
     pub fn revokes(&mut self, now: Now) -> Vec<Proposal> {
-        let expired = self.leases.expired(self.lease_clock(now)).into_iter();
+        let expired = self.leases.expired(now).into_iter();
         let revoke = |id| Proposal {
             request: InternalRaftRequest {
                 header: Some(self.header()),
@@ -309,7 +297,7 @@ impl Duties {
 
     fn lease_checkpoint(&mut self, now: Now) -> Option<Proposal> {
         let due = match self.lease_checkpoints {
-            LeaseCheckpoints::Write => self.leases.checkpoints(self.lease_clock(now)),
+            LeaseCheckpoints::Write => self.leases.checkpoints(now),
             LeaseCheckpoints::Keep => return None,
             LeaseCheckpoints::Remove => self.leases.shortened(),
         };
@@ -328,7 +316,7 @@ impl Duties {
 
     /// Renews the lease.
     pub fn lease_renew(&mut self, now: Now, id: i64) -> Renewal {
-        self.leases.renew(self.lease_clock(now), id)
+        self.leases.renew(now, id)
     }
 
     /// Granted TTL in seconds, unless the lease is being revoked.
@@ -353,7 +341,7 @@ impl Duties {
 
     /// Granted and remaining seconds.
     pub fn lease_time(&self, now: Now, id: i64) -> Option<(i64, i64)> {
-        self.leases.time(self.lease_clock(now), id)
+        self.leases.time(now, id)
     }
 
     /// Publishes this member, and settles the auth revision. As leader also sets the version of a

@@ -103,7 +103,7 @@ impl Replica {
     /// the peers have closed their connections. Either would lose the writes that arrived during
     /// the pause, and a lost proposal cannot be sent again safely.
     ///
-    /// No renewal could arrive during the pause, so it does not count for leases either.
+    /// No renewal could arrive during the pause, so it also extends leases, within a bound.
     pub(super) fn detect_pause(&mut self, now: Now) {
         let election_us = self.config.election_ticks * self.config.tick_us;
         let previous_us = self.stepped_us.replace(now.monotonic_us);

@@ -9,6 +9,7 @@ mod founding;
 mod harness;
 mod lagging;
 mod outpaced;
+mod pauses;
 mod restarts;
 mod stalls;
 mod wal_upkeep;

@@ -3,6 +3,7 @@
 //! The tests block their own thread freely: connections and pending calls run on the runtime's.
 
 mod errors;
+mod leases;
 mod locks;
 mod watches;
 
