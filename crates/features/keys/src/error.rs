@@ -38,6 +38,12 @@ impl Error {
         }
     }
 
+    /// An export would destroy something that it has not written.
+    pub(crate) fn not_replaced(path: &Path, problem: &str) -> Error {
+        let remedy = "Nothing was changed; move it away, or export to another path";
+        Error::invalid(path, format!("{problem}. {remedy}"))
+    }
+
     /// For `map_err`.
     pub(crate) fn file(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + Copy {
         move |source| Error::File {

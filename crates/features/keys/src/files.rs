@@ -8,6 +8,7 @@ mod directory;
 mod document;
 mod export;
 mod import;
+mod label;
 mod patch;
 mod source;
 

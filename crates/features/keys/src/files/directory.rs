@@ -1,25 +1,30 @@
 //! A directory with one file for each key. No symbolic link below it is followed.
 
+mod manifest;
 pub(super) mod names;
+mod replace;
 mod writer;
 
+use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::fs::{self, File, FileType};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use rustix::fs::{Mode, OFlags};
 
+pub(super) use self::replace::{inspect, replace_contents};
 pub(super) use self::writer::Writer;
 use super::VALUE_BYTES_MAX;
 use super::document::{self, Format};
-use super::export::create_private;
-use super::source::Collector;
+use super::source::{Collector, Placement};
 use crate::error::{Error, Result};
 
-/// Marks a directory whose files an export may delete.
+/// Marks the root of an export, and is its [`manifest`].
 const MARKER: &str = ".quorate-keys";
-/// Exists while an export replaces the files.
+/// Exists while an export replaces the files, and lists the new ones.
 const INCOMPLETE: &str = ".quorate-incomplete";
 /// A document in the root, with the keys whose names no file system accepts.
 const LONG_NAMES: &str = "%long-names.json";
@@ -101,63 +106,33 @@ pub(super) fn is_export(dir: &Path) -> bool {
     dir.join(MARKER).exists()
 }
 
-/// Whether an export to `dir` would replace anything. Fails if those files are not an export.
-pub(super) fn has_earlier_export(dir: &Path) -> Result<bool> {
-    let mut has_files = false;
-    for_each_entry(dir, |_, file_name, _| {
-        has_files |= !names::is_ignored(file_name);
-        Ok(())
-    })?;
-
-    if has_files && !is_export(dir) && !dir.join(INCOMPLETE).exists() {
-        let problem = format!(
-            "it has files that are not from an export; choose another directory. To let \
-             --overwrite delete them, create the file {MARKER} in it"
-        );
-        return Err(Error::invalid(dir, problem));
-    }
-    Ok(has_files)
+/// The content of the file that an export to `dir` would have for `name`, if there is one.
+pub(super) fn value_of(dir: &Path, name: &[u8]) -> Result<Option<Vec<u8>>> {
+    let relative = PathBuf::from_iter(name.split(|byte| *byte == b'/').map(names::encode));
+    let file = file_at(dir.join(relative));
+    file.map(|(path, _)| read_value(&path)).transpose()
 }
 
-/// Replaces the keys in `dir` with those in `staged`. Ignored files, such as `.git`, stay.
-pub(super) fn replace_contents(dir: &Path, staged: &Path) -> Result<()> {
-    let incomplete = dir.join(INCOMPLETE);
-    if !incomplete.exists() {
-        create_private(&incomplete)?;
-    }
-    remove_keys(dir)?;
-    move_entries(staged, dir)?;
-    fs::remove_file(&incomplete).map_err(Error::file("remove", &incomplete))
-}
-
-fn remove_keys(dir: &Path) -> Result<()> {
-    for_each_entry(dir, |path, file_name, kind| {
-        if names::is_ignored(file_name) {
-            return Ok(());
-        }
-        if !kind.is_dir() {
-            return fs::remove_file(path).map_err(Error::file("remove", path));
-        }
-
-        remove_keys(path)?;
-        match fs::remove_dir(path) {
-            Err(why) if why.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-            removed => removed.map_err(Error::file("remove", path)),
-        }
-    })
-}
-
-fn move_entries(from: &Path, to: &Path) -> Result<()> {
-    for_each_entry(from, |path, file_name, kind| {
-        let mut target = to.join(std::ffi::OsStr::from_bytes(file_name));
-
-        // A folder that has ignored files is still there.
-        if target.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            if kind.is_dir() {
-                return move_entries(path, &target);
+/// The keys whose files are shorter than the export has written them. `None` without a manifest.
+pub(super) fn shortened(dir: &Path, placement: Placement<'_>) -> Result<Option<HashSet<Bytes>>> {
+    let mut keys = HashSet::new();
+    let label = manifest::read(&dir.join(MARKER), |written, file| {
+        if file_at(dir.join(OsStr::from_bytes(file))).is_some_and(|(_, size)| size < written) {
+            let segments = Vec::from_iter(file.split(|byte| *byte == b'/').map(names::decode));
+            if let Ok(name) = placement.relative(&segments.join(&b'/')) {
+                keys.insert([placement.prefix, name].concat().into());
             }
-            target.as_mut_os_string().push(names::VALUE_SUFFIX);
         }
-        fs::rename(path, &target).map_err(Error::file("write", &target))
-    })
+    })?;
+    Ok(label.map(|_| keys))
+}
+
+/// The regular file at `path`, or beside the folder there, and its size.
+fn file_at(mut path: PathBuf) -> Option<(PathBuf, u64)> {
+    let mut found = path.symlink_metadata().ok()?;
+    if found.is_dir() {
+        path.as_mut_os_string().push(names::VALUE_SUFFIX);
+        found = path.symlink_metadata().ok()?;
+    }
+    found.is_file().then_some((path, found.len()))
 }

@@ -3,6 +3,7 @@
 mod consul;
 mod hints;
 mod json;
+mod outline;
 mod writer;
 mod yaml;
 
@@ -13,7 +14,9 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+pub(super) use self::outline::{END_LINE, Outline};
 pub(super) use self::writer::Writer;
+use super::label::Label;
 use super::source::{Collector, Kind, without_root};
 use crate::error::{Error, Result};
 use crate::spool::unnamed_file;
@@ -22,6 +25,10 @@ use crate::spool::unnamed_file;
 const BASE64_FIELD: &str = "base64";
 /// Begins an encoded name, if the value is encoded too.
 const BASE64_NAME: &str = "base64:";
+
+/// JSON has no comments, so this extended attribute of the file has the label.
+const LABEL_ATTRIBUTE: &str = "user.quorate.export";
+const LABEL_BYTES_MAX: usize = 4096;
 
 const MAPPING: &str = "a mapping from names to values";
 const NESTED: &str =
@@ -127,13 +134,30 @@ pub(super) fn read(
 
     let mut emit = |item| add(item, parent, keys);
     let parsed = match format {
-        Format::Json => json::parse(&mut input, &mut emit),
+        Format::Json => json::parse(&mut input, &mut emit).map(|()| None),
         Format::Yaml => yaml::parse(&mut input, &mut emit),
     };
-    parsed.map_err(|Problem { text, lines }| {
+    let last = parsed.map_err(|Problem { text, lines }| {
         let hint = hints::of_lines(&mut input, &lines).unwrap_or_default();
         Error::invalid(path, text + &hint)
-    })
+    })?;
+
+    if format == Format::Yaml {
+        keys.outline = Outline::read(&mut input, last).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// The label of the document, if an export has written it.
+pub(super) fn label(path: &Path, format: Format) -> Result<Option<Label>> {
+    if format == Format::Json {
+        let mut line = [0; LABEL_BYTES_MAX];
+        let length = rustix::fs::getxattr(path, LABEL_ATTRIBUTE, &mut line[..]);
+        return Ok(length.ok().and_then(|length| Label::parse(&line[..length])));
+    }
+
+    let outline = File::open(path).and_then(|file| Outline::read(&mut BufReader::new(file), None));
+    Ok(outline.map_err(Error::file("read", path))?.label)
 }
 
 fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String> {
@@ -209,7 +233,7 @@ fn open_as_utf8(path: &Path, scratch: &Path) -> io::Result<BufReader<File>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Format, hints, json, yaml};
+    use super::{Format, Outline, hints, json, yaml};
 
     #[test]
     fn changed_documents_cause_no_panic() {
@@ -223,7 +247,8 @@ mod tests {
             hints::of_start(input, Format::Yaml);
             hints::of_lines(&mut std::io::Cursor::new(input), &[1, 3]);
             let _ = json::parse(input, &mut |_| Ok(()));
-            let _ = yaml::parse(input, &mut |_| Ok(()));
+            let last = yaml::parse(input, &mut |_| Ok(())).ok().flatten();
+            Outline::read(&mut std::io::Cursor::new(input), last).unwrap();
         });
     }
 }

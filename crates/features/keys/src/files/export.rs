@@ -1,11 +1,15 @@
 //! Writes an export under a temporary name, and moves it into place when it is complete.
 
+mod resemblance;
+
 use std::fs::{self, DirBuilder, File};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use client::Client;
 
+use self::resemblance::Resemblance;
 use super::document::{self, Format};
 use super::{Snapshot, Tally, directory};
 use crate::diff::printable;
@@ -27,6 +31,33 @@ pub(super) fn create_private(path: &Path) -> Result<File> {
     file.map_err(Error::file("create", path))
 }
 
+pub(super) fn have_same_content(one: &Path, other: &Path) -> Result<bool> {
+    let open = |path| File::open(path).map_err(Error::file("read", path));
+    let mut ours = BufReader::new(open(one)?);
+    let mut theirs = BufReader::new(open(other)?);
+    loop {
+        let left = ours.fill_buf().map_err(Error::file("read", one))?;
+        let right = theirs.fill_buf().map_err(Error::file("read", other))?;
+        let length = left.len().min(right.len());
+        if length == 0 || left[..length] != right[..length] {
+            return Ok(left.is_empty() && right.is_empty());
+        }
+        ours.consume(length);
+        theirs.consume(length);
+    }
+}
+
+/// What a destination holds before the export.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Earlier {
+    /// It is missing or empty.
+    Nothing,
+    /// An export of the same prefix.
+    Labeled,
+    /// Possibly an export, but of an unknown prefix.
+    Unlabeled,
+}
+
 #[derive(Default)]
 pub struct Exported {
     pub count: u64,
@@ -34,6 +65,8 @@ pub struct Exported {
     pub leased: Tally,
     /// Left out, because an import would drain their instances again.
     pub drain_markers: Tally,
+    /// Files in the directory that stay, because no export has listed them as its own.
+    pub kept: Tally,
 }
 
 /// A path that an export may write.
@@ -41,10 +74,11 @@ pub struct Destination {
     path: PathBuf,
     format: Option<Format>,
     is_existing_directory: bool,
+    earlier: Earlier,
 }
 
 impl Destination {
-    pub fn check(path: &Path, overwrite: bool) -> Result<Destination> {
+    pub fn check(path: &Path, prefix: &[u8], overwrite: bool) -> Result<Destination> {
         let format = Format::of(path)?;
         let is_existing_directory = path.is_dir();
         if path.is_symlink() && !is_existing_directory {
@@ -54,11 +88,17 @@ impl Destination {
             ));
         }
 
-        let is_occupied = if is_existing_directory {
-            directory::has_earlier_export(path)?
-        } else {
-            path.exists()
+        let earlier = match format {
+            None if is_existing_directory => directory::inspect(path, prefix)?,
+            Some(format) if path.metadata().is_ok_and(|found| found.len() > 0) => {
+                match document::label(path, format)? {
+                    Some(label) => label.check(path, prefix).map(|()| Earlier::Labeled)?,
+                    None => Earlier::Unlabeled,
+                }
+            }
+            _ => Earlier::Nothing,
         };
+        let is_occupied = earlier != Earlier::Nothing || path.is_file();
         if is_occupied && !overwrite {
             return Err(Error::invalid(
                 path,
@@ -69,6 +109,7 @@ impl Destination {
             path: path.to_owned(),
             format,
             is_existing_directory,
+            earlier,
         })
     }
 
@@ -86,10 +127,13 @@ impl Destination {
         scratch: &Path,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Exported> {
+        let prefix = snapshot.prefix;
+        let mut resemblance =
+            Resemblance::of(&self.path, self.format, self.earlier, prefix, scratch)?;
         let staged = scratch.join("export");
         let mut sink: Box<dyn Sink> = match self.format {
-            Some(format) => Box::new(document::Writer::create(&staged, format)?),
-            None => Box::new(directory::Writer::create(&staged)?),
+            Some(format) => Box::new(document::Writer::create(&staged, format, Some(prefix))?),
+            None => Box::new(directory::Writer::create(&staged, prefix)?),
         };
 
         let mut exported = Exported::default();
@@ -98,7 +142,10 @@ impl Destination {
                 exported.leased.add(&pair.key);
             } else if services::is_drain_marker(&pair.key, &pair.value) {
                 exported.drain_markers.add(&pair.key);
-            } else if let Some(name) = pair.key.strip_prefix(snapshot.prefix) {
+            } else if let Some(name) = pair.key.strip_prefix(prefix) {
+                if let Some(resemblance) = &mut resemblance {
+                    resemblance.observe(name, &pair)?;
+                }
                 sink.add(name, &pair.value)?;
                 exported.count += 1;
                 progress(exported.count);
@@ -115,15 +162,17 @@ impl Destination {
             } else {
                 "only drain markers and keys with leases"
             };
-            let prefix = printable(snapshot.prefix);
+            let prefix = printable(prefix);
             return Err(Error::invalid(
                 &self.path,
                 format!("not written, because the prefix \"{prefix}\" has {found}"),
             ));
         }
 
+        resemblance.map_or(Ok(()), Resemblance::conclude)?;
+
         if self.is_existing_directory {
-            directory::replace_contents(&self.path, &staged)?;
+            exported.kept = directory::replace_contents(&self.path, &staged)?;
         } else {
             // A rename cannot create `new/.`, and the components omit that dot.
             let path = PathBuf::from_iter(self.path.components());

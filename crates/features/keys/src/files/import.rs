@@ -2,6 +2,7 @@
 
 mod name_checks;
 mod syntax;
+mod truncation;
 mod value_checks;
 
 use std::path::PathBuf;
@@ -9,10 +10,9 @@ use std::path::PathBuf;
 use client::Client;
 
 use self::name_checks::NameChecks;
+use self::truncation::Truncation;
 pub use self::value_checks::Loss;
 use self::value_checks::ValueChecks;
-use super::document::Format;
-use super::source::Kind;
 use super::{Comparison, Pair};
 use crate::error::{Error, Result};
 use crate::plan::{Change, Plan};
@@ -25,7 +25,7 @@ pub struct ImportOptions {
     pub force_prune: bool,
     /// Byte order marks and line endings are intended.
     pub verbatim: bool,
-    /// Names and values that look like a mistake are intended.
+    /// Names and values that look like a mistake are intended, and the files are complete.
     pub force: bool,
 }
 
@@ -76,30 +76,6 @@ impl Findings {
     }
 }
 
-/// The difference between the ends of the files and of the stored keys.
-#[derive(Default)]
-struct End {
-    /// The last value of the files is the beginning of the stored one.
-    is_cut: bool,
-    later_deletions: u64,
-}
-
-impl End {
-    fn observe(&mut self, pair: &Pair, action: Action) {
-        if let Some(new) = &pair.in_files {
-            let is_start = pair.stored_value().is_some_and(|old| old.starts_with(new));
-            self.is_cut = action == Action::Update && is_start;
-            self.later_deletions = 0;
-        } else if action == Action::Delete {
-            self.later_deletions += 1;
-        }
-    }
-
-    fn is_missing(&self, all_deletions: u64) -> bool {
-        self.later_deletions == all_deletions && (self.is_cut || all_deletions > 1)
-    }
-}
-
 /// A plan, with what the user should know before confirming it.
 pub struct Import {
     plan: Plan,
@@ -131,7 +107,7 @@ impl Import {
             counts: Default::default(),
             findings: Findings::default(),
         };
-        let mut end = End::default();
+        let mut truncation = Truncation::default();
 
         while let Some(pair) = comparison.next_pair().await? {
             let action = Action::of(&pair, options.prune);
@@ -140,7 +116,7 @@ impl Import {
 
             names.observe(&pair, action);
             values.observe(&pair, action);
-            end.observe(&pair, action);
+            truncation.observe(&pair, action, &comparison.source);
 
             if matches!(action, Action::Create | Action::Update | Action::Delete) {
                 import.plan.add(Change {
@@ -155,12 +131,11 @@ impl Import {
         if !comparison.source.has_exact_keys {
             names.conclude(&mut import.findings);
         }
-        import.check_deletions(options);
-        // Unlike JSON, the beginning of a YAML file is valid by itself.
-        if kind == Kind::Document(Format::Yaml) && end.is_missing(import.count(Action::Delete)) {
-            let warning = "the file may be truncated: it lacks the end of the stored data";
-            import.findings.warnings.push(warning.to_owned());
+        let truncated = truncation.problem(&comparison.source);
+        if let Some(problem) = truncated.filter(|_| !options.force) {
+            import.findings.refuse(problem);
         }
+        import.check_deletions(options);
         values.conclude(&mut import.findings);
         Ok(import)
     }

@@ -1,5 +1,6 @@
 //! The keys of a directory or document, in ascending order.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use client::Client;
 use prost::Message;
 
-use super::document::{self, Format};
+use super::document::{self, Format, Outline};
 use super::{Snapshot, directory};
 use crate::diff::printable;
 use crate::error::{Error, Result, show_path};
@@ -59,6 +60,9 @@ struct Entry {
     offset: u64,
     #[prost(uint64, tag = 4)]
     length: u64,
+    /// Counts from 1, in the order of reading.
+    #[prost(uint64, tag = 5)]
+    position: u64,
 }
 
 impl Entry {
@@ -133,6 +137,8 @@ pub(super) struct Collector<'a> {
     pub(super) ignored: Tally,
     pub(super) leased: Tally,
     pub(super) flagged: Tally,
+    pub(super) outline: Outline,
+    shortened: Option<HashSet<Bytes>>,
     entries: Sorter<Entry>,
     values: BufWriter<File>,
     values_bytes: u64,
@@ -155,6 +161,8 @@ impl<'a> Collector<'a> {
             ignored: Tally::default(),
             leased: Tally::default(),
             flagged: Tally::default(),
+            outline: Outline::default(),
+            shortened: None,
             entries: Sorter::new(scratch.to_owned(), SORT_BYTES),
             values: BufWriter::new(values),
             values_bytes: 0,
@@ -173,6 +181,9 @@ impl<'a> Collector<'a> {
             flagged: self.flagged,
             kind: self.kind,
             has_exact_keys: self.kind == Kind::Dump && self.placement.strip.is_none(),
+            outline: self.outline,
+            shortened: self.shortened,
+            position: 0,
             entries: self.entries.finish()?,
             values: values.map_err(|why| Error::Temporary(why.into_error()))?,
         })
@@ -203,6 +214,7 @@ impl<'a> Collector<'a> {
     fn add(&mut self, name: &[u8], mut entry: Entry) -> Result<()> {
         self.count += 1;
         (self.progress)(self.count);
+        entry.position = self.count;
         entry.key = [self.placement.prefix, name].concat().into();
         self.entries.add(entry)
     }
@@ -221,6 +233,12 @@ pub struct Source {
     pub(super) kind: Kind,
     /// The keys are those of a dump, unchanged, so their names need no check.
     pub(super) has_exact_keys: bool,
+    /// Only for YAML.
+    pub(super) outline: Outline,
+    /// See [`directory::shortened`].
+    pub(super) shortened: Option<HashSet<Bytes>>,
+    /// The entry of the last popped value is this one of the document, counting from 1.
+    pub(super) position: u64,
     entries: Sorted<Entry>,
     values: File,
 }
@@ -245,6 +263,9 @@ impl Source {
         match kind {
             Kind::Document(format) => document::read(path, format, b"", &mut keys)?,
             _ => directory::read(path, b"", &mut keys)?,
+        }
+        if kind == Kind::ExportedDirectory {
+            keys.shortened = directory::shortened(path, placement)?;
         }
         keys.finish(path)
     }
@@ -280,6 +301,7 @@ impl Source {
         let Some(entry) = self.entries.pop()? else {
             return Ok(None);
         };
+        self.position = entry.position;
         let origin = entry.file().unwrap_or(&self.path);
         if entry.key.is_empty() {
             return Err(Error::invalid(

@@ -10,6 +10,8 @@ use crate::backup::scratch::Scratch;
 use crate::changes::{count_of_keys, failure};
 use crate::table::{Action, Connection, Invocation, Row};
 
+const KEPT: &str = "kept files that have no key, because no export has listed them";
+
 pub(super) const ROW: Row = Row {
     name: "export",
     summary: "Write the keys of a prefix to files",
@@ -17,11 +19,13 @@ pub(super) const ROW: Row = Row {
     description: "\
 Writes one revision of a prefix to a directory with a file for each key, or to a single JSON or
 YAML file. Names are relative to the prefix. Only you can read the files. Keys with leases and
-the markers of drained service instances are left out.",
+the markers of drained service instances are left out.
+
+It deletes and replaces only what an export of the same prefix has written.",
     flags: || {
         files::flags_with(&[switch(
             "overwrite",
-            "replace an earlier export, and delete its files that have no key",
+            "replace an earlier export of this prefix, and delete its files that have no key",
         )])
     },
     connection: Connection::Used(&["command-timeout"]),
@@ -47,7 +51,8 @@ the markers of drained service instances are left out.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let given = call.given;
     let Arguments { prefix, path, .. } = Arguments::read(given)?;
-    let destination = Destination::check(&path, given.is_on("overwrite")).map_err(failure)?;
+    let destination =
+        Destination::check(&path, &prefix, given.is_on("overwrite")).map_err(failure)?;
     let (runtime, cluster) = files::connect(call)?;
     let mut snapshot = runtime.block_on(files::open(&cluster, &prefix))?;
 
@@ -61,6 +66,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 
     files::warn(files::LEASED, &exported.leased);
     files::warn(files::DRAIN_MARKERS, &exported.drain_markers);
+    files::warn(KEPT, &exported.kept);
     say!(
         "Exported {} at revision {} to {}",
         count_of_keys(exported.count),

@@ -23,7 +23,8 @@ the changes fit, and says so if they do not. It stops rather than overwrite a co
 and leaves keys with leases alone. `quorate keys diff` shows the values.
 
 Names in the files are relative to the prefix. The output of `etcdctl get -w json` and of
-`consul kv export` has complete keys. Files that probably mean something else are refused.",
+`consul kv export` has complete keys. Files that look truncated, or that probably mean something
+else, are refused.",
     flags,
     connection: Connection::Used(&["command-timeout"]),
     examples: &[
@@ -58,7 +59,7 @@ fn flags() -> Vec<Arg> {
         files::strip_flag(),
         switch(
             "force",
-            "accept names that repeat the prefix, and values that look lost or damaged",
+            "accept names that repeat the prefix, and files that look truncated or damaged",
         ),
         switch(
             "verbatim",

@@ -3,8 +3,10 @@
 mod bad_input;
 mod limits;
 mod other_files;
+mod overwrite;
 mod patches;
 mod round_trip;
+mod truncation;
 
 use std::collections::BTreeMap;
 use std::fs;

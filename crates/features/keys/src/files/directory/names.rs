@@ -72,11 +72,15 @@ pub(super) fn caseless_hash(name: &str) -> u64 {
     hasher.finish()
 }
 
+pub(super) fn without_value_suffix(file_name: &[u8]) -> &[u8] {
+    file_name
+        .strip_suffix(VALUE_SUFFIX.as_bytes())
+        .unwrap_or(file_name)
+}
+
 /// Returns the segment of a file name. A `%` that starts no escape stands for itself.
 pub(super) fn decode(file_name: &[u8]) -> Vec<u8> {
-    let mut name = file_name
-        .strip_suffix(VALUE_SUFFIX.as_bytes())
-        .unwrap_or(file_name);
+    let mut name = without_value_suffix(file_name);
     if let Some((rest, checksum)) = name.split_last_chunk::<CHECKSUM_DIGITS>()
         && checksum.iter().all(u8::is_ascii_hexdigit)
         && let Some(rest) = rest.strip_suffix(CASE_MARK.as_bytes())

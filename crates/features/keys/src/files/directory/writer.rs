@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{LONG_NAMES, MARKER, names};
+use super::{LONG_NAMES, MARKER, manifest, names};
 use crate::error::{Error, Result};
 use crate::files::document::{self, Format};
 use crate::files::export::{Sink, create_private};
@@ -17,29 +17,31 @@ const FILE_NAME_BYTES_MAX: usize = 230;
 const PATH_BYTES_MAX: usize = 512;
 const DEPTH_MAX: usize = 32;
 
-const MARKER_TEXT: &str =
-    "`quorate keys export --overwrite` may replace the files in this directory.\n";
-
 pub(in crate::files) struct Writer {
     /// The root, and the folders down to the last key. Sorted keys never return to a folder.
     open: Vec<Folder>,
     long_names: Option<document::Writer>,
+    manifest: manifest::Writer,
 }
 
 impl Writer {
-    pub(in crate::files) fn create(root: &Path) -> Result<Writer> {
+    pub(in crate::files) fn create(root: &Path, prefix: &[u8]) -> Result<Writer> {
         let folder = Folder::create(root.to_owned(), b"")?;
-        write_file(&root.join(MARKER), MARKER_TEXT.as_bytes())?;
         Ok(Writer {
             open: vec![folder],
             long_names: None,
+            manifest: manifest::Writer::create(root.join(MARKER), prefix)?,
         })
+    }
+
+    fn long_names_path(&self) -> PathBuf {
+        self.open[0].path.join(LONG_NAMES)
     }
 
     fn add_long_name(&mut self, name: &[u8], value: &[u8]) -> Result<()> {
         let writer = match self.long_names.take() {
             Some(writer) => writer,
-            None => document::Writer::create(&self.open[0].path.join(LONG_NAMES), Format::Json)?,
+            None => document::Writer::create(&self.long_names_path(), Format::Json, None)?,
         };
         self.long_names.insert(writer).add(name, value)
     }
@@ -68,11 +70,18 @@ impl Sink for Writer {
                 self.open.push(folder);
             }
         }
-        self.open[last].add_file(segments[last], &encoded[last], value)
+        let path = self.open[last].add_file(segments[last], &encoded[last], value)?;
+        self.manifest.add(&path, value.len() as u64)
     }
 
     fn finish(&mut self) -> Result<()> {
-        self.long_names.as_mut().map_or(Ok(()), Sink::finish)
+        if let Some(writer) = &mut self.long_names {
+            writer.finish()?;
+            let path = self.long_names_path();
+            let written = path.metadata().map_err(Error::file("read", &path))?;
+            self.manifest.add(&path, written.len())?;
+        }
+        self.manifest.finish()
     }
 }
 
@@ -109,13 +118,14 @@ impl Folder {
         }
     }
 
-    fn add_file(&mut self, segment: &[u8], encoded: &str, value: &[u8]) -> Result<()> {
+    fn add_file(&mut self, segment: &[u8], encoded: &str, value: &[u8]) -> Result<PathBuf> {
         let name = self.unique_name(encoded);
-        write_file(&self.path.join(&name), value)?;
+        let path = self.path.join(&name);
+        write_file(&path, value)?;
         self.candidates
             .retain(|(earlier, _)| segment.starts_with(earlier));
         self.candidates.push((segment.to_vec(), name));
-        Ok(())
+        Ok(path)
     }
 
     fn add_folder(&mut self, segment: &[u8], encoded: &str) -> Result<Folder> {

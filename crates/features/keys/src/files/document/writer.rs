@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustix::fs::XattrFlags;
 
-use super::{BASE64_FIELD, BASE64_NAME, Format};
+use super::{BASE64_FIELD, BASE64_NAME, END_LINE, Format, LABEL_ATTRIBUTE};
 use crate::diff::{as_text, is_invisible};
 use crate::error::{Error, Result};
 use crate::files::export::{Sink, create_private};
+use crate::files::label::Label;
 
 /// YAML requires a `?` before a name of more than 1,024 characters.
 const IMPLICIT_NAME_BYTES_MAX: usize = 1000;
@@ -20,16 +22,35 @@ pub(in crate::files) struct Writer {
     file: BufWriter<File>,
     format: Format,
     is_empty: bool,
+    is_labeled: bool,
 }
 
 impl Writer {
-    pub(in crate::files) fn create(path: &Path, format: Format) -> Result<Writer> {
-        let file = BufWriter::with_capacity(64 << 10, create_private(path)?);
+    /// Without a `prefix`, the document has no label, as in version 1.
+    pub(in crate::files) fn create(
+        path: &Path,
+        format: Format,
+        prefix: Option<&[u8]>,
+    ) -> Result<Writer> {
+        let mut file = BufWriter::with_capacity(64 << 10, create_private(path)?);
+        match (prefix.map(Label::line), format) {
+            (None, _) => {}
+            (Some(label), Format::Yaml) => {
+                writeln!(file, "{label}").map_err(Error::file("write", path))?;
+            }
+            // On a file system without attributes, the next export judges the file's contents.
+            (Some(label), Format::Json) => {
+                let flags = XattrFlags::empty();
+                let _ = rustix::fs::setxattr(path, LABEL_ATTRIBUTE, label.as_bytes(), flags);
+            }
+        }
+
         Ok(Writer {
             path: path.to_owned(),
             file,
             format,
             is_empty: true,
+            is_labeled: prefix.is_some(),
         })
     }
 
@@ -73,10 +94,12 @@ impl Sink for Writer {
         let failed = Error::file("write", &self.path);
         if self.format == Format::Json && !self.is_empty {
             self.file.write_all(b"\n}\n").map_err(failed)?;
+        } else if self.format == Format::Yaml && self.is_labeled {
+            writeln!(self.file, "{END_LINE}").map_err(failed)?;
         }
         self.file.flush().map_err(failed)?;
 
-        // A YAML file that a crash has truncated would still parse.
+        // A crash must not leave a truncated file in place of the earlier export.
         self.file.get_ref().sync_data().map_err(failed)
     }
 }

@@ -4,6 +4,7 @@ use std::io::Read;
 
 use yaml_events::{Kind, Parser, Position};
 
+use super::outline::Span;
 use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, hints};
 
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
@@ -14,13 +15,16 @@ const START: Position = Position {
     character: 1,
 };
 
-pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<(), Problem> {
+/// Returns the place of the last value, unless another document follows it.
+pub(super) fn parse(input: impl Read, emit: Emit<'_>) -> Result<Option<Span>, Problem> {
     let mut reader = Reader {
         parser: Parser::from_reader(Box::new(input)),
         position: START,
         suspect_lines: Vec::new(),
+        last_scalar: None,
     };
     let parsed = reader.stream(emit);
+    let parsed = parsed.map(|()| reader.last_scalar);
     parsed.map_err(|problem| Problem {
         text: match reader.position {
             START => problem,
@@ -36,6 +40,7 @@ struct Reader<'a> {
     position: Position,
     /// See [`Problem::lines`].
     suspect_lines: Vec<usize>,
+    last_scalar: Option<Span>,
 }
 
 impl Reader<'_> {
@@ -57,6 +62,14 @@ impl Reader<'_> {
             )
         })?;
         self.position = event.start;
+        if let Kind::Scalar { is_plain, .. } = event.kind {
+            self.last_scalar = Some(Span {
+                start: event.start,
+                end: event.end,
+                is_plain,
+            });
+        }
+
         // Aliases are refused, so an anchor can only be the first word of a text.
         if event.anchor.is_some() && matches!(event.kind, Kind::Scalar { .. }) {
             let why =
@@ -73,7 +86,7 @@ impl Reader<'_> {
                 Kind::StreamEnd => return Ok(()),
                 Kind::DocumentStart | Kind::Other => {}
                 // An empty document, such as the one after a final `---`.
-                Kind::Scalar { text, .. } if text.is_empty() => {}
+                Kind::Scalar { text, .. } if text.is_empty() => self.last_scalar = None,
                 _ if has_mapping => return Err("expected only one document".to_owned()),
                 Kind::MappingStart => {
                     has_mapping = true;

@@ -130,13 +130,18 @@ fn an_export_replaces_only_an_earlier_export() {
     fixture.expect("export /a/ home --overwrite", 1, "not from an export");
     fixture.expect("export /a/ out", 0, "2 keys");
     fixture.expect("export /a/ out", 1, "add --overwrite");
-    fixture.expect("export /typo/ out --overwrite", 1, "has no keys");
+    fixture.expect("export /typo/ out --overwrite", 1, "another prefix");
+    fixture.ctl("del --prefix /a/");
+    fixture.expect("export /a/ out --overwrite", 1, "has no keys");
+    fixture.put("/a/", &keys("db/host=1 file=2"));
     fixture.expect("diff /a/ out", 0, "");
 
-    fs::rename(fixture.path("out/db"), fixture.path("out/stale")).unwrap();
+    fs::remove_dir_all(fixture.path("out/db")).unwrap();
     symlink("../home", fixture.path("out/db")).unwrap();
     fs::remove_file(fixture.path("out/file")).unwrap();
     fixture.write(kept[2], "mine");
+    fixture.expect("export /a/ out --overwrite", 1, "out/db: no export");
+    fs::remove_file(fixture.path("out/db")).unwrap();
     fixture.expect("export /a/ out --overwrite", 0, "2 keys");
     fixture.expect("diff /a/ out", 0, "");
     for name in kept {

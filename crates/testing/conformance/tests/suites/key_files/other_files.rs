@@ -107,11 +107,7 @@ fn a_directory_of_the_wrong_level_is_named_and_cannot_prune_the_real_keys() {
         ),
     ] {
         fixture.put(prefix, &keys("db/host=1 db/port=2"));
-        fixture.expect(
-            &format!("export {prefix} checkout/config --overwrite"),
-            0,
-            "",
-        );
+        fixture.expect(&format!("export {prefix} checkout/config"), 0, "");
         fixture.write("checkout/.git/HEAD", "ref: refs/heads/main\n");
         fixture.write("checkout/README.md", "# Settings\n\nEdit them here.\n");
 
@@ -121,6 +117,7 @@ fn a_directory_of_the_wrong_level_is_named_and_cannot_prune_the_real_keys() {
         assert_eq!(fixture.revision(), before);
         let insisting = format!("import {prefix} {path} -y --prune --force-prune");
         fixture.expect(&insisting, 0, "To delete: 2.");
+        fs::remove_dir_all(fixture.path("checkout")).unwrap();
     }
 }
 
@@ -152,7 +149,7 @@ fn lost_values_are_shown_and_a_listing_without_values_is_refused() {
         }
         assert_eq!(fixture.get("/app/"), stored);
 
-        fixture.write("cut.yaml", format!("a: ''\nb: 2\nc: {}", &long[..70]));
+        fixture.write("cut.yaml", format!("a: ''\nb: 2\nc: {}\n", &long[..70]));
         let plan = fixture.expect(
             "import /app/ cut.yaml -y",
             0,
@@ -163,12 +160,12 @@ fn lost_values_are_shown_and_a_listing_without_values_is_refused() {
         assert!(plan.starts_with(lines), "{plan}");
 
         fixture.write("cut.yaml", "b: 2\nc: x");
-        fixture.expect("import /app/ cut.yaml --dry-run", 0, "may be truncated");
+        fixture.expect("import /app/ cut.yaml --dry-run", 1, "may be truncated");
 
         fixture.write("cut.yaml", "a: 1\nb: 2\n");
         fixture.expect(
             "import /app/ cut.yaml --dry-run --prune",
-            0,
+            1,
             "may be truncated",
         );
         fixture.expect("import /app/ all.json -y --force", 0, "Keys changed: 3.");

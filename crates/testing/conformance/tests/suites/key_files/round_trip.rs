@@ -78,18 +78,15 @@ fn any_keys_and_values_survive_a_round_trip() {
 
     for fixture in Fixture::both() {
         // The second round replaces the files and the imported keys of the first.
-        for round in 0..2 {
+        for _ in 0..2 {
             let keys = random_keys(&mut rng, suite::number("QUORATE_KEYS", 300));
-            fixture.put(&format!("/{round}/"), &keys);
+            fixture.ctl("del --prefix /a/");
+            fixture.put("/a/", &keys);
 
             for path in PATHS {
-                fixture.expect(
-                    &format!("export /{round}/ {path} --overwrite"),
-                    0,
-                    "Exported",
-                );
+                fixture.expect(&format!("export /a/ {path} --overwrite"), 0, "Exported");
                 assert_private_and_portable(&fixture.path(path));
-                fixture.expect(&format!("diff /{round}/ {path}"), 0, "");
+                fixture.expect(&format!("diff /a/ {path}"), 0, "");
 
                 let import = format!("import {path}/ {path} -y --prune --force-prune --verbatim");
                 fixture.expect(&import, 0, "Keys changed");
