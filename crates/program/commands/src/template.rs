@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use clap::parser::ValueSource;
@@ -14,6 +14,7 @@ use cli::{CommandError, show};
 use ctl::Signals;
 use ctl::session::Session;
 use futures_util::future::join_all;
+use machine::executable::Executable;
 use services::selection::Selection;
 use services::{Prefixes, Source};
 use template::{Definition, SETTINGS, Template};
@@ -99,13 +100,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 fn worker() -> std::io::Result<Command> {
-    // This link still leads to the running version after an upgrade has replaced the file.
-    let running = Path::new("/proc/self/exe");
-    let mut command = if running.exists() {
-        Command::new(running)
-    } else {
-        Command::new(std::env::current_exe()?)
-    };
+    let mut command = Executable::find()?.command_of_same_version();
     command.arg0("quorate").arg(ROW.name);
     command.env(WORKER, "1").env("QUORATE_ETCDCTL_CONF", "");
     Ok(command)

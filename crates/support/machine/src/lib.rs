@@ -6,6 +6,7 @@
 
 pub mod allocator_trim;
 pub mod atomic_file;
+pub mod executable;
 pub mod host;
 pub mod kernel;
 pub mod memory;

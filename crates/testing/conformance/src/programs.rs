@@ -45,6 +45,13 @@ pub fn unpack_fixture(name: &str, into: &Path) {
     assert!(unpacked.expect("tar starts").success(), "{name}");
 }
 
+/// The dynamic loader of this machine's programs.
+pub fn loader() -> Result<PathBuf, String> {
+    let known = ["/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"];
+    let found = known.into_iter().map(PathBuf::from).find(|it| it.exists());
+    found.ok_or_else(|| "this machine has no loader of glibc".to_owned())
+}
+
 /// Real etcd from folder `folder` of the peers: `etcd-3.5.1`, `etcd-3.4`, `etcd-late`.
 pub fn etcd(folder: &str) -> Result<Program, String> {
     peer(folder, "etcd")

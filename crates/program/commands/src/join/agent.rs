@@ -24,6 +24,7 @@ use cli::flags::Given as _;
 use cli::{Progress, harmless, say};
 use ctl::agent_conf::{self, AgentConf};
 use health::shell_quote;
+use machine::executable::Executable;
 use machine::user::User;
 
 use super::contact::{Contact, Failure};
@@ -323,8 +324,10 @@ async fn until_ready(conf: &AgentConf, enrollment: &Enrollment) -> Result<(), St
 
 /// Becomes the agent, with the command line and the variables that the unit would give it.
 fn execute(place: &Place, conf: &AgentConf) -> String {
-    let program = std::env::current_exe().unwrap_or("quorate".into());
-    let mut command = std::process::Command::new(program);
+    let mut command = match Executable::find() {
+        Ok(program) => program.command(),
+        Err(_) => std::process::Command::new("quorate"),
+    };
     command.arg0("quorate").arg("agent");
     command.arg("--data-dir").arg(&place.dir);
     command.arg("--services-dir").arg(place.services_dir());

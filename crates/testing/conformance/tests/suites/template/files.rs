@@ -40,6 +40,25 @@ fn a_new_file_is_private_and_an_old_one_keeps_its_mode_and_owner() {
 }
 
 #[test]
+fn a_command_that_was_started_through_the_loader_starts_its_worker_likewise() {
+    let server = quorate();
+    let host = Host::new(&server, VALUE);
+    put(&server, "/v", "1");
+
+    let mut command = Command::new(need!(SUITE, programs::loader()));
+    command.args(["--library-path", "/nonexistent"]);
+    command.arg(need!(SUITE, programs::quorate()).path);
+    command.args(words("template source dest --once --command-timeout=60s"));
+    command.args(["--endpoints", &host.endpoint]);
+    process::ok(
+        command
+            .current_dir(&host.dir)
+            .env("QUORATE_ETCDCTL_CONF", ""),
+    );
+    assert_eq!(host.read("dest"), "1\n");
+}
+
+#[test]
 fn a_failed_check_keeps_the_file_and_a_failed_reload_is_retried_after_a_restart() {
     let mut server = quorate();
     let host = Host::new(&server, VALUE);
