@@ -5,14 +5,19 @@ drop_ins=/etc/systemd/system/etcd.service.d
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
+# Whether a directory exists, and is more than the root of a new file system, which belongs to root.
+is_in_use() {
+    [ -d "$1" ] && { [ -z "$(find "$1" -maxdepth 0 -type d -user root)" ] || [ -n "$(find "$1" -mindepth 1 -maxdepth 1 ! -name lost+found)" ]; }
+}
+
 # The user and the directories of an earlier installation stay as they are. systemd before 235 does not create directories.
 prepare_service() {
     getent group etcd >/dev/null || groupadd --system etcd
     getent passwd etcd >/dev/null ||
         useradd --system --gid etcd --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin --comment "etcd and Quorate" etcd
-    [ -d /var/lib/etcd ] || install -d -m 0700 -o etcd -g etcd /var/lib/etcd
-    [ -d /var/log/etcd ] || install -d -m 0750 -o etcd -g etcd /var/log/etcd
-    [ -d /var/lib/quorate-agent ] || install -d -m 0700 -o etcd -g etcd /var/lib/quorate-agent
+    is_in_use /var/lib/etcd || install -d -m 0700 -o etcd -g etcd /var/lib/etcd
+    is_in_use /var/log/etcd || install -d -m 0750 -o etcd -g etcd /var/log/etcd
+    is_in_use /var/lib/quorate-agent || install -d -m 0700 -o etcd -g etcd /var/lib/quorate-agent
     [ -d /etc/etcd/services.d ] || install -d -m 0755 /etc/etcd/services.d
     [ -d /etc/etcd/templates.d ] || install -d -m 0755 /etc/etcd/templates.d
 }

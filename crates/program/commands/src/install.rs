@@ -10,6 +10,7 @@
 
 mod conflicts;
 pub(crate) mod contents;
+mod dpkg;
 mod plan;
 mod step;
 
@@ -19,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use cli::flags::{Given as _, switch};
 use cli::{CommandError, path_error, say};
+use machine::executable::Executable;
 
 use self::contents::{BINARY, LINKS, MEMBER_UNIT};
 use self::step::Step;
@@ -40,7 +42,8 @@ does. It enables and starts nothing: `quorate init` and `quorate join` do that.
 To upgrade, run the new binary's `install`. It keeps the configuration and restarts the services that
 are running, waiting up to 10 seconds for each. If it is interrupted, run it again.
 
-It refuses to replace a package's files or an installed etcd. Quorate's package can take over later.",
+It refuses to replace a package's files or an installed etcd. Until `quorate uninstall`, dpkg
+refuses to install Debian's packages of etcd. Quorate's package can take over at any time.",
     examples: &[
         ("Install or upgrade", "quorate install"),
         ("List the changes first", "quorate install --dry-run"),
@@ -86,7 +89,7 @@ fn install(call: &Invocation<'_>) -> Result<(), CommandError> {
         return Err(why.to_owned().into());
     }
     let lock = lock(call, "install")?;
-    if let Some(conflict) = conflicts::find()?.first() {
+    if let Some(conflict) = conflicts::find()?.iter().find(|it| it.prevents_install()) {
         return Err(conflict.refusal().into());
     }
 
@@ -167,8 +170,18 @@ fn lock(call: &Invocation<'_>, name: &str) -> Result<Option<File>, String> {
 }
 
 fn own_binary() -> Result<Vec<u8>, String> {
-    let path = std::env::current_exe().map_err(|why| format!("cannot find this binary: {why}"))?;
-    fs::read(&path).map_err(|why| path_error("read", &path, &why))
+    let program = Executable::find().map_err(|why| format!("cannot find this binary: {why}"))?;
+    if let Some(loader) = program.loader() {
+        return Err(format!(
+            "nothing was changed, because this binary was started through {}, and the services \
+             would start it directly. Run it directly too. If this host's glibc is too old for \
+             that, use the static build: see docs/deploy/install.md",
+            loader.display()
+        ));
+    }
+    program
+        .read()
+        .map_err(|why| format!("cannot read this binary: {why}"))
 }
 
 /// Prints each step, and performs it unless this is a dry run.

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use machine::user::{User, group, output};
 
+use crate::install::contents::unit_text;
+
 /// Settings that name directories which systemd makes before each start, and where it makes them.
 const DIRECTORIES: [(&str, &str); 3] = [
     ("StateDirectory", "/var/lib"),
@@ -61,13 +63,29 @@ impl Unit {
         words.filter(|word| word.starts_with('/'))
     }
 
-    /// The directories that systemd makes for the service.
+    /// The directories that systemd makes for the service, or that version 235 would make.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
+        let shown = self.named_directories();
+        match self.packaged() {
+            // Earlier versions neither know nor show these settings.
+            Some(packaged) if shown.is_empty() => packaged.named_directories(),
+            _ => shown,
+        }
+    }
+
+    fn named_directories(&self) -> Vec<PathBuf> {
         let below = |(setting, top)| {
             self.words(setting)
                 .map(move |name| Path::new(top).join(name))
         };
         DIRECTORIES.into_iter().flat_map(below).collect()
+    }
+
+    /// The settings in Quorate's own unit file, if the service is that one.
+    fn packaged(&self) -> Option<Unit> {
+        let packaged = Unit(unit_text(self.words("Id").next()?)?.to_owned());
+        let is_same = self.words("Description").eq(packaged.words("Description"));
+        is_same.then_some(packaged)
     }
 
     /// Changes to the service's working directory. Root also gives this thread the service's user.

@@ -8,12 +8,13 @@ use std::process::Output;
 
 use cli::harmless;
 
-use super::contents::{BINARY, LINK_TARGET, LINKS, MEMBER_UNIT, SERVER_LINK, UNITS, unit_path};
+use super::contents::{
+    BINARY, HOME, LINK_TARGET, LINKS, MEMBER_UNIT, SERVER_LINK, UNITS, unit_path,
+};
+use super::dpkg::DEBIAN_OPTIONS;
+use super::plan::{has_data, has_own_data};
 use super::step::tool;
 use crate::unit::Unit;
-
-/// Debian's package of etcd owns this file until its purge, which deletes the data and the user.
-const DEBIAN_OPTIONS: &str = "/etc/default/etcd";
 
 /// The other places that can define `etcd.service`.
 const OTHER_DEFINITIONS: [&str; 5] = [
@@ -54,16 +55,26 @@ impl Conflict {
             || self.is_at(&unit_path(MEMBER_UNIT))
     }
 
-    /// The error of `install`.
+    /// A package that was removed still has its options. They matter only beside etcd's data.
+    pub(super) fn prevents_install(&self) -> bool {
+        !self.is_at(DEBIAN_OPTIONS.as_ref()) || has_data() && !has_own_data()
+    }
+
+    /// The error of `install`. No remedy deletes data.
     pub(super) fn refusal(&self) -> String {
         const MIGRATE: &str = "To replace etcd and keep its data, see docs/migrate/migration.md";
+        const REMOVE: &str = "remove the package with `apt remove` or `dnf remove`, and run this \
+            command again. Do not purge etcd-server before that: it would delete /var/lib/etcd";
         let remedy = match self {
             Conflict::Package(_, name) if name == "quorate" => {
                 "Upgrade with a newer package, or remove the package first".to_owned()
             }
+            Conflict::Package(..) if has_own_data() => {
+                format!("{HOME} has a member's data. To run that member with Quorate, {REMOVE}")
+            }
             Conflict::Package(..) => format!(
-                "{MIGRATE}: Quorate's package does that. If this host has no data of etcd that \
-                 you need, remove the package with `apt purge` or `dnf remove`"
+                "{MIGRATE}: Quorate's package does that. To start without that data, stop etcd, \
+                 move the contents of {HOME} elsewhere, {REMOVE}"
             ),
             Conflict::File(_) | Conflict::Definition(_) => {
                 format!("{MIGRATE}. Otherwise move that file away")

@@ -61,6 +61,12 @@ pub(super) fn unit_path(name: &str) -> PathBuf {
     Path::new("/usr/lib/systemd/system").join(name)
 }
 
+/// The text of the installed unit `name`.
+pub(crate) fn unit_text(name: &str) -> Option<&'static str> {
+    let unit = UNITS.iter().find(|unit| unit.name == name);
+    unit.map(|unit| unit.text)
+}
+
 /// The default `etcd.conf`. Only a new member compacts, as in `keep_all_history` of `service.sh`.
 pub(crate) fn default_conf(is_new_member: bool) -> String {
     if is_new_member {

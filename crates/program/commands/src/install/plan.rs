@@ -1,5 +1,6 @@
 //! Compares this host with the contents of an installation, and lists the missing steps.
 
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,9 +12,14 @@ use super::contents::{
     BINARY, DIRECTORIES, HOME, LINKS, LOCAL_UNITS, MEMBER_UNIT, UNITS, USER, default_conf,
     unit_path,
 };
+use super::dpkg;
 use super::step::{Step, run, temporary};
+use crate::rejoin::local::is_unused;
 use crate::setup::SERVICE_CONF;
 use crate::unit::has_systemd;
+
+/// The data directory of Debian's package, in [`HOME`].
+const DEBIAN_DATA: &str = "default";
 
 /// `is_unfinished`: an interrupted run may have replaced files without restarting the services.
 pub(super) fn install(binary: Vec<u8>, is_unfinished: bool) -> Result<Vec<Step>, String> {
@@ -24,10 +30,15 @@ pub(super) fn install(binary: Vec<u8>, is_unfinished: bool) -> Result<Vec<Step>,
     if User::named(USER).is_none() {
         steps.push(Step::AddUser);
     }
-    let missing = DIRECTORIES
-        .iter()
-        .filter(|dir| !Path::new(dir.path).is_dir());
-    steps.extend(missing.map(Step::MakeDirectory));
+    for dir in DIRECTORIES {
+        let path = Path::new(dir.path);
+        if !path.is_dir() {
+            steps.push(Step::MakeDirectory(dir));
+        } else if dir.owner == USER && is_unused(path) {
+            // Only systemd 235 and later do this when they start the service.
+            steps.push(Step::TakeOver(dir));
+        }
+    }
 
     // The file precedes the units. If it is missing beside them, the operator has deleted it.
     if !is_present(SERVICE_CONF) && !is_present(unit_path(MEMBER_UNIT)) {
@@ -46,6 +57,7 @@ pub(super) fn install(binary: Vec<u8>, is_unfinished: bool) -> Result<Vec<Step>,
     steps.extend(binary);
     steps.extend(links.map(Step::Link));
     steps.extend(units);
+    steps.extend(dpkg::protect()?);
     if needs_restart && has_systemd() {
         steps.push(Step::Reload);
         for unit in UNITS {
@@ -65,6 +77,7 @@ pub(super) fn uninstall(conflicts: &[Conflict]) -> Result<Vec<Step>, String> {
     let programs: Vec<_> = programs.filter(is_ours).collect();
 
     let mut steps = leftovers();
+    steps.extend(dpkg::release()?);
     if units.is_empty() && programs.is_empty() {
         return Ok(steps);
     }
@@ -82,8 +95,21 @@ pub(super) fn uninstall(conflicts: &[Conflict]) -> Result<Vec<Step>, String> {
 
 /// Whether a member has run on this host, as in `is_new_member` of `service.sh`.
 pub(super) fn has_data() -> bool {
-    let mut entries = fs::read_dir(HOME).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name() != "lost+found")
+    home_entries().any(|name| name != "lost+found")
+}
+
+/// Whether Quorate has been set up on this host, and [`HOME`] has more than Debian's data directory.
+pub(super) fn has_own_data() -> bool {
+    // Red Hat's package of etcd has the same file of options.
+    let is_own_conf = fs::read_to_string(SERVICE_CONF).is_ok_and(|text| text.contains("quorate"));
+    let mut own_units = UNITS.iter().filter(|unit| unit.name != MEMBER_UNIT);
+    let was_set_up = is_own_conf || own_units.any(|unit| is_present(unit_path(unit.name)));
+    was_set_up && home_entries().any(|name| name != "lost+found" && name != DEBIAN_DATA)
+}
+
+fn home_entries() -> impl Iterator<Item = OsString> {
+    let entries = fs::read_dir(HOME).into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name())
 }
 
 /// Also true for a dangling link.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, lchown, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,6 +12,7 @@ use machine::atomic_file;
 use machine::user::{User, group};
 
 use super::contents::{Directory, HOME, LINK_TARGET, USER};
+use super::dpkg;
 
 /// The status with which `timeout` reports that its command is still running.
 const TIMED_OUT: i32 = 124;
@@ -20,6 +21,8 @@ pub(super) enum Step {
     AddGroup,
     AddUser,
     MakeDirectory(&'static Directory),
+    /// Gives the root of a new file system the owner and mode of the directory that it covers.
+    TakeOver(&'static Directory),
     Write {
         path: PathBuf,
         content: Vec<u8>,
@@ -27,6 +30,9 @@ pub(super) enum Step {
         replaces: bool,
     },
     Link(&'static str),
+    /// Makes dpkg refuse other packages that have this link's path.
+    Reserve(&'static str),
+    Release(&'static str),
     Remove(PathBuf),
     Reload,
     Restart(String),
@@ -39,11 +45,14 @@ impl fmt::Display for Step {
             Step::AddGroup => write!(out, "create the group {USER}"),
             Step::AddUser => write!(out, "create the user {USER}"),
             Step::MakeDirectory(dir) => write!(out, "create {}/", dir.path),
+            Step::TakeOver(dir) => write!(out, "give {}/ to the user {}", dir.path, dir.owner),
             Step::Write { path, replaces, .. } => {
                 let verb = if *replaces { "replace" } else { "create" };
                 write!(out, "{verb} {}", path.display())
             }
             Step::Link(path) => write!(out, "link {path} to {LINK_TARGET}"),
+            Step::Reserve(path) => write!(out, "reserve {path} in dpkg"),
+            Step::Release(path) => write!(out, "release {path} in dpkg"),
             Step::Remove(path) => write!(out, "remove {}", path.display()),
             Step::Reload => write!(out, "reload systemd's units"),
             Step::Restart(unit) => write!(out, "restart {unit}"),
@@ -58,6 +67,7 @@ impl Step {
             Step::AddGroup => run("groupadd", &["--system", USER]).map(drop),
             Step::AddUser => add_user(),
             Step::MakeDirectory(dir) => make_directory(dir).map_err(explain),
+            Step::TakeOver(dir) => take_over(dir).map_err(explain),
             Step::Write {
                 path,
                 content,
@@ -67,6 +77,8 @@ impl Step {
                 .and_then(|()| atomic_file::write(path, &temporary(path), content, *mode))
                 .map_err(explain),
             Step::Link(path) => symlink(LINK_TARGET, path).map_err(explain),
+            Step::Reserve(path) => dpkg::divert("--add", path),
+            Step::Release(path) => dpkg::divert("--remove", path),
             Step::Remove(path) => remove(path).map_err(explain),
             Step::Reload => run("systemctl", &["daemon-reload"]).map(drop),
             Step::Restart(unit) => restart(unit),
@@ -115,16 +127,29 @@ fn make_parent(path: &Path) -> io::Result<()> {
 
 /// The directory appears with its owner, because a later run leaves an existing one alone.
 fn make_directory(dir: &Directory) -> io::Result<()> {
-    let (user, gid) = User::named(dir.owner)
-        .zip(group(dir.owner))
-        .ok_or_else(|| io::Error::other(format!("unknown user or group {}", dir.owner)))?;
+    let (uid, gid) = owner_of(dir)?;
     let path = Path::new(dir.path);
     let prepared = temporary(path);
 
     make_parent(path)?;
     DirBuilder::new().mode(dir.mode).create(&prepared)?;
-    lchown(&prepared, Some(user.uid.as_raw()), Some(gid.as_raw()))?;
+    lchown(&prepared, Some(uid), Some(gid))?;
     Ok(atomic_file::rename(&prepared, path)?)
+}
+
+/// The owner changes last, because a later run leaves another user's directory alone.
+fn take_over(dir: &Directory) -> io::Result<()> {
+    let (uid, gid) = owner_of(dir)?;
+    fs::set_permissions(dir.path, fs::Permissions::from_mode(dir.mode))?;
+    lchown(dir.path, Some(uid), Some(gid))
+}
+
+/// The IDs of the user and the group.
+fn owner_of(dir: &Directory) -> io::Result<(u32, u32)> {
+    let (user, gid) = User::named(dir.owner)
+        .zip(group(dir.owner))
+        .ok_or_else(|| io::Error::other(format!("unknown user or group {}", dir.owner)))?;
+    Ok((user.uid.as_raw(), gid.as_raw()))
 }
 
 /// Never deletes the content of a directory.

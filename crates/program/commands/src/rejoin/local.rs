@@ -243,7 +243,7 @@ pub(crate) fn make_directories(unit: &Unit, user: Option<&User>) -> Result<(), S
 }
 
 /// Whether root owns the directory, and it has only the content of a new file system.
-fn is_unused(dir: &std::path::Path) -> bool {
+pub(crate) fn is_unused(dir: &std::path::Path) -> bool {
     let is_roots = dir
         .symlink_metadata()
         .is_ok_and(|found| found.is_dir() && found.uid() == 0);

@@ -1,5 +1,6 @@
 //! `quorate install` and `quorate uninstall`, on machines that have only the binary.
 
+mod hosts;
 mod interrupted;
 mod others;
 mod retention;

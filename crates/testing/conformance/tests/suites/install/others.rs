@@ -45,6 +45,7 @@ fn the_deb_sets_up_the_same_and_takes_over_a_running_member() {
     let [machine] = need!(SUITE, Machine::with_binary(None));
     need!(SUITE, packages::debs()).put_on(&machine);
     a_package_takes_over(&machine, "dpkg -i quorate_*.deb", "dpkg --purge quorate");
+    assert_eq!(machine.insist("dpkg-divert --list '*etcd*'"), "");
 
     machine.insist("dpkg --remove quorate && ./quorate install && dpkg --purge quorate");
     machine.insist("systemctl start etcd");
@@ -60,12 +61,73 @@ fn the_rpm_sets_up_the_same_and_takes_over_a_running_member() {
     a_package_takes_over(&machine, "rpm -i quorate-*.rpm", "rpm --erase quorate");
 }
 
+/// A machine with Debian's packages of etcd as files, after `quorate install`.
+fn beside_debians_packages() -> Machine {
+    let [machine] = need!(SUITE, Machine::self_installed(None));
+    for name in ["etcd-server.deb", "etcd-client.deb"] {
+        let theirs = need!(SUITE, programs::peer("etcd-debs", name)).path;
+        machine.bring(&theirs, &format!("/{name}"));
+    }
+    machine
+}
+
+/// Installs `etcd-server` over an installation of version 0.5, which had no diversions.
+fn overwrite_with_debians_etcd(machine: &Machine) {
+    machine.insist("dpkg-divert --no-rename --remove /usr/bin/etcd && dpkg -i etcd-server.deb");
+}
+
+#[test]
+fn debians_packages_neither_replace_an_installation_nor_purge_its_data() {
+    let machine = beside_debians_packages();
+    machine.quorate("init --address 127.0.0.1");
+    machine.insist("etcdctl put k v");
+    // The running member changes its own files.
+    let installed = || {
+        let paths = snapshot(&machine);
+        let others = paths.lines().filter(|line| !line.contains("/etcd/data/"));
+        Vec::from_iter(others.map(str::to_owned))
+    };
+    let before = installed();
+
+    for name in ["etcd-server", "etcd-client"] {
+        for install in ["dpkg -i", "apt-get install --yes"] {
+            let refusal = machine.refuse(&format!("{install} ./{name}.deb"));
+            assert_has(&refusal, "run-quorate-uninstall-first");
+        }
+        machine.insist(&format!("dpkg --purge {name}"));
+    }
+    assert_eq!(installed(), before);
+    assert_eq!(machine.insist("dpkg --audit"), "");
+    machine.insist("systemctl daemon-reload && systemctl restart etcd");
+    assert_eq!(machine.insist("etcdctl get k"), "k\nv\n");
+
+    machine.insist("quorate uninstall && dpkg -i etcd-server.deb etcd-client.deb");
+}
+
+#[test]
+fn the_advice_for_an_overwritten_installation_brings_its_member_back() {
+    let machine = beside_debians_packages();
+    machine.quorate("init --address 127.0.0.1");
+    machine.insist("etcdctl put k v");
+    overwrite_with_debians_etcd(&machine);
+
+    let refusal = machine.refuse("quorate install");
+    assert_has(&refusal, "has a member's data");
+    assert_has(&refusal, "`apt remove`");
+    machine.insist("apt-get remove --yes etcd-server");
+    assert_has(&machine.insist("quorate install"), "enable --now etcd");
+    machine.insist("systemctl enable --now etcd");
+    assert_eq!(machine.insist("etcdctl get k"), "k\nv\n");
+
+    machine.insist("dpkg --purge etcd-server && systemctl restart etcd");
+    assert_eq!(machine.insist("etcdctl get k"), "k\nv\n");
+}
+
 #[test]
 fn debians_etcd_is_never_touched() {
-    let theirs = need!(SUITE, programs::peer("etcd-debs", "etcd-server.deb")).path;
-    let [machine] = need!(SUITE, Machine::self_installed(None));
-    machine.bring(&theirs, "/etcd-server.deb");
-    machine.insist("dpkg -i etcd-server.deb && systemctl start etcd");
+    let machine = beside_debians_packages();
+    overwrite_with_debians_etcd(&machine);
+    machine.insist("systemctl start etcd");
     let process = process_of(&machine, "etcd");
 
     assert_refused(&machine, "install", "belongs to the package etcd-server");
@@ -73,10 +135,11 @@ fn debians_etcd_is_never_touched() {
     assert_eq!(process_of(&machine, "etcd"), process);
     machine.insist("systemctl is-enabled etcd && systemctl restart etcd");
 
-    // Its purge would still delete the data and the user.
+    // Its data and options are still there, and only a migration would use them.
     machine.insist("dpkg --remove etcd-server");
     assert_refused(&machine, "install", "belongs to the package etcd-server");
-    machine.insist("dpkg --purge etcd-server && ./quorate install");
+    assert_refused(&machine, "install", "move the contents of /var/lib/etcd");
+    machine.insist("mv /var/lib/etcd/default /root && ./quorate install");
 }
 
 #[test]
