@@ -25,6 +25,7 @@ pub mod outdated;
 mod paced;
 #[cfg(any(test, planted))]
 pub mod planted;
+mod readable;
 pub mod segments;
 pub mod wal;
 

@@ -54,6 +54,7 @@ use proto::raftpb::{ConfState, Entry, HardState};
 use crate::disk::Disk;
 use crate::fault::Fault;
 
+pub use recover::intact::{Intact, LogEnd, read_intact};
 pub use recover::range::read_range;
 pub use recover::salvage::{Salvaged, salvage};
 pub use recover::{Tail, Verified};

@@ -25,6 +25,7 @@
 //! corrupted exactly as if it were torn (a whole sector lost; in a recycled segment less is
 //! enough). As soon as the next commit index is written after the record, rule 1 covers it.
 
+pub(super) mod intact;
 pub(super) mod range;
 pub(super) mod salvage;
 
