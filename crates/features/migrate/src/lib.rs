@@ -35,7 +35,7 @@ pub use distributions::{DISTRIBUTIONS, Distribution};
 pub use in_place::migrate_in_place;
 pub use new_cluster::{OldData, create_member, load_directory};
 pub use rollback::{RollbackSummary, Target, roll_back};
-pub use salvage::{Salvaged, salvage};
+pub use salvage::{Finding, Report, Salvaged, Unreadable, salvage};
 pub use source::{Size, Source};
 
 /// Gets the bytes done so far and in all. An error ends the work, and leaves the directory as it was.

@@ -84,13 +84,24 @@ fn locate(length: usize, mut error: u32) -> Vec<(usize, u8)> {
 
     // A CRC is linear. Run it backward over the error, until that fits into the current byte.
     for at in (LENGTH.end..length).rev() {
-        for _ in 0..u8::BITS {
-            error = match error >> 31 {
-                0 => error << 1,
-                _ => (error ^ POLYNOMIAL) << 1 | 1,
-            };
-        }
+        error = before_byte(error);
         found.extend(u8::try_from(error).ok().map(|bits| (at, bits)));
     }
     found
+}
+
+/// The offset below 4 GiB at which this whole record has a valid checksum. Any bytes have one, so
+/// the result proves nothing.
+pub(super) fn offset_of(record: &[u8], seed: u32) -> u32 {
+    let covered = size_of::<u64>() + record.len() - CHECKSUM.end;
+    let error = format::checksum_error(record, seed, 0);
+    (0..covered).fold(error, |error, _| before_byte(error))
+}
+
+/// The error of a CRC one byte earlier.
+fn before_byte(error: u32) -> u32 {
+    (0..u8::BITS).fold(error, |error, _| match error >> 31 {
+        0 => error << 1,
+        _ => (error ^ POLYNOMIAL) << 1 | 1,
+    })
 }

@@ -1,35 +1,36 @@
 //! Copies the intact records of a corrupt store to a new one, and says what is missing.
 //!
-//! A corrupt record whose key is known becomes a deletion of that key, so that no older value takes
-//! its place. The old files are only read, one at a time.
+//! A corrupt put whose key is known keeps its place and its metadata, with [`Lost::PLACEHOLDER`] as
+//! its value. So no older value takes its place, and the log has the same effects on the copy as on
+//! the original. The old files are only read, one at a time.
 
-use std::io;
+mod decompress;
+mod file;
+
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
+use proto::mvccpb::KeyValue;
 
-use super::format::{self, HEADER_BYTES, Header, HeaderError, KeyMeta, RECORD_HEADER_BYTES};
-use super::identify::identify;
-use super::open::{Reader, check_salt, id_of};
-use super::{Record, Revision, SegmentEnd, Segments, SegmentsOptions, Shared, ledger};
+use super::open::id_of;
+use super::{Revision, SegmentEnd, Segments, SegmentsOptions, Shared, ledger};
 use crate::catalog::{Recovered, Table};
-use crate::disk::{self, Disk, Open};
+use crate::disk::Disk;
 use crate::fault::Fault;
-
-/// A read error costs this many bytes.
-const PAGE_BYTES: usize = 4 << 10;
-/// A search for the next record skips the checksum if the revision would grow by this much.
-const REVISION_STEP_MAX: i64 = 1 << 56;
+use file::{Found, Liveness, OldFile, Part, Salts};
 
 /// Something that [`salvage`] could not copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lost {
-    /// The value that this key got at this revision.
+    /// The value that this key got at this revision. The copy has [`Lost::PLACEHOLDER`] instead.
     Value { key: Bytes, revision: Revision },
-    /// Records of unknown keys, between two intact ones. `None`: no record is on that side.
+    /// Records of unknown keys, between two known ones. `None`: no record is on that side.
+    ///
+    /// Of the copied records, only those from `before` onward are sure to have no lost successor.
     Records {
         file: PathBuf,
         /// Offsets without compression.
@@ -39,17 +40,15 @@ pub enum Lost {
     },
 }
 
-/// The next part of a file, unless it is a dead record.
-enum Part {
-    Intact(Record),
-    /// A corrupt record with only its key in the payload, and that key.
-    Identified(Record, Bytes),
-    Unreadable(Range<u64>),
+impl Lost {
+    /// Stands for a lost value. The caller must remove it before a client can read the copy.
+    pub const PLACEHOLDER: &'static [u8] = b"\0lost value\0\xc7\x1e\x9b\x52\xe0\x3d\xa8\x64";
 }
 
 /// Writes what is intact of the store in `from` to the empty directory `to`. Returns the ends that
 /// replace those of `commit`, and the losses in revision order. `salt` is that of
-/// [`SegmentsOptions`], or 0 if unknown.
+/// [`SegmentsOptions`], or 0 if unknown. A file with a corrupt header is also tried with
+/// `other_salts`.
 ///
 /// # Errors
 /// A file belongs to another member, has a newer format or cannot be opened, or `to` is not writable.
@@ -58,6 +57,7 @@ pub fn salvage(
     from: &Path,
     commit: &Recovered,
     salt: u32,
+    other_salts: &[u32],
     to: &Path,
 ) -> Result<(Vec<SegmentEnd>, Vec<Lost>), Fault> {
     let options = SegmentsOptions {
@@ -65,222 +65,156 @@ pub fn salvage(
         sequence_first: (commit.segments.last()).map_or(1, |end| end.sequence + 1),
         ..SegmentsOptions::default()
     };
-    let mut new = Segments::create(disk.clone(), to, options)?;
-    let shared = Shared::new(disk.clone(), &options);
-    let (mut ends, mut lost) = (Vec::new(), Vec::new());
+    let mut copy = StoreCopy {
+        segments: Segments::create(disk.clone(), to, options)?,
+        lost: Vec::new(),
+        last: None,
+        maybe_dead: BTreeSet::new(),
+    };
 
-    for end in &commit.segments {
-        let marks = commit
-            .tables
-            .get(Table::Local, &ledger::row_key(id_of(end)));
-        let old = OldFile {
-            shared: &shared,
-            path: from.join(id_of(end).file_name()),
-            end,
-            marks: marks.unwrap_or_default(),
-        };
-        for part in old.parts(salt)? {
-            let (record, key) = match part {
-                Part::Intact(record) => (record, None),
-                Part::Identified(record, key) => (record, Some(key)),
-                Part::Unreadable(bytes) => {
-                    lost.push(Lost::Records {
-                        file: old.path.clone(),
-                        bytes,
-                        after: new.last(),
-                        before: None,
-                    });
+    let shared = Shared::new(disk.clone(), &options);
+    let files = commit.segments.iter().map(|end| {
+        let marks = (commit.tables).get(Table::Local, &ledger::row_key(id_of(end)));
+        OldFile::new(&shared, from, *end, marks.unwrap_or_default())
+    });
+    let salts = Salts {
+        own: salt,
+        others: other_salts,
+    };
+
+    let mut ends = Vec::new();
+    let mut replaced_until = None;
+    for old in files {
+        // A rewrite that `commit` does not know has removed the file. Its result lacks the versions
+        // that died meanwhile, so the file still counts as lost, but most keys are saved.
+        if let Some(replacement) = old.replacement() {
+            for part in replacement.parts(salts)? {
+                match part {
+                    Part::Record(found, _) if copy.last < Some(found.revision) => copy.add(found),
+                    _ => {}
+                }
+            }
+            copy.skip(&old.path, 0..old.end.end);
+            replaced_until = copy.last;
+        } else {
+            let mut parts = old.parts(salts)?;
+            parts.retain(|part| match part {
+                Part::Record(found, _) => replaced_until < Some(found.revision),
+                Part::Unreadable(..) => true,
+            });
+            copy.add_file(&old.path, parts)?;
+        }
+
+        let job = copy.segments.flush();
+        ends = job.ends().to_vec();
+        copy.segments.flushed(job.run()?);
+    }
+    Ok((ends, copy.lost))
+}
+
+/// The new store, while it is written.
+struct StoreCopy {
+    segments: Segments,
+    lost: Vec<Lost>,
+    /// The newest revision of the old store so far, dead or not.
+    last: Option<Revision>,
+    /// Keys whose newest copied record is a put that may be dead.
+    maybe_dead: BTreeSet<Bytes>,
+}
+
+impl StoreCopy {
+    fn add_file(&mut self, path: &Path, parts: Vec<Part>) -> Result<(), Fault> {
+        let mut may_have_revived = false;
+        for part in parts {
+            let (found, liveness) = match part {
+                Part::Record(found, liveness) => (found, liveness),
+                Part::Unreadable(bytes, liveness) => {
+                    // A record of unknown liveness always has an unreadable range after it. That
+                    // range is reported, because it puts the record in doubt.
+                    if liveness != Liveness::Dead || may_have_revived {
+                        self.skip(path, bytes);
+                    }
                     continue;
                 }
             };
 
-            let revision = record.revision;
-            if new.last() >= Some(revision) {
-                let what = format_args!("revision {revision} is out of order");
-                return Err(Fault::corrupted(old.path.display(), what));
+            if self.last >= Some(found.revision) {
+                let what = format_args!("revision {} is out of order", found.revision);
+                return Err(Fault::corrupted(path.display(), what));
             }
-            for open in lost.iter_mut().rev() {
-                match open {
-                    Lost::Records { before, .. } if before.is_none() => *before = Some(revision),
-                    _ => break,
+            let follows_maybe_dead = self.maybe_dead.remove(&found.meta.key);
+            match liveness {
+                Liveness::Live => self.add(found),
+                Liveness::Unknown => {
+                    may_have_revived = true;
+                    if !found.tombstone {
+                        // A slice would keep the whole file in memory.
+                        let key = Bytes::copy_from_slice(&found.meta.key);
+                        self.maybe_dead.insert(key);
+                    }
+                    self.add(found);
                 }
-            }
-            new.append(revision, record.tombstone || key.is_some(), record.kv);
-            // A deletion has nothing but its key.
-            let key = key.filter(|_| !record.tombstone);
-            lost.extend(key.map(|key| Lost::Value { key, revision }));
-        }
-
-        let job = new.flush();
-        ends = job.ends().to_vec();
-        new.flushed(job.run()?);
-    }
-    Ok((ends, lost))
-}
-
-struct OldFile<'a> {
-    shared: &'a Arc<Shared>,
-    path: PathBuf,
-    end: &'a SegmentEnd,
-    marks: &'a [u8],
-}
-
-impl OldFile<'_> {
-    fn parts(&self, salt: u32) -> Result<Vec<Part>, Fault> {
-        let stored = self.read()?;
-        let id = id_of(self.end);
-        let with = |header| {
-            let parts = self.by_footer(header);
-            parts.unwrap_or_else(|| self.by_walking(&stored, header))
-        };
-
-        match format::decode_header(&stored, id) {
-            Ok(header) => {
-                if let Some(reader) = self.reader(header) {
-                    check_salt(&reader.segment, salt)?;
-                }
-                Ok(with(header))
-            }
-            Err(HeaderError::Version(found)) => Err(Fault::format(
-                self.path.display(),
-                found.into(),
-                format::VERSION.into(),
-            )),
-            // Only the right header gives any record a valid checksum.
-            Err(_) => {
-                let versions = format::VERSION_FIRST..=format::VERSION;
-                let kinds = versions.flat_map(|version| [(version, salt), (version, 0)]);
-                let is_intact = |part: &Part| matches!(part, Part::Intact(_));
-                let found = kinds
-                    .map(|(version, salt)| with(Header::of_version(id, salt, version)))
-                    .find(|parts| parts.iter().any(is_intact));
-                Ok(found.unwrap_or_else(|| vec![Part::Unreadable(0..self.end.end)]))
+                // The versions of a key die in order, so the copied one is dead too.
+                Liveness::Dead if follows_maybe_dead => self.add(Found {
+                    tombstone: true,
+                    kv: None,
+                    ..found
+                }),
+                Liveness::Dead => self.reach(found.revision),
             }
         }
+        Ok(())
     }
 
-    /// The header and the records, with zeros for what is missing or unreadable.
-    fn read(&self) -> Result<Vec<u8>, Fault> {
-        let mut stored = vec![0; self.end.end.max(HEADER_BYTES) as usize];
-        let file = match self.shared.files.disk.open(&self.path, Open::Read) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(stored),
-            Err(error) => return Err(Fault::read_failed(self.path.display(), &error)),
-        };
-        for (offset, page) in (0..).step_by(PAGE_BYTES).zip(stored.chunks_mut(PAGE_BYTES)) {
-            // The checksums reveal a page that could not be read.
-            let _ = disk::read_full_at(&*file, offset, page);
-        }
-        Ok(stored)
-    }
-
-    fn reader(&self, header: Header) -> Option<Reader> {
-        Reader::assuming(self.shared, self.path.clone(), self.end, header)
-    }
-
-    /// `None` without an intact footer.
-    fn by_footer(&self, header: Header) -> Option<Vec<Part>> {
-        let mut reader = self.reader(header).filter(|_| self.end.sealed)?;
-        let mut keys = Vec::new();
-        let mut note = |meta: &super::RecordMeta, _| keys.push(Bytes::copy_from_slice(meta.key));
-        reader.read_sealed(None, &mut note).ok()?;
-
-        let segment = &reader.segment;
-        let places =
-            (segment.blocks.iter()).flat_map(|block| (0..block.len()).map(move |at| (block, at)));
-        let live = (0..).zip(places.zip(keys));
-        let live = live.filter(|(ordinal, _)| !ledger::is_marked(self.marks, *ordinal));
-        let parts = live.map(|(_, ((block, at), key))| {
-            let piece = segment.piece(block, at..at + 1);
-            match piece.and_then(|piece| segment.record(block, at, &piece)) {
-                Ok(record) => Part::Intact(record),
-                Err(_) => identified(block.revision(at), key),
-            }
-        });
-        Some(parts.collect())
-    }
-
-    /// Reads one record after the other. After an unreadable range their numbers are unknown, so
-    /// dead ones are copied too.
-    fn by_walking(&self, stored: &[u8], header: Header) -> Vec<Part> {
-        let plain = decompressed(stored, header);
-        let mut parts = Vec::new();
-        let (mut at, mut ordinal, mut last) = (HEADER_BYTES as usize, Some(0), 0);
-        while at < plain.len() {
-            let (rest, offset) = (plain.slice(at..), at as u64);
-            let (head, part) = if let Ok(head) = format::decode_record(&rest, header.seed, offset) {
-                let record = Record {
-                    revision: head.revision,
-                    tombstone: head.tombstone,
-                    kv: rest.slice(RECORD_HEADER_BYTES..head.record_bytes()),
-                };
-                (head, Part::Intact(record))
-            } else if let Some(found) = identify(&rest, header.seed, offset) {
-                let head = found.head;
-                (
-                    head,
-                    identified((head.revision, head.tombstone), found.meta.key),
-                )
-            } else {
-                let is_record = |at: &usize| {
-                    let rest = &plain[*at..];
-                    let step = format::claimed_head(rest).map(|head| head.revision.main - last);
-                    step.is_some_and(|step| (0..REVISION_STEP_MAX).contains(&step))
-                        && format::decode_record(rest, header.seed, *at as u64).is_ok()
-                };
-                at = (at + 1..plain.len()).find(is_record).unwrap_or(plain.len());
-                parts.push(Part::Unreadable(offset..at as u64));
-                ordinal = None;
-                continue;
-            };
-
-            if !ordinal.is_some_and(|ordinal| ledger::is_marked(self.marks, ordinal)) {
-                parts.push(part);
-            }
-            ordinal = ordinal.map(|ordinal| ordinal + 1);
-            (at, last) = (at + head.record_bytes(), head.revision.main);
-        }
-        parts
-    }
-}
-
-fn identified((revision, tombstone): (Revision, bool), key: Bytes) -> Part {
-    let only_key = KeyMeta {
-        key: key.clone(),
-        ..KeyMeta::default()
-    };
-    let kv = only_key.encode_to_vec().into();
-    Part::Identified(
-        Record {
+    fn add(&mut self, found: Found) {
+        let Found {
             revision,
             tombstone,
+            meta,
             kv,
-        },
-        key,
-    )
-}
+        } = found;
+        self.reach(revision);
 
-/// The file with its frames decompressed, up to the first corruption. The rest stays as it is.
-fn decompressed(stored: &[u8], header: Header) -> Bytes {
-    let (start, mut rest) = stored.split_at(HEADER_BYTES as usize);
-    let mut plain = start.to_vec();
-    // Only a rewrite compresses.
-    while header.id.generation > 0 && !rest.is_empty() {
-        let stored_bytes = match format::decode_record(rest, header.seed, plain.len() as u64) {
-            Ok(head) => {
-                plain.extend_from_slice(&rest[..head.record_bytes()]);
-                head.record_bytes()
-            }
-            Err(_) => {
-                let Some((frame, stored_bytes)) = header.codec().decompress_first(rest) else {
-                    break;
+        let kv = kv.unwrap_or_else(|| {
+            // A deletion has nothing but its key.
+            let mut pair = KeyValue {
+                key: Bytes::copy_from_slice(&meta.key),
+                ..KeyValue::default()
+            };
+            if !tombstone {
+                let key = pair.key.clone();
+                self.lost.push(Lost::Value { key, revision });
+                pair = KeyValue {
+                    create_revision: meta.create_revision,
+                    mod_revision: revision.main,
+                    version: meta.version,
+                    value: Bytes::from_static(Lost::PLACEHOLDER),
+                    lease: meta.lease,
+                    ..pair
                 };
-                plain.extend_from_slice(&frame);
-                stored_bytes
             }
-        };
-        rest = &rest[stored_bytes..];
+            pair.encode_to_vec().into()
+        });
+        self.segments.append(revision, tombstone, kv);
     }
-    plain.extend_from_slice(rest);
-    plain.into()
+
+    /// Notes the next known revision, which ends the unreadable ranges before it.
+    fn reach(&mut self, revision: Revision) {
+        self.last = Some(revision);
+        for open in self.lost.iter_mut().rev() {
+            match open {
+                Lost::Records { before, .. } if before.is_none() => *before = Some(revision),
+                _ => break,
+            }
+        }
+    }
+
+    fn skip(&mut self, file: &Path, bytes: Range<u64>) {
+        self.lost.push(Lost::Records {
+            file: file.to_owned(),
+            bytes,
+            after: self.last,
+            before: None,
+        });
+    }
 }

@@ -1,48 +1,38 @@
 //! `quorate verify --salvage`: saves the intact keys to a snapshot file, and lists what is lost.
 
+mod report;
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use cli::say;
 use migrate::Salvaged;
-use state::ReadView;
 use storage::datadir::Layout;
 use storage::disk::{Disk, OsDiskUnsynced, parent_of};
-use storage::segments::Lost;
 
 use crate::backup::scratch::Scratch;
 use crate::backup::snapshot;
+
+/// The most lines of the list that are printed, if a file can take the whole list.
+const LINES_MAX: usize = 1000;
 
 pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
     snapshot::refuse_used(file)?;
     refuse_inside(layout, file)?;
     let scratch = Scratch::new(parent_of(file))?;
     let disk: Arc<dyn Disk> = Arc::new(OsDiskUnsynced);
-    let Salvaged {
-        state,
-        lost,
-        stored_revision,
-        lost_log,
-    } = migrate::salvage(&disk, layout, &scratch.dir)
+    let Salvaged { state, report } = migrate::salvage(&disk, layout, &scratch.dir)
         .map_err(|fault| format!("nothing was saved: {}", fault.facts()))?;
 
     let view = state.view();
     snapshot::write_view(&view, 0, &scratch, file)?;
 
-    for lost in &lost {
-        say!("LOST     {}", describe(lost, &view));
-    }
-    if let Some(fault) = &lost_log {
-        say!(
-            "LOST     any writes after revision {stored_revision}: {}",
-            fault.finding()
-        );
-    } else if lost.is_empty() {
-        say!("Nothing is lost.");
-    } else if view.revision() > stored_revision {
-        say!(
-            "The writes after revision {stored_revision} were repeated from the log. A transaction that compared a lost key may have had another result."
-        );
+    print_list(&report::list(&report, &view), file);
+    for line in report::rules(&report, view.revision()) {
+        say!("{line}");
     }
 
     let (keys, file) = (view.readable_key_count(), file.display());
@@ -53,6 +43,33 @@ pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
     say!("To continue with them, run: quorate recover --snapshot-file {file}");
     say!("If you start the member manually, add its flags.");
     Ok(())
+}
+
+/// Prints the lines, or the first of very many and the name of a new file that has them all.
+fn print_list(lines: &[String], snapshot: &Path) {
+    let mut path = snapshot.as_os_str().to_owned();
+    path.push(".lost");
+    let write = || {
+        let mut options = File::options();
+        // Key names are as private as the snapshot.
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        file.write_all((lines.join("\n") + "\n").as_bytes())?;
+        file.sync_all()
+    };
+
+    let is_in_file = lines.len() > LINES_MAX && write().is_ok();
+    let shown = if is_in_file { LINES_MAX } else { lines.len() };
+    for line in &lines[..shown] {
+        say!("{line}");
+    }
+    if is_in_file {
+        let (more, path) = (lines.len() - shown, path.display());
+        say!("LOST     {more} more lines; the whole list is in {path}");
+    }
 }
 
 /// The member's directories must stay as they are, because they may be the only copy.
@@ -68,33 +85,4 @@ fn refuse_inside(layout: &Layout, file: &Path) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-fn describe(lost: &Lost, view: &ReadView) -> String {
-    match lost {
-        Lost::Value { key, revision } => {
-            let now = match view.get(key, view.revision()) {
-                Ok(Some(_)) => "its current value is saved",
-                _ => "the key is not in the file",
-            };
-            let (key, revision) = (key.escape_ascii(), revision.main);
-            format!("the value of \"{key}\" at revision {revision}; {now}")
-        }
-        Lost::Records {
-            file,
-            bytes,
-            after,
-            before,
-        } => {
-            let after = after.map_or("the start".to_owned(), |at| format!("revision {}", at.main));
-            let before = before.map_or("the log".to_owned(), |at| format!("revision {}", at.main));
-            format!(
-                "changes to unknown keys between {after} and {before} (bytes {} to {} of {}); \
-                 such keys may be missing, outdated, or present although deleted",
-                bytes.start,
-                bytes.end,
-                file.display()
-            )
-        }
-    }
 }

@@ -1,5 +1,7 @@
 //! Copies of what is intact in a corrupt store.
 
+use proto::mvccpb::KeyValue;
+
 use super::repair::{content, store};
 use super::*;
 use crate::disk::Open;
@@ -11,7 +13,8 @@ fn salvaged(disk: &MemDisk) -> (Vec<Record>, Vec<Lost>) {
         .unwrap()
         .unwrap();
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let (segments, lost) = salvage(&disk, Path::new(DIR), &commit, 7, Path::new("new")).unwrap();
+    let (segments, lost) =
+        salvage(&disk, Path::new(DIR), &commit, 7, &[], Path::new("new")).unwrap();
     let commit = Recovered { segments, ..commit };
     let new = Segments::open(disk, "new", &commit, small(), |_| {}).unwrap();
     assert_eq!(new.live_bytes(), new.total_bytes());
@@ -60,9 +63,10 @@ fn each_record_is_either_saved_unchanged_or_reported_and_the_files_stay() {
             assert!(lost.iter().any(|lost| covers(lost, record)), "turn {turn}");
         }
         for record in saved.iter().filter(|record| !records.contains(record)) {
-            let key = format::KeyMeta::decode(record.kv.clone()).unwrap().key;
+            let KeyValue { key, value, .. } = KeyValue::decode(record.kv.clone()).unwrap();
             let revision = record.revision;
-            assert!(record.tombstone && lost.contains(&Lost::Value { key, revision }));
+            assert_eq!(value, Lost::PLACEHOLDER);
+            assert!(lost.contains(&Lost::Value { key, revision }));
         }
     }
 }
