@@ -123,6 +123,7 @@ fn a_member_that_cannot_start_names_the_command_that_saves_its_intact_keys() {
         "\"c\" at revision 5; the key is not in the file",
         "\"d\" at revision 6; its current value is saved",
         "\"e\" at revision 8",
+        "every key whose mod_revision is below 4, and every key that the file lacks",
         "Saved 3 keys at revision 10",
     ] {
         assert!(report.contains(line), "{report}");
@@ -142,4 +143,104 @@ fn a_truncated_log_leaves_the_keys_of_the_last_checkpoint() {
     let (report, keys) = salvage(&mut cluster);
     assert_eq!(keys, ["a=1", "b=2"]);
     assert!(report.contains("any writes after revision 3"), "{report}");
+}
+
+/// A transaction of `etcdctl` with one comparison and one operation.
+fn write_if(cluster: &Cluster, comparison: &str, operation: &str) {
+    let input = cluster[0].path("txn");
+    fs::write(&input, format!("{comparison}\n\n{operation}\n\n\n")).unwrap();
+    let line = format!("etcdctl txn --endpoints {}", cluster.address(0));
+    let mut command = cluster[0].quorate(&line);
+    let output = command
+        .stdin(fs::File::open(input).unwrap())
+        .output()
+        .unwrap();
+    assert!(output.stdout.starts_with(b"SUCCESS"), "{output:?}");
+}
+
+/// Runs `writes`, and kills the member. Its store is then as before them, whether or not it has
+/// made a checkpoint meanwhile.
+fn only_in_the_log(cluster: &mut Cluster, writes: impl FnOnce(&Cluster)) {
+    cluster.stop(0).unwrap();
+    let store = cluster.data_dir(0).join("member/store");
+    let mut before = files(cluster);
+    before.retain(|path, _| path.starts_with(&store));
+
+    cluster.start_again(0).unwrap();
+    writes(cluster);
+    cluster.kill(0);
+    for (path, bytes) in before {
+        fs::write(path, bytes).unwrap();
+    }
+}
+
+#[test]
+fn the_log_changes_intact_keys_as_on_the_member_and_the_report_names_the_others() {
+    let mut cluster = sole_member(&["put rotten decayed", "put updated 0", "put deleted 0"]);
+    only_in_the_log(&mut cluster, |cluster| {
+        write_if(cluster, r#"mod("rotten") = "2""#, "put compared 1");
+        write(cluster, &["put rotten --ignore-value", "del rotten"]);
+        write_if(cluster, r#"mod("updated") = "3""#, "put updated 1");
+        write_if(cluster, r#"mod("updated") = "8""#, "put updated 2");
+        write_if(cluster, r#"mod("deleted") = "4""#, "put deleted 1");
+        write_if(cluster, r#"mod("deleted") = "10""#, "del deleted");
+    });
+    damage(&cluster, "/seg-", "decayed", 1);
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["compared=1", "updated=2"]);
+    let line = "LOST     the value of \"rotten\" at revision 2; the key was deleted later";
+    assert!(report.contains(line), "{report}");
+    assert!(!report.contains("DOUBT    \""), "{report}");
+}
+
+#[test]
+fn a_key_whose_write_depends_on_a_lost_value_is_named() {
+    let mut cluster = sole_member(&["put rotten decayed", "put intact 1"]);
+    only_in_the_log(&mut cluster, |cluster| {
+        write_if(cluster, r#"value("rotten") = "decayed""#, "put dependent 1");
+    });
+    damage(&cluster, "/seg-", "decayed", 1);
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["intact=1"]);
+    for line in [
+        "LOST     the value of \"rotten\" at revision 2; the key is not in the file",
+        "DOUBT    \"dependent\" may be missing, outdated, or present although deleted",
+        "DOUBT    the revisions after 3",
+    ] {
+        assert!(report.contains(line), "{report}");
+    }
+    assert!(!report.contains("\"intact\""), "{report}");
+}
+
+#[test]
+fn a_corrupt_entry_costs_only_the_writes_from_it_onward() {
+    let mut cluster = sole_member(&["put a stored"]);
+    only_in_the_log(&mut cluster, |cluster| {
+        write(cluster, &["put b logged", "put c flipped"]);
+    });
+    damage(&cluster, ".wal", "flipped", 1);
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["a=stored", "b=logged"]);
+    let line = "LOST     any writes after revision 3";
+    assert!(report.contains(line), "{report}");
+}
+
+#[test]
+fn a_very_long_list_of_keys_continues_in_a_file() {
+    let mut cluster = sole_member(&["put rotten decayed"]);
+    only_in_the_log(&mut cluster, |cluster| {
+        for batch in 0..11 {
+            let puts = Vec::from_iter((0..100).map(|at| format!("put key-{batch}-{at} 1")));
+            write_if(cluster, r#"value("rotten") = "decayed""#, &puts.join("\n"));
+        }
+    });
+    damage(&cluster, "/seg-", "decayed", 1);
+
+    let (report, _) = salvage(&mut cluster);
+    assert!(report.contains("101 more lines"), "{report}");
+    let list = fs::read_to_string(cluster[0].path("intact.db.lost")).unwrap();
+    assert_eq!(list.matches("DOUBT    \"key-").count(), 1100);
 }
