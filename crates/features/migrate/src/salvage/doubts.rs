@@ -25,6 +25,8 @@ pub(super) enum Doubt {
     Whole,
 }
 
+type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
 /// The keys of a request, in etcd's convention.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
@@ -254,7 +256,7 @@ impl Keys {
     }
 
     /// The bounds of a range. `None` if it is empty.
-    fn bounds(&self) -> Option<(Bound<&[u8]>, Bound<&[u8]>)> {
+    fn bounds(&self) -> Option<Bounds<'_>> {
         let end = match &self.range_end[..] {
             [0] => Bound::Unbounded,
             end if self.key < end => Bound::Excluded(end),

@@ -291,6 +291,12 @@ impl<'r> Plan<'_, 'r> {
     }
 
     fn changes_of_deletion(&self, keys: &Keys) -> Result<Changes, Fault> {
+        // A range may have millions of keys, so count them if that is enough.
+        if !keys.range_end.is_empty() && self.doubts.is_membership_known(keys, &[]) {
+            let count = (self.view.count(&keys.key, &keys.range_end, 0)).map_err(fault_of)?;
+            return Ok(if count > 0 { Changes::Yes } else { Changes::No });
+        }
+
         let saved = keys.read(self.view, true)?;
         let exists = |pair: &KeyValue| self.doubts.of(&pair.key, Some(pair)) != Doubt::Whole;
         Ok(if saved.iter().any(exists) {

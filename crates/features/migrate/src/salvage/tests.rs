@@ -6,7 +6,7 @@ mod model;
 mod workload;
 
 use proto::etcdserverpb::compare::TargetUnion::{ModRevision, Value};
-use storage::wal::LogEnd;
+use storage::wal::{self, LogEnd};
 
 use super::Finding::{Recounted, Uncertain, ValueLost};
 use super::{Finding, Report};
@@ -279,6 +279,16 @@ fn entries_whose_replacement_is_lost_are_not_taken_for_committed() {
     assert_eq!(keys, ["a=replaced"]);
     assert_eq!(named(&report), [("a", Uncertain)]);
     assert!(matches!(report.log, LogEnd::Corrupt(_)), "{report:?}");
+}
+
+#[test]
+fn a_store_from_a_peer_is_continued_only_by_a_log_that_has_its_last_entry() {
+    let member = logged();
+    let dir = member.layout.wal_dir();
+    for (applied, entries) in [((20, 2), 1), ((20, 3), 0), ((40, 3), 0)] {
+        let log = wal::read_intact(&member.disk, &dir, applied, true).unwrap();
+        assert_eq!((log.entries.len(), log.end), (entries, LogEnd::Intact));
+    }
 }
 
 #[test]

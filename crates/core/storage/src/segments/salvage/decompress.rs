@@ -13,6 +13,8 @@ use crate::segments::identify::offset_of;
 
 /// Corrupt frames are assumed to be compressed by at most this factor, which is LZ4's limit.
 const RATIO_MAX: usize = 255;
+/// Ten times the size of a segment. It bounds the memory if the header is a wrong guess.
+const OFFSET_MAX: usize = 256 << 20;
 /// The first byte of every payload with a key.
 const KEY_TAG: u8 = 0x0a;
 
@@ -54,7 +56,7 @@ fn frame_at(stored: &[u8], header: Header, offset: usize) -> Option<(Cow<'_, [u8
 fn next_intact(stored: &[u8], header: Header, offset: usize) -> Option<(usize, usize)> {
     (1..stored.len()).find_map(|skipped| {
         let rest = &stored[skipped..];
-        let possible = offset + skipped..=offset + skipped * RATIO_MAX;
+        let possible = offset + skipped..=OFFSET_MAX.min(offset + skipped * RATIO_MAX);
         let confirmed = |frame: &[u8], stored_bytes: usize| {
             let head = format::claimed_head(frame)?;
             if head.revision.main == 0 || frame.get(RECORD_HEADER_BYTES) != Some(&KEY_TAG) {

@@ -119,11 +119,12 @@ impl<'a> OldFile<'a> {
             )),
             // Only the right header gives the footer or any record a valid checksum.
             Err(_) => {
-                let salts = [salts.own, 0]
-                    .into_iter()
-                    .chain(salts.others.iter().copied());
+                let whole = || vec![Part::Unreadable(0..self.end.end, Liveness::Unknown)];
+                // The most likely headers come first.
+                let own = Some(salts.own).filter(|own| *own != 0).into_iter();
+                let salts = own.chain(salts.others.iter().copied()).chain([0]);
                 let mut headers = salts.flat_map(|salt| {
-                    let versions = format::VERSION_FIRST..=format::VERSION;
+                    let versions = (format::VERSION_FIRST..=format::VERSION).rev();
                     versions.map(move |version| Header::of_version(id, salt, version))
                 });
                 let by_footer = headers.clone().find_map(|header| self.by_footer(header));
@@ -131,13 +132,16 @@ impl<'a> OldFile<'a> {
                     return Ok(parts);
                 }
 
+                if stored.iter().all(|byte| *byte == 0) {
+                    return Ok(self.marked(whole()));
+                }
+
                 let is_intact =
                     |part: &Part| matches!(part, Part::Record(found, _) if found.kv.is_some());
                 let parts = headers.find_map(|header| {
                     Some(walk(&stored, header)).filter(|parts| parts.iter().any(is_intact))
                 });
-                let whole = Part::Unreadable(0..self.end.end, Liveness::Unknown);
-                Ok(self.marked(parts.unwrap_or_else(|| vec![whole])))
+                Ok(self.marked(parts.unwrap_or_else(whole)))
             }
         }
     }
