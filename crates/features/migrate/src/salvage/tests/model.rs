@@ -32,13 +32,13 @@ macro_rules! require {
 
 #[test]
 fn each_key_is_as_on_the_member_or_reported_and_nothing_else_is_reported() {
-    search(0..150);
+    search(0..400);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn so_it_is_in_many_more_histories() {
-    search(150..10_000);
+    search(400..10_000);
 }
 
 fn search(seeds: Range<u64>) {
