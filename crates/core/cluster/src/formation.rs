@@ -67,10 +67,10 @@ pub enum Wait {
     UnknownFounders,
     #[error("a new cluster needs all initial members, and {0} does not respond: {1}")]
     Silent(String, String),
-    #[error(
-        "{0} has a different --initial-cluster or replica count, or another token; make them equal"
-    )]
+    #[error("{0} has a different --initial-cluster or replica count; make them equal")]
     Disagreement(String),
+    #[error("{0} has another --initial-cluster-token; restart the members with the same one")]
+    TokenDisagreement(String),
     #[error("{0} has a --backup-url, which may hold a cluster's data; set it on all members")]
     UncheckedBackups(String),
     #[error("all initial members are empty; {0} creates the cluster")]
@@ -93,9 +93,10 @@ impl From<&Wait> for Cause {
             Wait::NoQuorum => Reason::NoQuorum,
             Wait::EarlierCluster(_) => Reason::EarlierCluster,
             Wait::UnknownFounders | Wait::Silent(..) | Wait::FirstFounder(_) => Reason::Founders,
-            Wait::Disagreement(_) | Wait::UncheckedBackups(_) | Wait::OtherToken(_) => {
-                Reason::FounderOptions
-            }
+            Wait::Disagreement(_)
+            | Wait::TokenDisagreement(_)
+            | Wait::UncheckedBackups(_)
+            | Wait::OtherToken(_) => Reason::FounderOptions,
             Wait::NoPeers => Reason::NoPeers,
             Wait::Unlisted => Reason::Unlisted,
         };
@@ -259,12 +260,12 @@ fn empty_founders(me: &Applicant, survey: &Survey) -> Result<Vec<u64>, Wait> {
         for probe in urls.iter().filter_map(|url| survey.0.get(url)) {
             match probe {
                 PeerStatus::Applicant(other) if other.peer_urls == *urls => {
-                    let agrees = other.founders == me.founders
-                        && !is_foreign(me.token_hash, other.token_hash, false);
                     return if !other.is_pristine {
                         Err(Wait::EarlierCluster(name))
-                    } else if !agrees {
+                    } else if other.founders != me.founders {
                         Err(Wait::Disagreement(name))
+                    } else if is_foreign(me.token_hash, other.token_hash, false) {
+                        Err(Wait::TokenDisagreement(name))
                     } else if other.has_repository && !me.has_repository {
                         Err(Wait::UncheckedBackups(name))
                     } else {

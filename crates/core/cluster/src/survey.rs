@@ -112,6 +112,35 @@ impl RemoteCluster {
         self.log.is_none_or(|log| !log.is_replaying) && self.member_at(urls).is_some_and(is_added)
     }
 
+    /// Whether the responding member waits for a new cluster, and `other` was bootstrapped with it
+    /// as a founder, but with another `--initial-cluster-token`.
+    ///
+    /// A founder's ID is a hash of its peer URLs and the token. The IDs are better evidence than
+    /// the current options: etcd reports none, and a corrected token does not change stored IDs.
+    pub fn awaits_with_other_token(&self, other: &RemoteCluster) -> bool {
+        let own_id = self.log.map(|log| log.member_id);
+        let Some(own) = self.members.iter().find(|it| Some(it.id) == own_id) else {
+            return false;
+        };
+        let Some(listed) = other.member_at(own.peer_urls()) else {
+            return false;
+        };
+
+        // `member add` derives an ID from the time. Such a member has no name until it has served.
+        // A restored member beside one that has served is a conflict of histories instead.
+        let token = |cluster: &RemoteCluster| cluster.log?.token_hash;
+        let tokens_differ = token(self).zip(token(other)).is_some_and(|(a, b)| a != b);
+        let is_founder = if listed.client_urls.is_empty() {
+            !listed.name.is_empty()
+        } else {
+            tokens_differ && self.ancestry.is_empty()
+        };
+
+        let has_same_source = self.ancestry.source_members == other.ancestry.source_members;
+        let has_other_id = listed.peer_urls() == own.peer_urls() && listed.id != own.id;
+        self.is_unformed() && is_founder && has_same_source && has_other_id
+    }
+
     /// The member that has one of these peer URLs.
     pub fn member_at(&self, urls: &[String]) -> Option<&Member> {
         self.members

@@ -69,6 +69,8 @@ templates! {
     AddressTaken => "The unrelated cluster {1} runs at {0}, which is a member's address.",
     AddedAsNew => "The added member at {0} first started with the cluster state \"new\", so it \
         waits for a cluster of its own, and cannot join.",
+    TokenDiffers => "The member at {0} was created with another --initial-cluster-token than the \
+        one at {1}, so they cannot form one cluster.",
     DuplicateMember => "A second process of a member runs at {0}.",
     MemberWaiting => "{0} does not serve clients yet: {1}",
     MemberFenced => "{0} refuses to start: {1}",
@@ -203,6 +205,11 @@ templates! {
         member. Do not change the data at that address.",
     StartAsExisting => "It has no data yet. On its host, stop it, empty its data directory and any \
         WAL directory, set ETCD_INITIAL_CLUSTER_STATE=existing, and start it.",
+    AlignToken => "Give all members the same --initial-cluster-token (ETCD_INITIAL_CLUSTER_TOKEN): \
+        that of the members that serve, if any do. It applies only to an empty data directory. So \
+        stop each waiting member that first had another token, move its data directory and any WAL \
+        directory away, and start it. If it was restored from a snapshot, repeat the restore with \
+        the right token before you start it.",
     StartAddedFirst => "Let the added member join first.",
     StopCopy => "Stop that process: it runs on a copy of the data directory.",
     ResolveConflictFirst => "Resolve the conflict with the other cluster first.",
@@ -455,6 +462,12 @@ impl Finding {
     pub fn added_as_new(url: &str) -> Finding {
         let rule = (Severity::Warning, Kind::AddedAsNew, Remedy::StartAsExisting);
         Finding::new(rule, None, &[&url])
+    }
+
+    /// The finding of the kind [`Kind::TokenDiffers`], about the waiting member at `url`.
+    pub fn token_differs(url: &str, other_url: &str) -> Finding {
+        let rule = (Severity::Warning, Kind::TokenDiffers, Remedy::AlignToken);
+        Finding::new(rule, None, &[&url, &other_url])
     }
 
     /// The finding about a member that says why it does not serve.

@@ -433,6 +433,9 @@ pub struct Neighbor {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_unformed: bool,
+    /// The peer URL of the reporting member, if the process waits with another cluster token.
+    #[serde(rename = "tokenDiffersFrom", skip_serializing_if = "Option::is_none")]
+    pub token_differs_from: Option<String>,
     /// The user has named it as an endpoint of this cluster.
     #[serde(skip)]
     pub is_endpoint: bool,
@@ -515,6 +518,9 @@ pub struct Waiting {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_added: bool,
+    /// The peer URLs of this member and of a founder that has another cluster token.
+    #[serde(rename = "tokenDiffers", skip_serializing_if = "Option::is_none")]
+    pub token_differs: Option<(String, String)>,
 }
 
 impl From<String> for Waiting {

@@ -314,6 +314,17 @@ impl Probe {
         }
         let name = &installation.name;
 
+        // Restored members with different tokens report only the consequence, another history.
+        let token = self
+            .waiting
+            .as_ref()
+            .and_then(|it| it.token_differs.as_ref());
+        if let Some((url, other_url)) = token {
+            return Some(Finding {
+                severity,
+                ..Finding::token_differs(url, other_url)
+            });
+        }
         if let Some(cause) = self.cause() {
             let finding = Finding::of_cause(severity, self.state(), &cause, &installation);
             return Some(if has_quorum == Some(false) {
@@ -499,6 +510,7 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
                     .unwrap_or_default(),
                 listed,
                 is_unformed: false,
+                token_differs_from: None,
                 is_endpoint: probe.advertiser.is_none(),
             }
         }));
@@ -516,6 +528,16 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
                 .any(|member| probe.is_at(member))
         {
             let finding = probe.unlisted_finding(Some(assessment));
+            let is_known = |new: &Finding| {
+                let mut known = assessment.findings.iter();
+                known.any(|it| it.kind == new.kind && it.values.first() == new.values.first())
+            };
+            if finding
+                .as_ref()
+                .is_some_and(|it| it.kind == TokenDiffers && is_known(it))
+            {
+                continue;
+            }
             assessment.add(finding.unwrap_or_else(|| {
                 Finding::new(
                     (Advice, Unreachable, probe.failure.remedy()),

@@ -5,7 +5,7 @@
 
 use ::http::request::Parts;
 use ::http::{Response, StatusCode};
-use member::overview::{is_added_elsewhere, missing_founders, witness_outage};
+use member::overview::{is_added_elsewhere, missing_founders, token_differs, witness_outage};
 use member::{Consumer, Member};
 use proto::error::Code;
 use transport::grpc::body::Body;
@@ -81,9 +81,11 @@ fn reason_to_wait(member: &Member) -> health::Waiting {
         "it has not reached a quorum since it started"
     };
 
+    let token_differs = token_differs(member);
     health::Waiting {
-        is_new_cluster: founders.is_some(),
+        is_new_cluster: founders.is_some() || token_differs.is_some(),
         is_added: founders.is_some() && is_added_elsewhere(member),
+        token_differs,
         state: Some(state),
         cause: state.reason().map(Into::into),
         ..founders.unwrap_or_else(|| summary.to_owned()).into()

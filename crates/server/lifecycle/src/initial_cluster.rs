@@ -10,7 +10,7 @@ use health::{Finding, Installation};
 use member::Member;
 use member::cluster::survey::own_status;
 use member::notices::Topic;
-use member::overview::{added_as_new, missing_founders};
+use member::overview::{added_as_new, missing_founders, token_differs};
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -64,7 +64,11 @@ async fn report_added(member: &Member) -> Infallible {
 async fn report_formation(member: &Member, config: &Config) -> Infallible {
     let notices = member.notices();
     while member.state().admitted_at().is_none() {
-        match missing_founders(member) {
+        let token = token_differs(member).map(|(url, other_url)| {
+            let finding = Finding::token_differs(&url, &other_url);
+            format!("{} {}", finding.message, finding.advice)
+        });
+        match token.or_else(|| missing_founders(member)) {
             Some(reason) => notices.report(Topic::FOUNDERS, &reason, ""),
             None => notices.clear(Topic::FOUNDERS),
         }

@@ -85,7 +85,13 @@ pub fn report(member: &Member) -> Report {
     let neighbors = member.neighbors.found.load();
     let neighbors = neighbors.iter().take(NEIGHBORS_MAX).map(|other| Neighbor {
         revision_max: other.revision_max.map(|max| max.to_string()),
-        ..neighbor(&other.url, &other.cluster, other.relation, other.listed)
+        ..neighbor(
+            member,
+            &other.url,
+            &other.cluster,
+            other.relation,
+            other.listed,
+        )
     });
 
     let last = own_status(member).log.map(|log| log.last);
@@ -192,6 +198,19 @@ pub fn missing_founders(member: &Member) -> Option<String> {
         .collect();
     (!missing.is_empty())
         .then(|| format!("the new cluster is waiting for {}", missing.join(" and ")))
+}
+
+/// The peer URLs of this member and of another founder, if their cluster tokens keep this one
+/// waiting. A founder that already serves comes first, because its token must stay.
+pub fn token_differs(member: &Member) -> Option<(String, String)> {
+    let own = own_status(member);
+    let neighbors = member.neighbors.found.load();
+    let other = neighbors
+        .iter()
+        .filter(|other| own.awaits_with_other_token(&other.cluster))
+        .min_by_key(|other| other.cluster.is_unformed())?;
+    let own_urls = &member.settings().advertised_peer_urls;
+    Some((own_urls.join(","), other.url.clone()))
 }
 
 /// Whether this member waits for a new cluster, although a running one has added it.
@@ -312,7 +331,7 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
         match &found {
             PeerStatus::Member(found) if !own.shares_history_with(&found.process()) => {
                 let relation = relate(&own, &found.process());
-                stranger = Some(neighbor(&url, found, relation, Some(other.id)));
+                stranger = Some(neighbor(member, &url, found, relation, Some(other.id)));
             }
             PeerStatus::Member(found) if found.log.is_none_or(|log| log.member_id == other.id) => {
                 row.serves_peers = Some(true)
@@ -379,7 +398,13 @@ fn neighbor_by_tls(url: &str, error: &str, listed: Option<Id>) -> Option<Neighbo
     })
 }
 
-fn neighbor(url: &str, found: &RemoteCluster, relation: Relation, listed: Option<u64>) -> Neighbor {
+fn neighbor(
+    member: &Member,
+    url: &str,
+    found: &RemoteCluster,
+    relation: Relation,
+    listed: Option<u64>,
+) -> Neighbor {
     // Use only the responder's entry: its member list may also have addresses at which this
     // cluster's members run.
     let responder = found.member_at(&[url.to_owned()]);
@@ -395,6 +420,9 @@ fn neighbor(url: &str, found: &RemoteCluster, relation: Relation, listed: Option
         relation: relation.into(),
         listed: listed.map(Id),
         is_unformed: found.is_unformed(),
+        token_differs_from: found
+            .awaits_with_other_token(&own_status(member))
+            .then(|| member.settings().advertised_peer_urls.join(",")),
         is_endpoint: false,
     }
 }

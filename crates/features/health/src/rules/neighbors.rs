@@ -56,6 +56,9 @@ impl<'a> Rules<'a> {
     fn rule_for(&self, other: &Neighbor) -> Option<(Severity, Kind, Remedy)> {
         let is_listed = other.listed.is_some();
         Some(match other.relation {
+            Relation::Unrelated | Relation::Rival if other.token_differs_from.is_some() => {
+                (Warning, TokenDiffers, AlignToken)
+            }
             Relation::Newer if is_listed || other.is_endpoint => {
                 (Critical, NewerCluster, CompareClusters)
             }
@@ -82,6 +85,10 @@ impl<'a> Rules<'a> {
     }
 
     fn add_neighbor(&mut self, rule: (Severity, Kind, Remedy), other: &Neighbor) {
+        if let (TokenDiffers, Some(own_url)) = (rule.1, &other.token_differs_from) {
+            return self.result.add(Finding::token_differs(&other.url, own_url));
+        }
+
         // The commands are for several hosts, so they cannot name one directory or pod.
         let hosts = self.installation(None).of_peer();
         let rule = (rule.0, rule.1, hosts.adapt(rule.2));

@@ -4,6 +4,7 @@ mod advice;
 mod first_start;
 mod histories;
 mod outages;
+mod token;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
