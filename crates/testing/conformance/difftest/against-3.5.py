@@ -33,14 +33,6 @@ Against all releases, for differences that docs/migrate/compat.md explains:
 - With authentication, etcd cannot remove the key of a client that stops waiting for a lock, because the removal has no user. One user makes all requests
   about a lock or an election, so that nobody waits.
 
-The compaction between two episodes has a hash, which the next episode may ask for. It covers the episode before and its clean-up:
-
-- The clean-up revokes the leases in the order of their list. etcd lists them by time left, Quorate by id. They are revoked by id.
-- If the servers have chosen lease ids, two more clean-ups follow, whose hashes do not cover these ids.
-
-What the tester remembers of a watch, to judge the order of its events, is forgotten when the stream makes a new watch with that id. An
-id is free again once its watch is cancelled, and the new watch begins wherever it is told to, so it may well repeat older revisions.
-
     python against-3.5.py REFERENCE [what difftest.py takes]
 """
 import sys
@@ -211,31 +203,6 @@ class Gen(gen.Gen):
                 start["rel"] += 1
 
 
-class WStream(difftest.WStream):
-    def on(self, answer):
-        if answer.get("created") and not answer.get("canceled"):
-            with self.lock:
-                self.last.pop(answer.get("watch_id", 0), None)
-                self.frag.pop(answer.get("watch_id", 0), None)
-        super().on(answer)
-
-
-class Side(difftest.Side):
-    def call(self, short, *args, **options):
-        answer = super().call(short, *args, **options)
-        if short == "leases":  # only the clean-up asks this way
-            answer.get("leases", []).sort(key=lambda lease: lease.get("ID", 0))
-        return answer
-
-    def reset(self):
-        if getattr(self, "autos", None):
-            # The hash of the first compaction covers lease IDs that the server chose. Each further reset
-            # adds two revisions, and operations name up to three revisions before the base.
-            super().reset()
-            super().reset()
-        super().reset()
-
-
 class Tester(difftest.Tester):
     def md(self, side: difftest.Side, op: dict) -> tuple | None:
         if op["op"] == "raw" and "as" in op:
@@ -252,7 +219,5 @@ class Tester(difftest.Tester):
 
 
 gen.Gen = Gen
-difftest.Side = Side
 difftest.Tester = Tester
-difftest.WStream = WStream
 sys.exit(difftest.main())

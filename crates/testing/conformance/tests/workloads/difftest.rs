@@ -143,18 +143,29 @@ fn the_corpus_of_old_divergences_and_poison_passes() {
 fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     let suite = "difftest episodes";
     let tools = need!(suite, Tools::find());
-    let out_of_order = r#"[
-        {"op": "grant", "m": {"TTL": 1000, "ID": 3}}, {"op": "put", "m": {"key": "a", "lease": 3}},
-        {"op": "grant", "m": {"TTL": 2000, "ID": 2}}, {"op": "put", "m": {"key": "b", "lease": 2}}
-    ]"#;
-    let chosen_id = r#"[
-        {"op": "grant", "m": {"TTL": 1000}}, {"op": "put", "m": {"key": "a", "lease": {"auto": 0}}}
-    ]"#;
-    replay(&tools, suite, &[out_of_order, HASH, chosen_id, HASH]);
+    replay(
+        &tools,
+        suite,
+        &[LEASES_OUT_OF_ORDER, HASH, CHOSEN_LEASE_ID, HASH],
+    );
 
     // Seed 922499005 asked for the hash of the compaction before the last one.
     let earlier_hash = r#"[{"op": "hashkv", "m": {"revision": {"rel": -2}}}]"#;
-    replay(&tools, suite, &[chosen_id, earlier_hash]);
+    replay(&tools, suite, &[CHOSEN_LEASE_ID, earlier_hash]);
+}
+
+/// etcd lists leases by remaining time, and Quorate by ID. A reset that revokes them in the order
+/// of the list writes different histories, and the next episode gets different hashes. Seed 28234
+/// found that in `difftest.py`, run without `against-3.5.py`.
+#[test]
+fn the_testers_own_reset_writes_the_same_history_on_both_servers() {
+    let suite = "difftest reset";
+    let tools = need!(suite, Tools::find());
+    let episodes = write_episodes(&[LEASES_OUT_OF_ORDER, HASH, CHOSEN_LEASE_ID, HASH]);
+
+    let mut command = tools.command_of("difftest.py", &[]);
+    command.args(["--features", "kv", "--no-shrink", "--replay"]);
+    run(suite, command.arg(episodes.path()));
 }
 
 /// Found by seed 700338070.
@@ -175,6 +186,17 @@ fn hashes_are_still_compared_after_a_crash_of_the_reference() {
     let output = conformance::process::ok(command.arg("--replay").arg(episodes.path()));
     assert!(output.contains("hashes are compared"), "{output}");
 }
+
+/// An episode whose leases have another order by ID than by remaining time.
+const LEASES_OUT_OF_ORDER: &str = r#"[
+    {"op": "grant", "m": {"TTL": 1000, "ID": 3}}, {"op": "put", "m": {"key": "a", "lease": 3}},
+    {"op": "grant", "m": {"TTL": 2000, "ID": 2}}, {"op": "put", "m": {"key": "b", "lease": 2}}
+]"#;
+
+/// An episode that stores a lease ID that the server chose.
+const CHOSEN_LEASE_ID: &str = r#"[
+    {"op": "grant", "m": {"TTL": 1000}}, {"op": "put", "m": {"key": "a", "lease": {"auto": 0}}}
+]"#;
 
 /// An episode that asks for the hash at the revision of the reset.
 const HASH: &str = r#"[{"op": "hashkv", "m": {"revision": {"rel": 0}}}]"#;
@@ -244,15 +266,18 @@ impl Tools {
 
     /// The command that runs the tester with both servers and their rules.
     fn command(&self) -> Command {
+        self.command_of("against-3.5.py", &[&self.reference.name])
+    }
+
+    /// Like [`Tools::command`], with another entry point.
+    fn command_of(&self, script: &str, arguments: &[&str]) -> Command {
         let rules = &self.tester;
         let mut command = Command::new(&self.python.path);
         // The shortest TTL is one and a half times this. A lease of 2 seconds could end during a run,
         // and the servers need not notice it at the same moment.
         command.env("ETCD_ELECTION_TIMEOUT", "5000");
         command.env("PYTHONDONTWRITEBYTECODE", "1");
-        command
-            .arg(rules.join("against-3.5.py"))
-            .arg(&self.reference.name);
+        command.arg(rules.join(script)).args(arguments);
         command
             .arg("--spawn-a")
             .arg(&self.reference.path)
