@@ -145,6 +145,7 @@ impl MemDisk {
     /// everything written stays, synced or not.
     pub fn kill(&self) {
         let mut shared = self.lock_shared();
+        shared.tree.release_all();
         shared.epoch += 1;
         shared.locks.clear();
     }

@@ -195,8 +195,8 @@ impl Tree {
                 self.make_durable(change);
             }
         }
+        self.release_all();
         for node in self.nodes.iter_mut().flatten() {
-            node.handles = 0;
             if let Kind::Dir(dir) = &mut node.kind {
                 dir.live = dir.durable.clone();
             }
@@ -206,6 +206,13 @@ impl Tree {
             if let Kind::File(content) = &mut node.kind {
                 content.crash(chooser);
             }
+        }
+    }
+
+    /// Closes all files, as the end of their process does.
+    pub(super) fn release_all(&mut self) {
+        for node in self.nodes.iter_mut().flatten() {
+            node.handles = 0;
         }
     }
 
