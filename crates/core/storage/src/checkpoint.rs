@@ -16,7 +16,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::catalog::{Bulk, Catalog, Commit, Op, REPLACES_LOG, Table, position_bytes};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::catalog::{Bulk, Catalog, Commit, Op, PAIR_BYTES, REPLACES_LOG, Table, position_bytes};
 use crate::fault::Fault;
 use crate::planted;
 use crate::segments::{FlushJob, Flushed};
@@ -32,6 +35,26 @@ pub struct CheckpointJob {
     /// files that a commit on the disk may name already.
     flushed: Option<Flushed>,
     is_committed: bool,
+    /// The disk may have the commit, although it failed.
+    is_in_doubt: bool,
+    shrinks_catalog: bool,
+}
+
+/// The changes of a checkpoint that was given up. The next one must include them.
+#[derive(Default)]
+pub struct Unfinished {
+    rows: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
+    obsolete: Vec<PathBuf>,
+}
+
+impl Unfinished {
+    /// Estimated bytes of these changes in the catalog.
+    pub fn bytes(&self) -> u64 {
+        let rows = self.rows.iter();
+        rows.map(|((_, key), value)| key.len() + value.as_ref().map_or(0, Vec::len))
+            .map(|bytes| bytes as u64 + PAIR_BYTES)
+            .sum()
+    }
 }
 
 /// A checkpoint that is durable.
@@ -65,6 +88,8 @@ impl CheckpointJob {
             bulk,
             flushed: None,
             is_committed: false,
+            is_in_doubt: false,
+            shrinks_catalog: false,
         }
     }
 
@@ -118,6 +143,11 @@ impl CheckpointJob {
         self
     }
 
+    /// Lets the job end with [`Catalog::shrink`], for a disk that is short of space.
+    pub fn shrink_catalog(&mut self) {
+        self.shrinks_catalog = true;
+    }
+
     /// Index and term of the last entry that this checkpoint covers.
     pub fn applied(&self) -> (u64, u64) {
         self.commit.applied
@@ -128,12 +158,49 @@ impl CheckpointJob {
         self.flush.bytes()
     }
 
+    /// Adds the changes of an earlier job, which was given up.
+    pub fn take_over(&mut self, earlier: Unfinished) {
+        let rows = earlier.rows.into_iter();
+        let ops = rows.map(|((table, key), value)| (table, key, value));
+        self.commit.ops.splice(..0, ops);
+        self.flush.remove_too(earlier.obsolete);
+    }
+
+    /// Gives up after a run that met a full disk, and frees the space that it took. A later
+    /// checkpoint may need less, because records have become dead. Call
+    /// [`crate::segments::Segments::flush_abandoned`] before that one.
+    ///
+    /// Returns `None` if the disk may have the commit. The job must then run again.
+    ///
+    /// # Errors
+    /// A final [`Fault`].
+    pub fn give_up(&mut self, catalog: &mut Catalog) -> Result<Option<Unfinished>, Fault> {
+        assert!(!self.commit.clear, "a snapshot has no later checkpoint");
+        if self.flushed.is_some() {
+            self.is_in_doubt = self.is_in_doubt || self.is_committed || !catalog.undo_commit()?;
+            if self.is_in_doubt {
+                return Ok(None);
+            }
+            self.flush.undo();
+        }
+
+        // Of several changes of a row, the last one remains.
+        let mut rows = BTreeMap::new();
+        for (table, key, value) in self.commit.ops.drain(..) {
+            rows.insert((table, key), value);
+        }
+        Ok(Some(Unfinished {
+            rows,
+            obsolete: self.flush.obsolete().to_vec(),
+        }))
+    }
+
     /// Runs the three steps.
     ///
     /// # Errors
     /// Of kind [`crate::fault::FaultKind::NoSpace`] if the disk is full: the previous checkpoint
-    /// or this one stands, and the raft log has every acknowledged write. Keep the job and run it
-    /// again when there is room. Any other [`Fault`] is final: the member stops.
+    /// or this one stands, and the raft log has every acknowledged write. Run the job again when
+    /// there is room, or call [`CheckpointJob::give_up`]. Any other [`Fault`] is final: the member stops.
     pub fn run(&mut self, catalog: &mut Catalog) -> Result<CheckpointDone, Fault> {
         if let Some(make) = self.late_ops.take() {
             self.commit.ops.extend(make());
@@ -156,6 +223,9 @@ impl CheckpointJob {
             "files go only after their commit"
         );
         self.flush.remove_obsolete()?;
+        if self.shrinks_catalog {
+            catalog.shrink(&self.commit, &self.bulk)?;
+        }
         Ok(CheckpointDone {
             flushed: self.flushed.take().expect("step 1 is done"),
             applied: self.commit.applied,

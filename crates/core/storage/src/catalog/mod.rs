@@ -31,8 +31,8 @@ use crate::fault::{Fault, FaultKind};
 use crate::paced::PacedFile;
 use crate::segments::SegmentEnd;
 use format::{FrameWriter, Mark};
-use tables::PAIR_BYTES;
 
+pub(crate) use tables::PAIR_BYTES;
 pub use tables::{Table, Tables};
 
 /// Passes all rows of the bulk tables ([`Table::is_bulk`]) to its argument, as they are after a commit.
@@ -110,6 +110,8 @@ pub struct Catalog {
 
 /// A generation is not rewritten for less garbage than this, however small its content.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// [`Catalog::shrink`] saves at least a block.
+const SAVED_BYTES_MIN: u64 = 4 << 10;
 /// Approximate bytes of pairs in one frame of a base.
 const BASE_FRAME_BYTES: u64 = 256 << 10;
 
@@ -283,15 +285,64 @@ impl Catalog {
             .and_then(|()| self.write_commit(commit, bulk));
         self.keep_poison(result)?;
         if self.has_much_garbage(bulk) {
-            let mark = Mark::of(commit);
-            let result = self.next_generation(self.tables.clone(), bulk, mark);
-            match self.keep_poison(result) {
-                // The commit itself is durable. The next commit goes on with the generation.
-                Err(fault) if fault.kind() == FaultKind::NoSpace => {}
-                result => result?,
-            }
+            self.drop_garbage(commit, bulk)?;
         }
         Ok(())
+    }
+
+    /// Writes the next generation if that saves even a little space. `commit` must be the last one.
+    /// Visits the whole bulk.
+    ///
+    /// # Errors
+    /// A final [`Fault`], as in [`Catalog::commit`].
+    pub fn shrink(&mut self, commit: &Commit, bulk: &Bulk) -> Result<(), Fault> {
+        assert_eq!(self.applied(), commit.applied, "another commit is the last");
+        self.count(bulk);
+        let ends = size_of_val(&commit.segments[..]) as u64;
+        let content = self.tables.bytes + self.counted.0 + ends;
+        if self.replaced.is_none() && self.bytes() > content + content / 4 + SAVED_BYTES_MIN {
+            self.drop_garbage(commit, bulk)?;
+        }
+        Ok(())
+    }
+
+    fn drop_garbage(&mut self, last: &Commit, bulk: &Bulk) -> Result<(), Fault> {
+        let result = self.next_generation(self.tables.clone(), bulk, Mark::of(last));
+        match self.keep_poison(result) {
+            // The commit itself is durable. The next commit goes on with the generation.
+            Err(fault) if fault.kind() == FaultKind::NoSpace => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Durably removes what a commit has written before it met a full disk, so that another one may
+    /// follow. Returns false if that is not possible: a crash may then leave that commit, and only
+    /// the same one may be tried again.
+    ///
+    /// # Errors
+    /// A final [`Fault`], as in [`Catalog::commit`].
+    pub fn undo_commit(&mut self) -> Result<bool, Fault> {
+        // The commit may be the base of the new generation.
+        if self.replaced.is_some() {
+            return Ok(false);
+        }
+        let Some(log) = &self.log else {
+            return Ok(true);
+        };
+
+        let path = log_path(&self.dir, self.generation);
+        let cut = (log.file.set_len(log.end))
+            .map_err(|error| Fault::write_failed(path.display(), &error))
+            .and_then(|()| PacedFile::new(log.file.clone(), &path).finish().map(drop));
+        match self.keep_poison(cut) {
+            Err(fault) if fault.kind() == FaultKind::NoSpace => Ok(false),
+            cut => cut.map(|()| true),
+        }
+    }
+
+    /// The free bytes on the catalog's disk, if its file system reports them.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_space(&self.dir).ok()
     }
 
     /// The tables as of the last commit, without the bulk.
@@ -373,11 +424,15 @@ impl Catalog {
         let end = self.bytes();
         let (bulk_bytes, counted_at) = self.counted;
         if end - counted_at > self.garbage_bytes_min + bulk_bytes / 4 {
-            let mut bytes = 0;
-            bulk(&mut |_, key, value| bytes += (key.len() + value.len()) as u64 + PAIR_BYTES);
-            self.counted = (bytes, end);
+            self.count(bulk);
         }
         end - self.base_end > self.garbage_bytes_min + self.tables.bytes + self.counted.0
+    }
+
+    fn count(&mut self, bulk: &Bulk) {
+        let mut bytes = 0;
+        bulk(&mut |_, key, value| bytes += (key.len() + value.len()) as u64 + PAIR_BYTES);
+        self.counted = (bytes, self.bytes());
     }
 
     fn next_generation(&mut self, tables: Tables, bulk: &Bulk, mark: Mark) -> Result<(), Fault> {

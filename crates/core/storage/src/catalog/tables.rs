@@ -88,7 +88,7 @@ pub struct Tables {
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Approximate bytes on disk of a pair, besides its key and value.
-pub(super) const PAIR_BYTES: u64 = 8;
+pub(crate) const PAIR_BYTES: u64 = 8;
 
 impl Tables {
     /// Value of a key.

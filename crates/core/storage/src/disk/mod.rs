@@ -90,6 +90,7 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 
     /// Bytes that an unprivileged process may still write on the file system of `path`.
+    /// `u64::MAX` if that has no size.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
 
     /// The permission bits of a file or directory (`0o700`).

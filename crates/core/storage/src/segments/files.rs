@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 
 use super::format::KeyMeta;
+use super::loans::Loan;
 use crate::disk::{Disk, File, Open};
 use crate::fault::Fault;
 
@@ -18,6 +19,8 @@ pub(super) struct Files {
     pub disk: Arc<dyn Disk>,
     pub open_max: usize,
     handles: Mutex<Handles>,
+    /// Number of files that wait for their last view to be dropped.
+    held: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -33,12 +36,14 @@ pub(super) struct Handle {
     pub path: PathBuf,
     open: RwLock<Option<Arc<dyn File>>>,
     is_obsolete: AtomicBool,
+    /// Set in a lent view: the loan that has the real handle, and its position there.
+    loan: Option<(Arc<Loan>, usize)>,
     /// The first corruption found in this file.
-    pub corruption: OnceLock<Fault>,
+    pub corruption: Arc<OnceLock<Fault>>,
     /// Number of the first corrupt record that a reader has needed.
-    pub needed: OnceLock<u32>,
+    pub needed: Arc<OnceLock<u32>>,
     /// The keys of the records that were corrupt at the start, by number, if there was no footer.
-    pub identified: OnceLock<BTreeMap<u32, KeyMeta>>,
+    pub identified: Arc<OnceLock<BTreeMap<u32, KeyMeta>>>,
 }
 
 impl Files {
@@ -48,6 +53,7 @@ impl Files {
             disk,
             open_max,
             handles: Mutex::default(),
+            held: AtomicUsize::new(0),
         })
     }
 
@@ -57,9 +63,10 @@ impl Files {
             path: path.clone(),
             open: RwLock::default(),
             is_obsolete: AtomicBool::new(false),
-            corruption: OnceLock::new(),
-            needed: OnceLock::new(),
-            identified: OnceLock::new(),
+            loan: None,
+            corruption: Arc::default(),
+            needed: Arc::default(),
+            identified: Arc::default(),
         });
         let before = self.lock().by_path.insert(path, Arc::downgrade(&handle));
         assert!(
@@ -80,7 +87,9 @@ impl Files {
 
         let handle = self.lock().by_path.get(path).and_then(Weak::upgrade);
         if let Some(handle) = handle {
-            handle.is_obsolete.store(true, Ordering::Release);
+            if !handle.is_obsolete.swap(true, Ordering::AcqRel) {
+                self.held.fetch_add(1, Ordering::Relaxed);
+            }
             return Ok(());
         }
 
@@ -90,6 +99,10 @@ impl Files {
             }
             _ => Ok(()),
         }
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        self.held.load(Ordering::Relaxed) > 0
     }
 
     /// Closes files until at most `kept` are open, besides those that are being read.
@@ -111,8 +124,34 @@ impl Files {
 }
 
 impl Handle {
-    /// The file, open for reading.
+    /// A handle that shares the findings of this one, but keeps the file only as long as `loan`
+    /// has it at the position `at`.
+    pub(super) fn through(&self, loan: &Arc<Loan>, at: usize) -> Arc<Handle> {
+        Arc::new(Handle {
+            files: self.files.clone(),
+            path: self.path.clone(),
+            open: RwLock::default(),
+            is_obsolete: AtomicBool::new(false),
+            loan: Some((loan.clone(), at)),
+            corruption: self.corruption.clone(),
+            needed: self.needed.clone(),
+            identified: self.identified.clone(),
+        })
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.loan.is_some()
+    }
+
+    pub(super) fn is_obsolete(&self) -> bool {
+        self.is_obsolete.load(Ordering::Acquire)
+    }
+
+    /// The file, open for reading. Fails with `StorageFull` if its loan was recalled.
     pub(super) fn file(self: &Arc<Self>) -> io::Result<Arc<dyn File>> {
+        if let Some((loan, at)) = &self.loan {
+            return loan.file(*at).ok_or(io::ErrorKind::StorageFull)?.file();
+        }
         if let Some(file) = &*self.open.read().unwrap_or_else(PoisonError::into_inner) {
             return Ok(file.clone());
         }
@@ -148,9 +187,10 @@ impl Drop for Handle {
         }
         drop(handles);
 
-        if self.is_obsolete.load(Ordering::Acquire) {
+        if self.is_obsolete() {
             // If this fails, the first checkpoint after the next start removes the file.
             let _ = self.files.disk.remove(&self.path);
+            self.files.held.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }

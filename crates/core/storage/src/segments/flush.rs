@@ -9,6 +9,7 @@
 //!
 //! If step 2 never happens, the files have bytes beyond the valid ends. The next open cuts them.
 
+use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -106,7 +107,11 @@ impl Segments {
             writes,
             ends,
             ops,
-            obsolete: std::mem::take(&mut self.obsolete),
+            obsolete: self
+                .strays
+                .drain(..)
+                .chain(self.obsolete.drain(..))
+                .collect(),
             sweeps: false,
             poison: self.poison.clone(),
         }
@@ -130,6 +135,15 @@ impl Segments {
             "a flush comes back once"
         );
         self.written(flushed.done);
+    }
+
+    /// Ends a flush that was given up. The next one writes its records, and takes over its
+    /// [`FlushJob::ops`] and [`FlushJob::obsolete`].
+    pub fn flush_abandoned(&mut self) {
+        assert!(
+            self.flush_in_flight.take().is_some(),
+            "a flush comes back once"
+        );
     }
 
     /// Notes `bytes` of new records that no large entry of the log stands for, such as tombstones.
@@ -251,6 +265,16 @@ impl FlushJob {
         Ok(Flushed { done })
     }
 
+    /// Frees the space that this job has written. No commit on the disk may name it.
+    pub(crate) fn undo(&self) {
+        undo_all(&self.files, &self.writes);
+    }
+
+    /// Adds the obsolete files of a job that was given up.
+    pub(crate) fn remove_too(&mut self, obsolete: Vec<PathBuf>) {
+        self.obsolete.extend(obsolete);
+    }
+
     /// The same job for a store that replaces the one in the same directory. The old store may have
     /// created more files since the new one was begun, so every segment file that the ends do not
     /// name becomes obsolete.
@@ -296,12 +320,33 @@ impl FlushJob {
 
 fn write_all(files: &Files, dir: &Path, writes: &[Write]) -> Result<Vec<Done>, Fault> {
     let done = writes.iter().map(|write| write.run(&*files.disk));
-    let done = done.collect::<Result<_, _>>()?;
+    let done = done.collect::<Result<_, _>>().inspect_err(|fault| {
+        // The log may need this room.
+        if fault.kind() == FaultKind::NoSpace {
+            undo_all(files, writes);
+        }
+    })?;
     if writes.iter().any(|write| write.segment.flushed == 0) {
         let synced = files.disk.sync_dir(dir);
         synced.map_err(|error| Fault::sync_failed(dir.display(), &error))?;
     }
     Ok(done)
+}
+
+/// Errors are ignored: the next write, or the next open, cuts the same bytes.
+fn undo_all(files: &Files, writes: &[Write]) {
+    for Write { segment, .. } in writes {
+        let file = files.disk.open(segment.path(), Open::Write);
+        let _ = file.and_then(|file| cut(&*file, segment.flushed));
+    }
+}
+
+/// Removes the bytes after `end`, if there are any.
+fn cut(file: &dyn File, end: u64) -> io::Result<()> {
+    if file.len()? > end {
+        file.set_len(end)?;
+    }
+    Ok(())
 }
 
 impl Write {
@@ -323,7 +368,9 @@ impl Write {
         let file = match segment.flushed {
             0 => create(disk, path)?,
             // If the file is gone, readers find holes in the new one, and take copies.
-            _ => (disk.open(path, Open::Create))
+            // An earlier attempt may have left a longer footer.
+            end => (disk.open(path, Open::Create))
+                .and_then(|file| cut(&*file, end).map(|()| file))
                 .map_err(|error| Fault::write_failed(path.display(), &error))?,
         };
         let mut file = PacedFile::new(file, path);

@@ -11,6 +11,9 @@ pub(super) struct Ledger {
     /// One bit for each record, by number; set if the record is dead.
     dead: Vec<u8>,
     pub dead_bytes: u64,
+    /// Bytes of the keys that this process has appended. The footer has them all, and is made in
+    /// memory.
+    pub key_bytes: u64,
     /// Whether the catalog lacks some of the marks.
     pub is_unsaved: bool,
     pub sealed: bool,

@@ -27,6 +27,7 @@ mod format;
 mod frames;
 mod identify;
 mod ledger;
+mod loans;
 mod nonblocking;
 mod open;
 mod rebuild_metadata;
@@ -37,6 +38,7 @@ mod rewrite_job;
 mod salvage;
 mod scrub;
 mod segment;
+mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -58,6 +60,7 @@ use codec::DecompressorPool;
 use files::Files;
 use format::{HEADER_BYTES, Header, SegmentId};
 use ledger::Ledger;
+use loans::Loans;
 use segment::Segment;
 use view::OpenBlock;
 
@@ -70,6 +73,7 @@ pub use repair::Donor;
 pub use rewrite_job::{RewriteJob, Rewritten};
 pub use salvage::{Lost, salvage};
 pub use scrub::Scrubbed;
+pub use space::{FOOTER_ENTRY_BYTES, Space};
 pub use verify::{Verified, verify};
 pub use view::SegmentsView;
 
@@ -197,6 +201,7 @@ struct Shared {
     donor: OnceLock<Arc<dyn Donor>>,
     /// Number of files found to be corrupt.
     corrupt: AtomicU64,
+    loans: Loans,
 }
 
 impl Shared {
@@ -207,6 +212,7 @@ impl Shared {
             decompressors: DecompressorPool::default(),
             donor: OnceLock::new(),
             corrupt: AtomicU64::new(0),
+            loans: Loans::default(),
         })
     }
 }
@@ -235,6 +241,8 @@ pub struct Segments {
     obsolete: Vec<PathBuf>,
     /// Removals of their marks from the catalog.
     obsolete_rows: Vec<Op>,
+    /// Files that no commit named when the store was opened.
+    strays: Vec<PathBuf>,
     /// Sequence of the next segment. It is above the sequences of all files on disk, used or not,
     /// and generations above `generation_floor` are new in the same way. So a new file never gets
     /// the name of an obsolete one that is about to be removed.
@@ -251,8 +259,10 @@ pub struct Segments {
     packed_below: u64,
     /// See [`Segments::spill`].
     unspilled_bytes: u64,
-    /// Bytes of the keys in the unsealed segment. Its footer has them all, and is made in memory.
-    key_bytes: u64,
+    /// See [`Segments::limit_segments`].
+    segment_bytes_max: u64,
+    /// See [`Segments::limit_rewrites`].
+    rewrite_bytes_max: u64,
     /// The first fault of any job or reader. Nothing is written after it.
     poison: Arc<OnceLock<Fault>>,
 }
@@ -332,7 +342,9 @@ impl Segments {
         {
             self.freeze();
         }
-        self.key_bytes += format::key_bytes(&kv);
+        let ledger = (self.ledgers.last_mut()).expect("there is always an unsealed segment");
+        ledger.key_bytes += format::key_bytes(&kv);
+        let has_many_keys = ledger.key_bytes > KEY_BYTES_MAX;
         let record = Record {
             revision,
             tombstone,
@@ -344,9 +356,8 @@ impl Segments {
         self.open_len += 1;
         self.open_bytes += record_bytes;
         self.last = Some(revision);
-        if self.unsealed().end() + self.open_bytes as u64
-            >= HEADER_BYTES + self.options.segment_bytes
-            || self.key_bytes > KEY_BYTES_MAX
+        if self.unsealed().end() + self.open_bytes as u64 >= HEADER_BYTES + self.segment_bytes()
+            || has_many_keys
         {
             self.seal();
         }
@@ -426,7 +437,7 @@ impl Segments {
             sequence_first: self.next_sequence + SUCCESSOR_GAP,
             ..self.options
         };
-        let successor = open::open(
+        let mut successor = open::open(
             self.shared.clone(),
             self.dir.clone(),
             &[],
@@ -438,6 +449,7 @@ impl Segments {
             successor.unsealed().header.id.sequence > self.next_sequence,
             "two stores would write one file"
         );
+        successor.segment_bytes_max = self.segment_bytes_max;
         Ok(successor)
     }
 
@@ -599,7 +611,6 @@ impl Segments {
     /// Seals the last segment and begins the next one.
     fn seal(&mut self) {
         self.freeze();
-        self.key_bytes = 0;
         assert!(
             self.unsealed().records() > 0,
             "an empty segment is not sealed"

@@ -54,7 +54,8 @@ pub(super) fn open(
         open_bytes: 0,
         last: None,
         file_bytes: 0,
-        obsolete: strays.iter().map(|id| dir.join(id.file_name())).collect(),
+        obsolete: Vec::new(),
+        strays: strays.iter().map(|id| dir.join(id.file_name())).collect(),
         next_sequence: used
             .map_or(0, |used| used + 1)
             .max(options.sequence_first)
@@ -66,7 +67,8 @@ pub(super) fn open(
         settled: None,
         packed_below: 0,
         unspilled_bytes: 0,
-        key_bytes: 0,
+        segment_bytes_max: u64::MAX,
+        rewrite_bytes_max: u64::MAX,
         poison: Arc::new(OnceLock::new()),
     };
     let mut frozen = Vec::with_capacity(ends.len() + 1);

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use super::block::Block;
 use super::format::payload_of;
+use super::loans::is_recalled;
 use super::segment::Segment;
 use super::{Record, Revision, nonblocking};
 use crate::fault::Fault;
@@ -75,7 +76,9 @@ impl Segment {
             };
             let record = match copies.remove(&at).map_or_else(own, Ok) {
                 Ok(record) => record,
-                Err(fault) if !nonblocking::may_block() => return Err(fault),
+                Err(fault) if !nonblocking::may_block() || is_recalled(&fault) => {
+                    return Err(fault);
+                }
                 Err(corruption) if on_corruption == OnCorruption::Skip => {
                     self.note_corruption(&corruption);
                     continue;

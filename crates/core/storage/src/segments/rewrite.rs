@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use super::format::{Header, SegmentId, VERSION, VERSION_FIRST};
 use super::rewrite_job::{RewriteJob, Rewritten, Source};
+use super::segment::Segment;
 use super::{Ledger, Segments};
 use crate::fault::Fault;
 
@@ -33,7 +34,7 @@ impl Segments {
         if self.rewrite_in_flight.is_some() || self.settled == now {
             return None;
         }
-        self.drop_dead();
+        self.drop_dead(|segment| segment.footer.is_some());
         let is_corrupt =
             |at: &usize| self.is_ready(*at) && self.frozen[*at].file.corruption.get().is_some();
         let corrupt = (0..self.frozen.len()).find(is_corrupt).map(|at| at..at + 1);
@@ -54,7 +55,7 @@ impl Segments {
             .frozen
             .partition_point(|segment| segment.header.id.sequence < sequence);
         let mut due = (0..ripe).filter(|at| !self.ledgers[*at].is_packed);
-        let Some(at) = due.find(|at| self.is_ready(*at)) else {
+        let Some(at) = due.find(|at| self.is_ready(*at) && self.fits(*at)) else {
             self.packed_below = sequence;
             return None;
         };
@@ -105,11 +106,11 @@ impl Segments {
         !self.obsolete_rows.is_empty()
     }
 
-    fn job(&mut self, picked: Range<usize>, is_optional: bool) -> Option<RewriteJob> {
+    pub(super) fn job(&mut self, picked: Range<usize>, is_optional: bool) -> Option<RewriteJob> {
         assert!((1..=CROWD).contains(&picked.len()), "a job of {picked:?}");
         assert!(
-            picked.clone().all(|at| self.is_ready(at)),
-            "only complete files are rewritten"
+            picked.clone().all(|at| self.ledgers[at].sealed),
+            "only complete segments are rewritten"
         );
         let first = self.frozen[picked.start].header.id;
         let id = SegmentId {
@@ -202,10 +203,10 @@ impl Segments {
         places
     }
 
-    /// Drops flushed segments that have no live record.
-    fn drop_dead(&mut self) {
-        for at in (0..self.frozen.len()).rev() {
-            if self.frozen[at].footer.is_some() && self.kept_bytes(at) == 0 {
+    /// Drops the sealed segments that have no live record, if `may_drop` agrees.
+    pub(super) fn drop_dead(&mut self, may_drop: fn(&Segment) -> bool) {
+        for at in (0..self.frozen.len() - 1).rev() {
+            if may_drop(&self.frozen[at]) && self.kept_bytes(at) == 0 {
                 let segment = Arc::make_mut(&mut self.frozen).remove(at);
                 self.ledgers.remove(at);
                 self.retire(&segment);
@@ -219,12 +220,17 @@ impl Segments {
         self.frozen[at].footer.is_some() && self.ledgers[at].rest == 0 && self.kept_bytes(at) > 0
     }
 
+    /// Whether the disk has room for a rewrite of this segment.
+    fn fits(&self, at: usize) -> bool {
+        self.rewrite_bytes(at) <= self.rewrite_bytes_max
+    }
+
     /// Chooses the range of segments to rewrite for their dead records.
     fn pick(&self, live_share_max: f64) -> Option<Range<usize>> {
         let share = |at: usize| self.kept_bytes(at) as f64 / self.frozen[at].record_bytes() as f64;
         let has_dead = |at: &usize| self.is_ready(*at) && self.ledgers[*at].dead_bytes > 0;
         let best = (0..self.frozen.len())
-            .filter(has_dead)
+            .filter(|at| has_dead(at) && self.fits(*at))
             .min_by(|a, b| share(*a).total_cmp(&share(*b)));
         match best.filter(|at| share(*at) <= live_share_max) {
             Some(at) => Some(self.with_small_neighbours(at)),
@@ -240,12 +246,12 @@ impl Segments {
 
     fn with_small_neighbours(&self, at: usize) -> Range<usize> {
         let (mut start, mut end, mut bytes) = (at, at + 1, self.kept_bytes(at));
+        let bytes_max = self.merged_bytes_max();
         let fits = |at: usize, bytes: u64| {
             // Never merge the unsealed segment. Dead records in its open block already count as
             // dead bytes, but the block's size is not part of the segment's yet.
             let kept = self.is_ready(at).then(|| self.kept_bytes(at))?;
-            let small = kept <= self.options.segment_bytes / 4
-                && bytes + kept <= self.options.segment_bytes;
+            let small = kept <= bytes_max / 4 && bytes + kept <= bytes_max;
             small.then_some(kept)
         };
         // Limit the number of segments, so that a job stays short.
@@ -263,10 +269,14 @@ impl Segments {
         start..end
     }
 
+    fn merged_bytes_max(&self) -> u64 {
+        self.segment_bytes().min(self.rewrite_bytes_max)
+    }
+
     /// Finds [`CROWD`] small neighbouring segments, if there are that many.
     fn crowd(&self) -> Option<Range<usize>> {
         let small = |at: usize| {
-            self.is_ready(at) && self.kept_bytes(at) <= self.options.segment_bytes / CROWD as u64
+            self.is_ready(at) && self.kept_bytes(at) <= self.merged_bytes_max() / CROWD as u64
         };
         (0..(self.frozen.len() + 1).saturating_sub(CROWD))
             .find(|start| (*start..start + CROWD).all(small))

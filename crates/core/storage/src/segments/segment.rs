@@ -226,6 +226,11 @@ impl Segment {
             ErrorKind::UnexpectedEof => "the record is truncated",
             ErrorKind::InvalidData => "cannot decompress a frame",
             ErrorKind::NotFound => "the file is missing for the record",
+            ErrorKind::StorageFull if self.file.is_lent() => {
+                let text = "the member ended this transfer, because it kept old files on a disk that is \
+                            nearly full. Try again, and read faster or free disk space";
+                return Err(Fault::new(FaultKind::NoSpace, text));
+            }
             _ => {
                 let path = self.path().display();
                 let object = format_args!("segment {path} at byte {offset} (revision {revision})");

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::block::Block;
 use super::format::{RECORD_HEADER_BYTES, payload_of};
+use super::loans::is_recalled;
 use super::repair::{Donor, OnCorruption};
 use super::segment::{RecordRun, Segment};
 use super::{Record, Revision, Shared, Summary, nonblocking};
@@ -87,7 +88,7 @@ impl SegmentsView {
         }
     }
 
-    fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &Shared {
         &self.frozen[0].shared
     }
 
@@ -131,11 +132,11 @@ impl SegmentsView {
 
     fn noted<T>(&self, outcome: Result<T, Fault>) -> Result<T, Fault> {
         outcome.inspect_err(|fault| {
-            if nonblocking::may_block() {
+            if !nonblocking::may_block() {
+                nonblocking::abandon();
+            } else if !is_recalled(fault) {
                 // Only the first one counts.
                 let _ = self.poison.set(fault.clone());
-            } else {
-                nonblocking::abandon();
             }
         })
     }

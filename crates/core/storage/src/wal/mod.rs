@@ -135,17 +135,20 @@ impl Options {
         }
     }
 
-    /// Whether a released file becomes a spare, in addition to `kept_bytes` of existing ones.
-    /// A file that has grown qualifies, so that large batches do not allocate space every time.
-    fn should_recycle(&self, file_bytes: u64, kept_bytes: u64) -> bool {
-        (self.segment_bytes..=4 * self.segment_bytes).contains(&file_bytes)
-            && kept_bytes + file_bytes <= self.slack_bytes()
-    }
-
     /// The limit on space that only saves work: for spares, or for growth while syncs are slow.
     fn slack_bytes(&self) -> u64 {
         self.spares_max as u64 * self.segment_bytes
     }
+}
+
+/// The spares that a log keeps while other files need the space. [`Options::reserve_bytes`] always
+/// stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spares {
+    /// Up to [`Options::spares_max`].
+    Many,
+    One,
+    None,
 }
 
 /// Content of one [`Wal::append`], written in this order: hard state, marker, entries.

@@ -12,7 +12,7 @@ use proto::raftpb::{Entry, HardState};
 use super::record::{self, Chain, Encoder, SegmentHeader};
 use super::recover::{self, Scanned, Verified};
 use super::segment::{self, Name, Spare, SpareJob, Start, display, segment_name};
-use super::{Batch, Identity, Marker, Options, Recovered};
+use super::{Batch, Identity, Marker, Options, Recovered, Spares};
 use crate::disk::{self, Disk, File, Open};
 use crate::fault::{Fault, FaultKind};
 // Deliberate bugs for tests; empty in normal builds.
@@ -35,6 +35,7 @@ pub struct Wal {
     spare_number_next: u64,
     /// Whether a [`SpareJob`] is running.
     spare_job_out: bool,
+    keeps: Spares,
     hard_state: Option<HardState>,
     /// The last snapshot marker.
     marker: Option<Marker>,
@@ -155,6 +156,7 @@ impl Wal {
             spares: Vec::new(),
             spare_number_next: 1,
             spare_job_out: false,
+            keeps: Spares::Many,
             hard_state: None,
             marker: None,
             last_index: 0,
@@ -218,6 +220,7 @@ impl Wal {
             // A file name can hold the largest number.
             spare_number_next: spares.last().map_or(0, |number| number.wrapping_add(1)),
             spare_job_out: false,
+            keeps: Spares::Many,
             hard_state: (recovered.hard_state != HardState::default())
                 .then_some(recovered.hard_state),
             marker: recovered.marker.clone(),
@@ -424,7 +427,7 @@ impl Wal {
         assert!(self.spare_job_out, "a spare comes back once");
         self.spare_job_out = false;
         match result {
-            Ok(spare) if self.spares.len() < self.options.spares_max.max(1) => {
+            Ok(spare) if self.spares.len() < self.spares_max() => {
                 self.spares.push(spare);
                 Ok(())
             }
@@ -665,7 +668,7 @@ impl Wal {
         );
         let path = self.dir.join(&old.name);
         let kept: u64 = self.spares.iter().map(|spare| spare.bytes).sum();
-        let retired = if self.options.should_recycle(old.file_bytes, kept) {
+        let retired = if self.should_recycle(old.file_bytes, kept) {
             self.recycle(&path, old.file_bytes)
         } else {
             remove(&*self.disk, &path)

@@ -1,6 +1,6 @@
 //! Decides when the log grows its segment, opens the next one, or prepares a spare.
 
-use super::{BATCH_BYTES_MAX, Wal};
+use super::{BATCH_BYTES_MAX, Spares, Wal, remove};
 use crate::fault::{Fault, FaultKind};
 use crate::wal::segment::{self, display};
 
@@ -8,9 +8,45 @@ use crate::wal::segment::{self, display};
 const GROWTH_BYTES: u64 = 4096;
 
 impl Wal {
+    /// Sets the number of spares to keep from now on, and removes the others. After
+    /// [`FaultKind::NoSpace`] the call may be repeated.
+    pub fn keep_spares(&mut self, keeps: Spares) -> Result<(), Fault> {
+        self.check_poisoned()?;
+        self.keeps = keeps;
+        while keeps != Spares::Many
+            && self.spares.len() > self.spares_max()
+            && let Some(spare) = self.spares.last()
+        {
+            remove(&*self.disk, &self.dir.join(&spare.name))
+                .map_err(|fault| self.poison_unless_full(fault))?;
+            self.spares.pop();
+        }
+        Ok(())
+    }
+
+    pub(super) fn spares_max(&self) -> usize {
+        let usual = self.options.spares_max.max(1);
+        let reserved = (self.options.reserve_bytes / self.options.segment_bytes) as usize;
+        match self.keeps {
+            Spares::Many => usual,
+            Spares::One => reserved.clamp(1, usual),
+            Spares::None => reserved.min(usual),
+        }
+    }
+
     pub(super) fn needs_spare(&self) -> bool {
         let reserve_bytes = self.options.reserve_bytes.min(self.options.slack_bytes());
-        self.spares.is_empty() || (reserve_bytes > 0 && self.space().total_bytes < reserve_bytes)
+        let lacks_reserve = reserve_bytes > 0 && self.space().total_bytes < reserve_bytes;
+        self.spares.len() < self.spares_max() && (self.spares.is_empty() || lacks_reserve)
+    }
+
+    /// Whether a released file becomes a spare, in addition to `kept_bytes` of existing ones.
+    /// A file that has grown qualifies, so that large batches do not allocate space every time.
+    pub(super) fn should_recycle(&self, file_bytes: u64, kept_bytes: u64) -> bool {
+        let segment_bytes = self.options.segment_bytes;
+        let bytes_max = (self.spares_max() as u64 * segment_bytes).min(self.options.slack_bytes());
+        (segment_bytes..=4 * segment_bytes).contains(&file_bytes)
+            && kept_bytes + file_bytes <= bytes_max
     }
 
     /// Makes room for `bytes` after the last record, in this segment or the next.
@@ -41,7 +77,15 @@ impl Wal {
                 }
             }
 
-            self.roll()?;
+            match self.roll() {
+                // A deletion, a compaction or a vote must not wait for the room of a whole segment.
+                Err(fault)
+                    if fault.kind() == FaultKind::NoSpace
+                        && bytes <= GROWTH_BYTES
+                        && !self.are_names_unsynced
+                        && !self.is_tail_unwritten => {}
+                rolled => rolled?,
+            }
         }
 
         if self.active.end + bytes > self.active.file_bytes {
