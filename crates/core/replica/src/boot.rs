@@ -16,10 +16,11 @@ use std::sync::Arc;
 use cluster::identity::Process;
 use cluster::startup::Stored;
 use prost::Message as _;
-use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use proto::etcdserverpb::{AlarmType, InternalRaftRequest, RequestHeader};
 use proto::raftpb;
 use state::history::{self, Ancestry, Change, History};
 use state::membership::{ChangeContext, Member, Membership, Witness};
+use state::quota::DISK_ALARM_ID;
 use state::{Params as StateParams, State};
 use storage::catalog::{Catalog, Recovered};
 use storage::datadir::{self, DataDir, Layout, Permissions};
@@ -29,7 +30,6 @@ use storage::planted;
 use storage::segments::SegmentsOptions;
 use storage::wal::{self, Batch, Identity, Marker, Wal};
 
-use crate::MemberId;
 use crate::duties::Duties;
 use crate::ids::RequestIds;
 use crate::lost_log::{self, PriorMembership};
@@ -38,7 +38,8 @@ use crate::raft_core::{
 };
 use crate::raft_log::RaftLog;
 use crate::step::{Config, Replica};
-use crate::workers::{ApplyWorker, LogWorker, StoreWorker};
+use crate::workers::{ApplyWorker, DiskSpace, LogWorker, StoreWorker};
+use crate::{MemberId, Pressure};
 
 /// Everything that a member needs to start.
 #[derive(Clone)]
@@ -173,7 +174,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     if let Some(recovered) = &recovered {
         wal::forget_covered(&mut log.entries, recovered.applied.0);
     }
-    let state = match recovered {
+    let mut state = match recovered {
         Some(recovered) => State::open(
             params.state.clone(),
             recovered,
@@ -246,6 +247,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         });
     }
 
+    let mut log = LogWorker::new(wal, applied);
+    let space = make_room(&params, &mut state, &mut log, &catalog)?;
+
     let mut replica = Replica::new(
         params.config,
         core,
@@ -255,12 +259,13 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         view.revision(),
         params.past,
     );
+    replica.start_with_room(space.room(), params.wal.segment_bytes / 8);
     replica.campaign_if_alone();
 
     Ok(Booted {
         replica,
-        log: LogWorker::new(wal, applied),
-        apply: ApplyWorker::new(state),
+        log,
+        apply: ApplyWorker::new(state, space),
         store: StoreWorker::new(catalog),
         ids,
         data_dir,
@@ -274,6 +279,26 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         ancestry,
         last_change,
     })
+}
+
+/// Measures the free space. If it is short, removes the files that an earlier process has left: even
+/// the first vote may need their room.
+fn make_room(
+    params: &Params,
+    state: &mut State,
+    log: &mut LogWorker,
+    catalog: &Catalog,
+) -> Result<DiskSpace, Fault> {
+    let has_alarm = (state.view().alarms()).has(DISK_ALARM_ID, AlarmType::Nospace);
+    let mut space = DiskSpace::new(params.wal.segment_bytes, has_alarm);
+    space.measured(catalog.free_bytes(), state);
+
+    let pressure = space.room().pressure;
+    log.set_pressure(pressure)?;
+    if pressure >= Pressure::Short {
+        state.remove_strays()?;
+    }
+    Ok(space)
 }
 
 fn own_history(me: u64, state: &State, log: &wal::Recovered) -> history::Own {

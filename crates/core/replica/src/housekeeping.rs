@@ -24,10 +24,10 @@ use storage::fault::{Fault, FaultKind};
 use storage::planted;
 
 use crate::snapshots::{Incoming, Received};
-use crate::watch;
 use crate::workers::{
-    ApplyJob, ApplyWorker, Completion, Published, Replaced, StoreDone, StoreJob, Stored,
+    ApplyJob, ApplyWorker, Completion, LAST_SHARE, Published, Replaced, StoreDone, StoreJob, Stored,
 };
+use crate::{Pressure, Room, watch};
 use defragmentation::Defragmentation;
 
 /// Dead versions removed in one slice of the sweep after a compaction, plus three per key changed
@@ -35,7 +35,7 @@ use defragmentation::Defragmentation;
 pub const SWEEP_VERSIONS: usize = 2_000;
 /// A sealed segment is rewritten when at most this share of its bytes is live.
 const REWRITE_SHARE: f64 = 0.5;
-/// The same during a defragmentation, and while the files are near the quota.
+/// The same during a defragmentation, and while the files are near the quota or space is tight.
 const EAGER_SHARE: f64 = 0.95;
 /// Time between two [`Input::Tend`].
 pub const TEND_EVERY_US: u64 = 5_000_000;
@@ -45,6 +45,10 @@ const RIPE_AFTER: usize = 12;
 /// Slices of a sweep between two published views. An old view retains the parts of the index that
 /// the sweep replaces.
 const SLICES_PER_VIEW: usize = 32;
+/// Number of [`Input::Measure`] without a read after which a download counts as stalled.
+const STALLED_AFTER: u32 = 2;
+/// Number of [`Input::Measure`] for which room may be lacking because of a download that still reads.
+const DOWNLOAD_GRACE: u32 = 20;
 
 /// Work for the owner of the state.
 pub enum Input {
@@ -67,6 +71,8 @@ pub enum Input {
     Defragment(u64),
     /// Periodic maintenance is due; see [`TEND_EVERY_US`].
     Tend,
+    /// Measure the free space, and retry the work that waits for it.
+    Measure,
     /// Verify the catalog on disk, and replace it if it is corrupt.
     Scrub,
     /// Write a last checkpoint and nothing else, then answer with [`Effect::Stopped`].
@@ -91,6 +97,8 @@ pub enum Effect {
     Hash(HashJob),
     /// The work of a compaction is done. This is for logs and metrics; nothing needs to be done.
     Swept,
+    /// This many downloads or backups were ended to free their files. This is for the log.
+    Recalled(usize),
     /// Answer the defragmentation requests up to this number.
     Defragmented(u64),
     /// The last checkpoint is durable. No further step may follow.
@@ -120,8 +128,17 @@ pub struct Scheduler {
     /// Whether the received snapshot must replace the state.
     install_wanted: bool,
     /// The disk had no room for the last rewrite. The next one waits for a checkpoint, which
-    /// removes files.
+    /// removes files, or for [`Input::Tend`].
     is_short_of_room: bool,
+    measure_wanted: bool,
+    /// The free space was measured since the last attempt of a postponed checkpoint.
+    may_retry: bool,
+    /// One job may start although the estimate leaves no room for it. Set by [`Input::Tend`].
+    may_exceed: bool,
+    /// Consecutive [`Input::Measure`] at which room was lacking and a view held replaced files.
+    held_back_for: u32,
+    /// As last reported.
+    room: Room,
     defragmentation: Defragmentation,
     is_stopping: bool,
 }
@@ -159,6 +176,7 @@ impl Scheduler {
         };
         Scheduler {
             is_sweeping: apply.needs_maintenance(),
+            room: apply.space().room(),
             apply,
             hubs: (0..hubs).map(hub).collect(),
             sweep_versions,
@@ -171,6 +189,10 @@ impl Scheduler {
             received: None,
             install_wanted: false,
             is_short_of_room: false,
+            measure_wanted: false,
+            may_retry: false,
+            may_exceed: false,
+            held_back_for: 0,
             defragmentation: Defragmentation::default(),
             is_stopping: false,
         }
@@ -285,6 +307,10 @@ impl Scheduler {
             Input::Checkpoint => self.checkpoint_wanted = true,
             Input::Stored(done) => self.stored(done, effects)?,
             Input::Tend => self.tend(),
+            Input::Measure => {
+                self.measure_wanted = true;
+                self.recall_views(effects);
+            }
             Input::Scrub => self.scrub_wanted = true,
             Input::Hashed(done) => {
                 self.apply.hashed(&done);
@@ -310,6 +336,7 @@ impl Scheduler {
             Input::Defragment(number) => self.defragmentation.ask(number),
             Input::Stop => {
                 self.checkpoint_wanted = true;
+                (self.may_retry, self.may_exceed) = (true, true);
                 self.is_stopping = true;
             }
         }
@@ -319,6 +346,8 @@ impl Scheduler {
     /// Runs periodic maintenance, and decides which segments are due for compression.
     fn tend(&mut self) {
         self.apply.tend();
+        self.is_short_of_room = false;
+        self.may_exceed = self.room.pressure >= Pressure::Lacking;
 
         // If no segment was sealed since the last call, all sealed ones are due. Otherwise only
         // those that were sealed `RIPE_AFTER` calls ago.
@@ -333,10 +362,42 @@ impl Scheduler {
         }
     }
 
+    /// Takes replaced files back from stalled downloads while space is short, and from all downloads
+    /// once they have kept room lacking for a while.
+    fn recall_views(&mut self, effects: &mut Vec<Effect>) {
+        let segments = self.apply.state().segments();
+        segments.age_loans();
+        let is_held_back = self.room.pressure >= Pressure::Lacking && segments.has_held_files();
+        self.held_back_for = if is_held_back {
+            self.held_back_for + 1
+        } else {
+            0
+        };
+        if self.room.pressure < Pressure::Short {
+            return;
+        }
+
+        let idle_periods = if self.held_back_for > DOWNLOAD_GRACE {
+            0
+        } else {
+            STALLED_AFTER
+        };
+        if let count @ 1.. = segments.recall_loans(idle_periods) {
+            effects.push(Effect::Recalled(count));
+        }
+    }
+
     /// Handles a finished job of the store worker, which is idle again.
     fn stored(&mut self, done: StoreDone, effects: &mut Vec<Effect>) -> Result<(), Fault> {
-        self.is_short_of_room = matches!(&done, StoreDone::RewriteAbandoned(fault) if fault.kind() == FaultKind::NoSpace);
+        if !matches!(done, StoreDone::Measured(_)) {
+            self.is_short_of_room = matches!(&done, StoreDone::RewriteAbandoned(fault) if fault.kind() == FaultKind::NoSpace);
+        }
         match self.apply.stored(done)? {
+            Stored::Measured => self.may_retry = true,
+            Stored::Postponed => {
+                self.checkpoint_wanted = true;
+                self.may_retry = false;
+            }
             Stored::Scrub { is_corrupt } => self.checkpoint_wanted |= is_corrupt,
             Stored::Checkpoint(marker) => {
                 let usage = self.republish(effects);
@@ -429,6 +490,10 @@ impl Scheduler {
 
     /// Issues a job for the hashing, and one for the store worker if it is idle.
     fn hand_out(&mut self, effects: &mut Vec<Effect>) {
+        let room = self.apply.space().room();
+        if std::mem::replace(&mut self.room, room) != room {
+            effects.push(Effect::Report(crate::Input::Room(room)));
+        }
         if let Some(job) = self.apply.hash_job() {
             effects.push(Effect::Hash(job));
         }
@@ -437,7 +502,7 @@ impl Scheduler {
         }
         match self.next_store_job() {
             Some(job) => effects.push(Effect::Store(job)),
-            None if self.is_stopping => effects.push(Effect::Stopped),
+            None if self.is_stopping && !self.checkpoint_wanted => effects.push(Effect::Stopped),
             None => {}
         }
     }
@@ -449,10 +514,14 @@ impl Scheduler {
 
         if std::mem::take(&mut self.install_wanted) {
             self.apply.install(&mut self.received)
+        } else if self.apply.space().is_postponed() {
+            self.retry_checkpoint()
         } else if std::mem::take(&mut self.checkpoint_wanted) {
             self.apply.checkpoint()
         } else if self.is_stopping {
             None
+        } else if std::mem::take(&mut self.measure_wanted) {
+            Some(self.apply.measure())
         } else if self.defragmentation.is_wanted() {
             let may_rewrite = !self.is_short_of_room;
             self.defragmentation.next_job(&mut self.apply, may_rewrite)
@@ -467,20 +536,47 @@ impl Scheduler {
         }
     }
 
+    /// The next step towards a checkpoint that has found no room. Nothing else can free space.
+    fn retry_checkpoint(&mut self) -> Option<StoreJob> {
+        if std::mem::take(&mut self.measure_wanted) {
+            return Some(self.apply.measure());
+        }
+        if !self.may_retry {
+            return None;
+        }
+
+        // Files that no commit names yet cannot be freed, so write none unless all of them fit.
+        let fits = self.apply.space().fits_checkpoint() && !self.is_short_of_room;
+        if fits && let Some(job) = self.apply.shrink_unflushed() {
+            return Some(job);
+        }
+        if !fits && !std::mem::take(&mut self.may_exceed) {
+            return None;
+        }
+        self.checkpoint_wanted = false;
+        self.apply.checkpoint()
+    }
+
     /// A rewrite, or else the checkpoint that deletes the files which the last rewrite has
     /// replaced. An idle member would otherwise never write that checkpoint.
     fn rewrite(&mut self) -> Option<StoreJob> {
         let has_retired = |apply: &ApplyWorker| apply.state().segments().has_retired();
         if !self.is_short_of_room && !has_retired(&self.apply) {
-            let is_crowded = self.apply.state().is_crowded();
-            let share = if is_crowded {
-                EAGER_SHARE
-            } else {
-                REWRITE_SHARE
+            let pressure = self.room.pressure;
+            let is_crowded = pressure >= Pressure::Tight || self.apply.state().is_crowded();
+            let share = match pressure {
+                Pressure::Lacking | Pressure::Exhausted => LAST_SHARE,
+                _ if is_crowded => EAGER_SHARE,
+                _ => REWRITE_SHARE,
             };
-            if let Some(job) = self.apply.rewrite(share, self.ripe_below) {
-                return Some(job);
+            let mut job = self.apply.rewrite(share, self.ripe_below, false);
+            if job.is_none() && !has_retired(&self.apply) && std::mem::take(&mut self.may_exceed) {
+                job = self.apply.rewrite(share, 0, true);
             }
+            if job.is_some() {
+                return job;
+            }
+
             // A small quota may be smaller than one segment.
             if is_crowded && !has_retired(&self.apply) && self.apply.seal_sparse(share) {
                 return self.apply.checkpoint();

@@ -113,6 +113,8 @@ pub enum Input {
     Applied(ApplyDone),
     /// Background work has changed the size of the history.
     Resized(Usage),
+    /// The assessment of the data directory's free space has changed.
+    Room(crate::Room),
     /// Whether to write, keep or remove lease checkpoints from now on.
     LeaseCheckpoints(LeaseCheckpoints),
     /// Whether all members can apply entries of the v2 API, from now on. At first they can.
@@ -168,6 +170,8 @@ pub enum Effect {
     /// Write a checkpoint of the applied state in the background, then report
     /// [`Input::Checkpointed`].
     Checkpoint,
+    /// Pass [`crate::housekeeping::Input::Measure`] to the owner of the state.
+    MeasureDisk,
     /// Send a snapshot to this member. `message` is raft's part; [`crate::snapshots::Outgoing`]
     /// completes it. Report [`Input::SnapshotSent`] within bounded time in any case: until then the
     /// member gets nothing else.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use proto::raftpb;
 use raft::eraftpb;
-use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
+use raft::{ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use storage::planted;
@@ -618,6 +618,16 @@ impl RaftCore {
         (raft.state == StateRole::Leader)
             .then(|| Some((matched(peer)?, matched(raft.id)?)))
             .flatten()
+    }
+
+    /// Whether this leader sends a follower new entries as they come. An idle follower stays in the
+    /// probing state after a lost message.
+    pub fn is_replicating_to(&self, follower: u64) -> bool {
+        let raft = &self.node.raft;
+        raft.prs().get(follower).is_some_and(|progress| {
+            progress.state == ProgressState::Replicate
+                || progress.matched >= raft.raft_log.committed
+        })
     }
 
     /// Raft's configuration: voters and learners.

@@ -4,7 +4,7 @@
 //! All but the report need evidence that the other members can do better. Times are counted in
 //! ticks, so a pause of the process is no stall.
 
-use crate::{Config, DiskHealth};
+use crate::{Config, DiskHealth, Pressure, Room};
 
 /// The default of [`Config::stall_timeout_us`]. It also times the report if withdrawal is disabled.
 pub(crate) const TIMEOUT_US: u64 = 5_000_000;
@@ -55,6 +55,10 @@ pub struct DiskReport {
     pub holds_writes: bool,
     /// Writes are held, and the WAL's syncs take an election timeout or more, even if they complete.
     pub is_wal_too_slow: bool,
+    /// The shortage of space in the data directory.
+    pub pressure: Pressure,
+    /// See [`Room::needed_bytes`].
+    pub needed_bytes: u64,
 }
 
 /// The state of the replica at a tick.
@@ -82,6 +86,7 @@ pub(crate) struct StallMonitor {
 
     now: u64,
     states: Disks<DiskState>,
+    room: Room,
     blocked_for: Disks<u64>,
     /// For how long a disk has been blocked while the other members worked.
     alone_for: u64,
@@ -115,6 +120,10 @@ impl StallMonitor {
 
     pub fn set_states(&mut self, states: Disks<DiskState>) {
         self.states = states;
+    }
+
+    pub fn set_room(&mut self, room: Room) {
+        self.room = room;
     }
 
     /// Notes that a quorum of other members has working disks.
@@ -204,6 +213,8 @@ impl StallMonitor {
                 state => state,
             },
             suspends_quota: cannot_reclaim || is_reclaiming,
+            pressure: self.room.pressure,
+            needed_bytes: self.room.needed_bytes,
         };
         self.health = self.next_health(is_left_behind, has_caught_up);
     }

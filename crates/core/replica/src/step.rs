@@ -25,6 +25,7 @@ use crate::stalls::{self, StallMonitor};
 use crate::workers::{LogJob, entry_bytes};
 use crate::{Effect, Input, MemberId, Now, Reply, Request, Ticket, snapshots, witness};
 use checkpoints::CheckpointClock;
+use disk_room::QuorumRoom;
 use disks::FollowerDisks;
 use installing::Installing;
 use lost_log_check::Suspect;
@@ -36,6 +37,7 @@ mod applying;
 mod backlog;
 mod changes;
 mod checkpoints;
+mod disk_room;
 mod disks;
 mod installing;
 mod lost_log_check;
@@ -169,6 +171,7 @@ pub struct Replica {
     disk: DiskMonitor,
     stalls: StallMonitor,
     follower_disks: FollowerDisks,
+    room: QuorumRoom,
     /// Ticks until a leader with a bad disk tries another transfer.
     transfer_backoff: u64,
     /// The commit index that a leader sent last. It can exceed this log.
@@ -224,6 +227,7 @@ impl Replica {
             disk: DiskMonitor::new(config.tick_us, config.election_ticks),
             stalls: StallMonitor::new(&config),
             follower_disks: FollowerDisks::default(),
+            room: QuorumRoom::default(),
             config,
             core,
             ids,
@@ -355,6 +359,7 @@ impl Replica {
             }
             Input::Applied(done) => self.batch_applied(now, done, effects),
             Input::Resized(usage) => self.duties.files_resized(usage),
+            Input::Room(room) => self.take_room(room, effects),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
             Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
             Input::Disks(states) => {
@@ -394,6 +399,9 @@ impl Replica {
             return self.stop(lost_log::diverged(self.config.member, index), effects);
         }
         self.followers.receive(message);
+        if message.r#type() == raftpb::MessageType::MsgProp {
+            self.spend_credit(message.entries.iter().map(entry_bytes).sum());
+        }
         if let Err(lost) = self.core.receive(message) {
             self.log_is_lost(lost, effects);
         }
@@ -416,6 +424,7 @@ impl Replica {
         }
 
         self.watch_disks(now, effects);
+        self.watch_room(effects);
         if self.installing.is_some() {
             return self.expire(now, effects);
         }

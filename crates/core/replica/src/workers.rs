@@ -5,6 +5,7 @@
 //! the background.
 
 mod apply;
+mod disk_space;
 mod log;
 mod store;
 mod wal_hold;
@@ -15,6 +16,7 @@ pub use apply::{
     ApplyDone, ApplyJob, ApplyOutput, ApplyWorker, Completion, Installed, Maintained, Published,
     Replaced, Stored,
 };
+pub(crate) use disk_space::{DiskSpace, LAST_SHARE};
 pub use log::{LogDone, LogJob, LogWorker};
 pub use store::{StoreDone, StoreError, StoreJob, StoreWorker};
 pub use wal_hold::WalHold;

@@ -25,6 +25,10 @@ const KV_OVERHEAD: u64 = 256;
 /// Estimated bytes for a lease.
 pub const LEASE_COST: u64 = 64;
 
+/// The member ID of the NOSPACE alarm that a leader raises while no quorum has disk space. It
+/// belongs to no member, so that any leader can end it, even if the members without space are down.
+pub const DISK_ALARM_ID: u64 = 0xd15c;
+
 /// Estimated bytes that a put adds.
 #[must_use]
 pub fn put_cost(request: &pb::PutRequest) -> u64 {

@@ -14,7 +14,9 @@ use storage::catalog::{Bulk, Recovered, Table};
 use storage::checkpoint::{CheckpointDone, CheckpointJob};
 use storage::disk::Disk;
 use storage::fault::{Diagnosis, Fault, FaultKind};
-use storage::segments::{RewriteJob, Rewritten, Segments, SegmentsOptions};
+use storage::segments::{
+    FOOTER_ENTRY_BYTES, RECORD_HEADER_BYTES, RewriteJob, Rewritten, Segments, SegmentsOptions,
+};
 
 use crate::apply;
 use crate::auth;
@@ -315,6 +317,44 @@ impl State {
             "a checkpoint of another state"
         );
         self.store.segments.flushed(done.flushed);
+    }
+
+    /// Ends a checkpoint that was given up; see [`CheckpointJob::give_up`].
+    pub fn checkpoint_abandoned(&mut self) {
+        self.store.segments.flush_abandoned();
+    }
+
+    /// See [`Segments::shrink_unflushed`].
+    pub fn shrink_unflushed(&mut self) -> Option<RewriteJob> {
+        self.store.segments.shrink_unflushed()
+    }
+
+    /// See [`Segments::limit_segments`].
+    pub fn limit_segments(&mut self, bytes: u64) {
+        self.store.segments.limit_segments(bytes);
+    }
+
+    /// See [`Segments::limit_rewrites`].
+    pub fn limit_rewrites(&mut self, bytes: u64) {
+        self.store.segments.limit_rewrites(bytes);
+    }
+
+    /// See [`Segments::remove_strays`].
+    ///
+    /// # Errors
+    /// A fault if a file cannot be removed.
+    pub fn remove_strays(&mut self) -> Result<(), Fault> {
+        self.store.segments.remove_strays()
+    }
+
+    /// Estimated disk space that deleting everything takes before it frees any: a tombstone for
+    /// each key, and a new generation of the catalog.
+    #[must_use]
+    pub fn deletion_bytes(&self) -> u64 {
+        // A tombstone has its key in the record and in the footer.
+        let overhead = RECORD_HEADER_BYTES as u64 + FOOTER_ENTRY_BYTES;
+        let size = self.index_size();
+        size.keys * overhead + 2 * size.key_bytes + self.v2.as_view().bytes()
     }
 
     /// Returns a job that rewrites the sealed segment with the smallest share of live bytes, if

@@ -154,6 +154,15 @@ impl ReadView {
         }
     }
 
+    /// The same data for a reader whose pace another program sets. See [`SegmentsView::lent`].
+    #[must_use]
+    pub fn lent(&self) -> ReadView {
+        ReadView {
+            segments: self.segments.lent(),
+            ..self.clone()
+        }
+    }
+
     /// The newest revision.
     #[must_use]
     pub fn revision(&self) -> i64 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use state::ReadView;
-use storage::fault::Fault;
+use storage::fault::{Fault, FaultKind};
 
 use crate::backlog::{Backlog, LocalLog, flag_late};
 use crate::cleanup::{Cleaned, Cleanup};
@@ -262,6 +262,13 @@ impl From<FullBackupError> for FailedFullBackup {
 }
 
 impl FullBackupError {
+    fn of_read(fault: Fault) -> FullBackupError {
+        match fault.kind() {
+            FaultKind::NoSpace => FullBackupError::Other(fault.to_string()),
+            _ => FullBackupError::Unreadable(fault),
+        }
+    }
+
     pub(crate) fn text(&self) -> String {
         match self {
             FullBackupError::Unreadable(fault) => format!(
@@ -382,7 +389,7 @@ impl FullBackupJob {
         let mut parts = Vec::new();
         let content = self.parts(store, &view, check, &mut parts).and_then(|()| {
             let content = record(&view, host, verdict == Verdict::Agrees);
-            check().and(content.map_err(FullBackupError::Unreadable))
+            check().and(content.map_err(FullBackupError::of_read))
         });
         // Without a head, the parts only take the space that the log needs.
         let abandon = |why| {
@@ -436,7 +443,7 @@ impl FullBackupJob {
                 Err(_) => ControlFlow::Break(()),
             }
         });
-        read.map_err(FullBackupError::Unreadable).and(sent)?;
+        read.map_err(FullBackupError::of_read).and(sent)?;
         send(&mut rows)
     }
 }

@@ -50,6 +50,8 @@ templates! {
     NoQuorum => "No quorum: {0} of {1} voting members reachable, {2} required.",
     NoLeader => "The cluster has no leader.",
     NospaceAlarm => "The NOSPACE alarm is active, so new data is rejected.",
+    DiskAlarm => "The NOSPACE alarm is active because no quorum has enough disk space, so new data \
+        is rejected.",
     CorruptAlarm => "The CORRUPT alarm is active, so writes are rejected.",
     MemberUnreachable => "{0} is unreachable.",
     NewerCluster => "Cluster {1} at {0} was recovered or restored from this cluster's data. \
@@ -350,6 +352,8 @@ templates! {
         (docs/repair/corruption.md). Only then disarm the alarm.",
     ReclaimSpace => "Raise --quota-backend-bytes, or delete unused keys and reclaim the space. \
         Compaction discards the key history, so first find the cause with \"quorate top\".",
+    ReclaimDisk => "Free or add disk space, or delete unused keys and compact. Compaction discards \
+        the key history, so first find the cause with \"quorate top\".",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
         the key history. If puts still fail, put one small key and compact again.",
     RestartForMemory => "It uses far more than its data needs. Give it more memory. If you have \
@@ -427,7 +431,7 @@ impl Remedy {
         use Remedy::*;
         match self {
             UpdatePeerUrl | StartOrRemove | Promote | ReplaceAndDisarm | ReclaimSpace
-            | ReclaimMemory => Tool::Etcdctl,
+            | ReclaimDisk | ReclaimMemory => Tool::Etcdctl,
             RenewClientCertificate | RotateAgain | FinishRotation => Tool::Cert,
             _ => Tool::Other,
         }
@@ -440,7 +444,10 @@ impl Remedy {
 
 impl Kind {
     pub fn is_about_quota(self) -> bool {
-        matches!(self, Kind::NospaceAlarm | Kind::QuotaNearlyFull)
+        matches!(
+            self,
+            Kind::NospaceAlarm | Kind::DiskAlarm | Kind::QuotaNearlyFull
+        )
     }
 }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use cluster::Voters;
 use cluster::state::{MemberState, Reason};
 use serde::Serialize;
+use state::quota::DISK_ALARM_ID;
 
 use crate::Kind::*;
 use crate::Remedy::*;
@@ -236,7 +237,9 @@ impl<'a> Rules<'a> {
             RestartOrRejoin => Restart,
             StartOrRemove => Start,
             UpdatePeerUrl | FreePeerUrl => RestoreAddress,
-            Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimMemory => RestoreQuorumFirst,
+            Rejoin | ReplaceAndDisarm | ReclaimSpace | ReclaimDisk | ReclaimMemory => {
+                RestoreQuorumFirst
+            }
             Promote | AddMember | AddWitness => return,
             _ => remedy,
         };
@@ -275,7 +278,7 @@ impl<'a> Rules<'a> {
             ReplaceAndDisarm => &["etcdctl endpoint hashkv --cluster", disarm],
             ReclaimSpace if kind == NospaceAlarm => &[compact, defrag, disarm],
             ReclaimSpace => &[compact, defrag],
-            ReclaimMemory => &[compact],
+            ReclaimDisk | ReclaimMemory => &[compact],
             VerifyBackups => &[&format!("quorate backup verify --from={url}")],
             _ => &[],
         };
@@ -365,8 +368,18 @@ impl<'a> Rules<'a> {
     }
 
     fn alarms(&mut self) {
-        if self.has_alarm("NOSPACE") {
+        let nospace = self
+            .overview
+            .alarms
+            .iter()
+            .filter(|it| it.kind == "NOSPACE");
+        let (of_disks, of_quotas): (Vec<_>, Vec<_>) =
+            nospace.partition(|alarm| alarm.member.0 == DISK_ALARM_ID);
+        if !of_quotas.is_empty() {
             self.add((Critical, NospaceAlarm, ReclaimSpace), None, &[]);
+        }
+        if !of_disks.is_empty() {
+            self.add((Critical, DiskAlarm, ReclaimDisk), None, &[]);
         }
         // The alarm of a quarantined member does not stop the others.
         let Overview {

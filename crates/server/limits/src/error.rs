@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use proto::error::{self, Code, RpcError};
 use state::ReadError;
-use storage::fault::Fault;
+use storage::fault::{Fault, FaultKind};
 
 /// The failure of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,11 @@ impl From<Overload> for Error {
 /// The fault also stops the member: see [`state::ReadView::fault`].
 impl From<Fault> for Error {
     fn from(fault: Fault) -> Error {
-        Error::new(Code::DataLoss, fault.to_string())
+        let code = match fault.kind() {
+            FaultKind::NoSpace => Code::ResourceExhausted,
+            _ => Code::DataLoss,
+        };
+        Error::new(code, fault.to_string())
     }
 }
 

@@ -13,7 +13,7 @@ use metrics::Metrics;
 use prost::Message;
 use proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use proto::raftpb::Entry;
-use replica::{DiskHealth, DiskReport, DiskState};
+use replica::{DiskHealth, DiskReport, DiskState, Pressure};
 use replica::{Status, Ticket};
 use state::membership::id_to_hex;
 use state::version::Version;
@@ -159,6 +159,10 @@ fn alarm_name(kind: i32) -> &'static str {
 
 fn alarm_raised(member: &Member, id: u64, kind: i32) -> LogRecord {
     let to_do = match AlarmType::try_from(kind) {
+        Ok(AlarmType::Nospace) if id == state::quota::DISK_ALARM_ID => {
+            "no quorum has enough disk space, and all members reject new data; free disk space, or \
+             delete keys and compact old revisions. `quorate status` shows how much is needed"
+        }
         Ok(AlarmType::Nospace) if member.settings().nospace_heals => {
             "its data has reached --quota-backend-bytes, and all members reject new data; delete \
              keys and compact old revisions, then the alarm clears automatically"
@@ -276,6 +280,10 @@ pub(crate) fn report_disks(member: &Member, report: DiskReport) {
         tracing::warn!("the disk of the WAL is stalled: it completes no writes. Check the disk");
     }
 
+    if (report.pressure, report.needed_bytes) != (before.pressure, before.needed_bytes) {
+        report_space(member, report);
+    }
+
     let message = match report.states.data {
         DiskState::Working => return member.notices().clear(Topic::DATA_DISK),
         DiskState::Stalled => {
@@ -288,6 +296,21 @@ pub(crate) fn report_disks(member: &Member, report: DiskReport) {
         }
     };
     member.notices().report(Topic::DATA_DISK, message, "");
+}
+
+fn report_space(member: &Member, report: DiskReport) {
+    if report.pressure < Pressure::Lacking {
+        return member.notices().clear(Topic::DISK_SPACE);
+    }
+    let remedy = match report.needed_bytes {
+        0 => "The member is removing compacted key history".to_owned(),
+        bytes => format!(
+            "It needs {} MiB more: free or add disk space, or delete keys and compact",
+            bytes.div_ceil(1 << 20)
+        ),
+    };
+    let message = format!("the disk of the data directory has no room for new data. {remedy}");
+    member.notices().report(Topic::DISK_SPACE, &message, "");
 }
 
 #[cfg(test)]

@@ -51,6 +51,9 @@ impl Topic {
     pub const PEER_URLS: Topic = Topic::lasting("peer-urls");
     pub const SLOW_DISK: Topic = Topic::lasting("slow-disk").advice();
     pub const DATA_DISK: Topic = Topic::lasting(health::Notice::DATA_DISK);
+    pub const DISK_SPACE: Topic = Topic::lasting("disk-space");
+    pub const SNAPSHOT_SPACE: Topic = Topic::recurring("snapshot-space");
+    pub const ENDED_DOWNLOADS: Topic = Topic::recurring("ended-downloads").advice();
     pub const DNS: Topic = Topic::lasting("dns");
     pub const SERVICES_USER: Topic = Topic::wait("services-user");
     pub const V2_EXPIRY: Topic = Topic::lasting("v2-expiry");

@@ -684,31 +684,38 @@ fn run_store(
 ) {
     // Corruption found in the catalog, kept until the next commit has replaced the file.
     let mut catalog_corruption = None;
+    let mut is_full = false;
+    let mut has_skipped_rewrite = false;
     for mut job in allocator_trim::jobs(jobs) {
         let began = Instant::now();
-        let mut is_full = false;
         let done = loop {
-            match store.run(job) {
+            let outcome = store.run(job);
+            if let Ok(StoreDone::CheckpointPostponed { fault, .. })
+            | Err(StoreError::NoSpace(_, fault)) = &outcome
+            {
+                if !is_full {
+                    tracing::error!(error = %fault, "the disk is full: the checkpoint waits for free space");
+                }
+                if alarm.is_stopping() || alarm.ending.has_begun.load(Ordering::Acquire) {
+                    let _ = alarm.ending.no_checkpoint.set(fault.to_string());
+                    return;
+                }
+            }
+            activity.set_full(&mut is_full, store.lacks_room());
+
+            match outcome {
                 Ok(done) => break done,
                 Err(StoreError::Fault(fault)) => return alarm.raise(fault),
-                Err(StoreError::NoSpace(again, fault)) => {
-                    if !is_full {
-                        tracing::error!(error = %fault, "the disk is full: the checkpoint waits for free space");
-                        activity.set_full(&mut is_full, true);
-                    }
-                    if alarm.is_stopping() || alarm.ending.has_begun.load(Ordering::Acquire) {
-                        let _ = alarm.ending.no_checkpoint.set(fault.to_string());
-                        return;
-                    }
+                Err(StoreError::NoSpace(again, _)) => {
                     std::thread::sleep(NO_SPACE_RETRY);
                     job = *again;
                 }
             }
         };
 
-        activity.set_full(&mut is_full, false);
         match &done {
-            StoreDone::Checkpoint(_) | StoreDone::Replaced(..) => {
+            StoreDone::CheckpointPostponed { .. } | StoreDone::Measured(_) => {}
+            StoreDone::Checkpoint(..) | StoreDone::Replaced(..) => {
                 member.metrics.backend_commit.observe(began.elapsed());
                 allocator_trim::count_checkpoint();
                 catalog_corruption
@@ -721,15 +728,19 @@ fn run_store(
                     .inspect(|corruption| scrub::log_corruption(&member.metrics, corruption));
                 catalog_corruption = corruption.clone().or(catalog_corruption);
             }
-            StoreDone::Rewrite(done) => done
-                .repaired()
-                .for_each(|corruption| log_repair(&member.metrics, corruption)),
+            StoreDone::Rewrite(done) => {
+                has_skipped_rewrite = false;
+                done.repaired()
+                    .for_each(|corruption| log_repair(&member.metrics, corruption));
+            }
             StoreDone::RewriteAbandoned(fault) if fault.is_corruption() => tracing::error!(
                 damage = fault.finding(),
                 "no other member has provided an intact copy; retrying soon. Reading this record stops the member. If no member has a copy, restore from a snapshot or with `quorate backup restore`"
             ),
             StoreDone::RewriteAbandoned(fault) => {
-                tracing::warn!(error = %fault, "no space to rewrite a segment; skipping it");
+                if !std::mem::replace(&mut has_skipped_rewrite, true) {
+                    tracing::warn!(error = %fault, "no space to rewrite a segment; skipping it");
+                }
             }
         }
 

@@ -15,6 +15,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A member acknowledges no writes, because its disk is full or stalled.
+      - alert: QuorateDiskNeedsRoom
+        expr: quorate_disk_needed_bytes{job='quorate'} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A member's disk has no room for new data. Run `quorate status`.
       - alert: QuorateMemberDown
         expr: up{job='quorate'} == 0
         for: 5m

@@ -177,6 +177,11 @@ impl Duties {
         self.quota_alarm.resized(usage);
     }
 
+    /// Sets whether a quorum has disk space. `None`: this member does not know.
+    pub fn set_quorum_room(&mut self, has_room: Option<bool>) {
+        self.quota_alarm.quorum_has_room = has_room;
+    }
+
     /// Sets whether this member writes, keeps or removes lease checkpoints while it leads.
     pub fn set_lease_checkpoints(&mut self, wanted: LeaseCheckpoints) {
         self.lease_checkpoints = wanted;

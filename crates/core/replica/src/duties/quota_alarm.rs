@@ -5,12 +5,14 @@
 //! so that it does not flap. Raising and ending it are log entries, so all members apply them at
 //! the same index. A member ends only its own alarm, because it does not know the file sizes of the
 //! others. The leader ends the alarms of members that were removed.
+//!
+//! The leader also raises and ends the alarm [`DISK_ALARM_ID`], while no quorum has disk space.
 
 use std::collections::BTreeSet;
 
 use proto::etcdserverpb::AlarmType;
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use state::quota::Usage;
+use state::quota::{DISK_ALARM_ID, Usage};
 use state::{Fact, ReadView};
 
 use super::REPEAT_US;
@@ -28,7 +30,9 @@ pub(super) struct QuotaAlarm {
     left_behind: BTreeSet<u64>,
     /// A write has exceeded the quota, and no alarm was on.
     is_exceeded: bool,
-    /// Time of the last request to end an alarm.
+    /// `None` if this member does not know.
+    pub quorum_has_room: Option<bool>,
+    /// Time of the last request that is repeated if it has no effect.
     asked_us: Option<u64>,
 }
 
@@ -41,6 +45,7 @@ impl QuotaAlarm {
             on: BTreeSet::new(),
             left_behind: BTreeSet::new(),
             is_exceeded: false,
+            quorum_has_room: None,
             asked_us: None,
         }
     }
@@ -67,6 +72,7 @@ impl QuotaAlarm {
             Fact::AlarmCleared { member, kind } if *kind == AlarmType::Nospace as i32 => {
                 self.on.remove(member);
                 self.left_behind.remove(member);
+                self.asked_us = None;
             }
             Fact::MemberRemoved { id } if self.on.contains(id) => {
                 self.left_behind.insert(*id);
@@ -85,13 +91,7 @@ impl QuotaAlarm {
             return Some((AlarmAction::Activate, self.me));
         }
 
-        let heals_at_bytes = self.heals_at_bytes?;
-        let member = if self.on.contains(&self.me) && self.usage.is_healed(heals_at_bytes) {
-            self.me
-        } else {
-            *self.left_behind.first().filter(|_| is_leader)?
-        };
-
+        let change = self.due(is_leader)?;
         let is_too_soon = self
             .asked_us
             .is_some_and(|asked| now.monotonic_us < asked + REPEAT_US);
@@ -99,6 +99,24 @@ impl QuotaAlarm {
             return None;
         }
         self.asked_us = Some(now.monotonic_us);
+        Some(change)
+    }
+
+    fn due(&self, is_leader: bool) -> Option<(AlarmAction, u64)> {
+        let quorum_has_room = self.quorum_has_room.filter(|_| is_leader);
+        let has_disk_alarm = self.on.contains(&DISK_ALARM_ID);
+        if quorum_has_room == Some(false) && !has_disk_alarm {
+            return Some((AlarmAction::Activate, DISK_ALARM_ID));
+        }
+
+        let heals_at_bytes = self.heals_at_bytes?;
+        let member = if self.on.contains(&self.me) && self.usage.is_healed(heals_at_bytes) {
+            self.me
+        } else if quorum_has_room == Some(true) && has_disk_alarm {
+            DISK_ALARM_ID
+        } else {
+            *self.left_behind.first().filter(|_| is_leader)?
+        };
         Some((AlarmAction::Deactivate, member))
     }
 }
@@ -167,6 +185,29 @@ mod tests {
         assert_eq!(alarm.tick(Now::at(0), false), None);
         let ended = alarm.tick(Now::at(0), true);
         assert_eq!(ended, Some((AlarmAction::Deactivate, 2)));
+    }
+
+    #[test]
+    fn a_leader_raises_and_ends_the_alarm_of_the_disks_only_on_evidence() {
+        let mut alarm = QuotaAlarm::new(MemberId(1), Some(90));
+        assert_eq!(alarm.tick(Now::at(0), true), None);
+        alarm.quorum_has_room = Some(false);
+        assert_eq!(alarm.tick(Now::at(0), false), None);
+        let begun = Some((AlarmAction::Activate, DISK_ALARM_ID));
+        assert_eq!(alarm.tick(Now::at(0), true), begun);
+        alarm.observe(&raised(DISK_ALARM_ID));
+
+        for has_room in [Some(false), None] {
+            alarm.quorum_has_room = has_room;
+            assert_eq!(alarm.tick(Now::at(1), true), None);
+        }
+        alarm.quorum_has_room = Some(true);
+        let ended = Some((AlarmAction::Deactivate, DISK_ALARM_ID));
+        assert_eq!(alarm.tick(Now::at(2), true), ended);
+
+        alarm.observe(&cleared(DISK_ALARM_ID));
+        alarm.quorum_has_room = Some(false);
+        assert_eq!(alarm.tick(Now::at(3), true), begun);
     }
 
     #[test]

@@ -31,8 +31,9 @@ struct Pass {
 enum Stage {
     /// Waits until everything that the compaction at this revision left is marked as dead.
     Sweep { compacted: i64 },
-    /// This many rewrites may still follow.
-    Rewrite { left: usize },
+    /// This many rewrites may still follow. `copied` bytes wait for the checkpoint that removes their
+    /// old files.
+    Rewrite { left: usize, copied: u64 },
     /// The checkpoint that removes the replaced files is running.
     Release,
 }
@@ -64,15 +65,22 @@ impl Defragmentation {
                 // A rewrite leaves at most as many segments as it replaces, but small ones are
                 // merged again afterwards.
                 let left = 2 * apply.state().segments().count();
-                pass.stage = Stage::Rewrite { left };
+                pass.stage = Stage::Rewrite { left, copied: 0 };
                 apply.checkpoint()
             }
-            Stage::Rewrite { left } => {
+            Stage::Rewrite { left, copied } => {
+                if *copied > apply.space().room().headroom_bytes / 4 {
+                    *copied = 0;
+                    return apply.checkpoint();
+                }
                 if *left > 0
                     && may_rewrite
-                    && let Some(job) = apply.rewrite(EAGER_SHARE, 0)
+                    && let Some(job) = apply.rewrite(EAGER_SHARE, 0, false)
                 {
                     *left -= 1;
+                    if let StoreJob::Rewrite(rewrite) = &job {
+                        *copied += rewrite.bytes();
+                    }
                     return Some(job);
                 }
                 pass.stage = Stage::Release;

@@ -1,4 +1,5 @@
 mod quota;
+mod space;
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use storage::segments::SegmentsOptions;
 
 use super::*;
 use crate::Ticket;
-use crate::workers::{StoreError, StoreWorker};
+use crate::workers::{DiskSpace, StoreError, StoreWorker};
 
 /// A driver that carries out all effects. The test decides when the store worker runs.
 struct Driver {
@@ -48,7 +49,10 @@ impl Driver {
             ..SegmentsOptions::default()
         };
         let state = State::create(params, shared, "data", options);
-        let apply = ApplyWorker::new(state.expect("an empty disk"));
+        let apply = ApplyWorker::new(
+            state.expect("an empty disk"),
+            DiskSpace::new(4 << 10, false),
+        );
         Driver {
             scheduler: Scheduler::new(apply, 1, sweep_versions),
             store: StoreWorker::new(catalog),
@@ -107,6 +111,7 @@ impl Driver {
                     "hash"
                 }
                 Effect::Swept => "swept",
+                Effect::Recalled(_) => "recalled",
                 Effect::Defragmented(number) => {
                     self.defragmented = number;
                     "defragmented"
@@ -328,10 +333,11 @@ fn a_rewrite_without_room_waits_for_the_next_checkpoint() {
     assert!(driver.storing.is_some(), "there is something to rewrite");
     driver.disk.faults(|faults| faults.capacity_bytes = Some(0));
     let jobs = driver.settle();
-    assert_eq!(jobs, 1, "no further try while there is no room");
+    assert!(driver.store.lacks_room(), "the second job is a checkpoint");
+    assert_eq!(jobs, 2, "no further try while there is no room");
     driver.disk.faults(|faults| faults.capacity_bytes = None);
-    driver.turn(vec![Input::Checkpoint]);
-    assert!(driver.settle() > 1, "rewritten after the checkpoint");
+    driver.turn(vec![Input::Measure]);
+    assert!(driver.settle() > 2, "rewritten after the checkpoint");
 }
 
 #[test]

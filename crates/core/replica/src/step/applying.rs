@@ -78,6 +78,7 @@ impl Replica {
         self.duties.files_resized(done.usage);
         self.duties.applied(done.index);
         self.checkpoint.bytes += done.bytes;
+        self.spare_backlog_after_replay();
 
         let is_change = |fact: &Fact| matches!(fact, Fact::ConfChanged { .. });
         if done.facts.iter().any(is_change) {

@@ -43,8 +43,13 @@ impl Replica {
     /// Whether to drop an append, as if the network had lost it. The leader sends it again. Even an
     /// empty one costs memory if its response has to wait for the disk.
     pub(super) fn must_drop(&self, message: &Message) -> bool {
-        message.r#type() == MessageType::MsgApp
-            && self.is_backlog_full()
-            && (!message.entries.is_empty() || self.core.has_unwritten_entries())
+        if message.r#type() != MessageType::MsgApp {
+            return false;
+        }
+        if message.entries.is_empty() {
+            self.is_backlog_full() && self.core.has_unwritten_entries()
+        } else {
+            self.is_backlog_full() || self.is_ahead_of_checkpoints()
+        }
     }
 }

@@ -10,8 +10,9 @@ use crate::{DiskState, Disks, Effect, Now};
 #[derive(Debug, Default)]
 pub(super) struct CheckpointClock {
     pub(super) running: bool,
-    /// An alarm was raised. Only a checkpoint stores the quota of that moment, from which the next
-    /// start learns whether the quota has been increased.
+    /// The disk is small beside the entries since the last one. Or an alarm was raised: only a
+    /// checkpoint stores the quota of that moment, from which the next start learns whether the quota
+    /// has been increased.
     pub(super) is_urgent: bool,
     /// Applied index when the last checkpoint started.
     pub(super) index: u64,

@@ -6,6 +6,7 @@
 //! | message | field | meaning |
 //! |---|---|---|
 //! | heartbeat response | `reject` | a disk of the follower was recently stalled or full |
+//! | heartbeat response | `reject_hint` | the follower's free space; see [`super::disk_room`] |
 //! | heartbeat | `reject` | a quorum without the receiver has working disks |
 //! | heartbeat | `reject_hint` | the leader's commit index, which can exceed the receiver's log |
 
@@ -53,7 +54,10 @@ impl Replica {
                 message.reject = Some(followers.has_quorum && !is_counted);
                 message.reject_hint = Some(self.raft_state.committed);
             }
-            MessageType::MsgHeartbeatResp => message.reject = Some(self.stalls.is_suspect()),
+            MessageType::MsgHeartbeatResp => {
+                message.reject = Some(self.stalls.is_suspect());
+                message.reject_hint = Some(self.room_report());
+            }
             _ => {}
         }
     }
@@ -74,6 +78,7 @@ impl Replica {
             }
             // It takes effect at the next tick, together with the count of the quorum.
             MessageType::MsgHeartbeatResp if self.core.matched(message.from()).is_some() => {
+                self.take_room_report(message.from(), message.reject_hint());
                 let working = &mut self.follower_disks.working;
                 if !message.reject() {
                     working.insert(message.from(), self.config.election_ticks);

@@ -94,7 +94,10 @@ impl Replica {
 
     /// False during a leadership transfer too, when raft would drop a proposal.
     fn can_propose(&self) -> bool {
-        self.core.accepts_proposals() && !self.is_backlog_full() && !self.reads.is_checking_leader()
+        self.core.accepts_proposals()
+            && !self.is_backlog_full()
+            && !self.reads.is_checking_leader()
+            && self.has_credit()
     }
 
     /// After a pause of the process, holds proposals until the leader is confirmed.
@@ -139,7 +142,9 @@ impl Replica {
                 self.stalled_bytes -= proposal.data.len() as u64;
                 self.hand_to_raft(proposal);
             } else if let Some((message, _)) = self.forwarded.pop_front() {
-                self.forwarded_bytes -= message_bytes(&message);
+                let bytes = message_bytes(&message);
+                self.forwarded_bytes -= bytes;
+                self.spend_credit(bytes);
                 let received = self.core.receive(&message);
                 assert_eq!(received, Ok(()), "only a heartbeat reveals a lost log");
             } else {
@@ -163,6 +168,7 @@ impl Replica {
 
     fn hand_to_raft(&mut self, proposal: Stalled) {
         let Stalled { data, kind, .. } = proposal;
+        self.spend_credit(data.len() as u64);
         // If raft drops the proposal because the leader has just gone, `orphans` answers the call.
         match kind {
             Proposal::Normal => self.core.propose(data),

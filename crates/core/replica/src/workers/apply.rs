@@ -9,9 +9,9 @@ use state::{Applied, Event, Fact, HashDone, HashJob, ReadView, State, v2};
 use storage::fault::Fault;
 use storage::wal::Marker;
 
-use crate::Ticket;
 use crate::snapshots::{Incoming, Received};
-use crate::workers::{StoreDone, StoreJob};
+use crate::workers::{DiskSpace, StoreDone, StoreJob};
+use crate::{Pressure, Ticket};
 
 /// Committed entries in log order, each with the call on this member that waits for it, if any.
 #[derive(Debug, Default)]
@@ -100,6 +100,10 @@ pub struct Replaced {
 pub enum Stored {
     /// For the replica, as [`crate::Input::Checkpointed`].
     Checkpoint(Marker),
+    /// A checkpoint found no room. It is still due.
+    Postponed,
+    /// The free space was measured.
+    Measured,
     /// A rewrite has ended, with or without a new file.
     Rewrite,
     /// The catalog was checked.
@@ -111,6 +115,7 @@ pub enum Stored {
 /// Owner of the replicated state.
 pub struct ApplyWorker {
     state: State,
+    space: DiskSpace,
     store_busy: bool,
     is_replacing: bool,
     /// Marker for the log, of the running checkpoint.
@@ -131,9 +136,10 @@ pub struct Maintained {
 }
 
 impl ApplyWorker {
-    pub(crate) fn new(state: State) -> Self {
+    pub(crate) fn new(state: State, space: DiskSpace) -> Self {
         ApplyWorker {
             state,
+            space,
             store_busy: false,
             is_replacing: false,
             marker: None,
@@ -214,6 +220,7 @@ impl ApplyWorker {
 
         (done.index, done.term) = self.state.applied();
         done.jobs = done_jobs;
+        self.space.applied(done.bytes, &mut self.state);
         let view = self.state.view();
         done.revision = view.revision();
         assert!(
@@ -269,7 +276,11 @@ impl ApplyWorker {
             conf_state,
             restart: false,
         });
-        Some(StoreJob::Checkpoint(self.state.checkpoint()))
+        let mut job = self.state.checkpoint();
+        if self.space.room().pressure >= Pressure::Tight {
+            job.shrink_catalog();
+        }
+        Some(StoreJob::Checkpoint(job))
     }
 
     /// Begins to receive the snapshot that `message` announces. `None` while another snapshot
@@ -314,7 +325,20 @@ impl ApplyWorker {
             StoreDone::Scrubbed(corruption) => Stored::Scrub {
                 is_corrupt: corruption.is_some(),
             },
-            StoreDone::Checkpoint(done) => {
+            StoreDone::Measured(free) => {
+                self.space.measured(free, &mut self.state);
+                Stored::Measured
+            }
+            StoreDone::CheckpointPostponed {
+                table_bytes, free, ..
+            } => {
+                self.marker = None;
+                self.state.checkpoint_abandoned();
+                self.space.set_postponed(Some(table_bytes));
+                self.space.measured(free, &mut self.state);
+                Stored::Postponed
+            }
+            StoreDone::Checkpoint(done, free) => {
                 let marker = self
                     .marker
                     .take()
@@ -325,6 +349,8 @@ impl ApplyWorker {
                     "the log is cut to what is durable"
                 );
                 self.state.checkpointed(done);
+                self.space.set_postponed(None);
+                self.space.measured(free, &mut self.state);
                 Stored::Checkpoint(marker)
             }
             StoreDone::Rewrite(done) => {
@@ -335,7 +361,7 @@ impl ApplyWorker {
                 self.state.rewrite_abandoned(&fault);
                 Stored::Rewrite
             }
-            StoreDone::Replaced(received, done) => {
+            StoreDone::Replaced(received, done, free) => {
                 if let Some(fault) = received.state.fault() {
                     return Err(fault.clone());
                 }
@@ -344,6 +370,8 @@ impl ApplyWorker {
                 let before = self.state.applied().0;
                 self.state = received.state;
                 self.state.checkpointed(done);
+                self.space.set_postponed(None);
+                self.space.measured(free, &mut self.state);
                 let after = self.state.applied().0;
                 assert!(after > before, "a snapshot of {after} replaced {before}");
 
@@ -371,6 +399,9 @@ impl ApplyWorker {
     /// more.
     pub fn maintain(&mut self, budget: usize) -> Maintained {
         let more = self.state.maintain(budget);
+        if !more {
+            self.space.review(&mut self.state);
+        }
         let mut answers = Vec::new();
         while self.has_finished_compaction()
             && let Some((_, answer)) = self.physical.pop_front()
@@ -428,21 +459,48 @@ impl ApplyWorker {
 
     /// A job that rewrites a corrupt or mostly dead segment, or else compresses one with a sequence
     /// below `ripe_below`. `None` if there is none, or while the store worker has another job.
-    pub fn rewrite(&mut self, live_share_max: f64, ripe_below: u64) -> Option<StoreJob> {
+    /// The job fits into the free space, unless it `may_exceed` that.
+    pub fn rewrite(
+        &mut self,
+        live_share_max: f64,
+        ripe_below: u64,
+        may_exceed: bool,
+    ) -> Option<StoreJob> {
         if self.store_busy {
             return None;
         }
+        self.space.limit_rewrite(&mut self.state, may_exceed);
         let job = self.state.rewrite(live_share_max);
         let job = job.or_else(|| self.state.pack(ripe_below))?;
         self.store_busy = true;
         Some(StoreJob::Rewrite(job))
     }
 
+    /// A job that makes the next checkpoint smaller, for the idle store worker. See
+    /// [`State::shrink_unflushed`].
+    pub fn shrink_unflushed(&mut self) -> Option<StoreJob> {
+        let job = self.state.shrink_unflushed()?;
+        Some(self.issue(StoreJob::Rewrite(job)))
+    }
+
     /// A job that checks the catalog, for the idle store worker.
     pub fn scrub(&mut self) -> StoreJob {
+        self.issue(StoreJob::Scrub)
+    }
+
+    /// A job that measures the free space, for the idle store worker.
+    pub fn measure(&mut self) -> StoreJob {
+        self.issue(StoreJob::Measure)
+    }
+
+    fn issue(&mut self, job: StoreJob) -> StoreJob {
         assert!(!self.store_busy, "the store worker has a job");
         self.store_busy = true;
-        StoreJob::Scrub
+        job
+    }
+
+    pub(crate) fn space(&self) -> &DiskSpace {
+        &self.space
     }
 
     /// See [`State::tend`].
@@ -489,7 +547,7 @@ mod tests {
         let disk = Arc::new(MemDisk::new());
         let options = SegmentsOptions::default();
         let state = State::create(state::Params::default(), disk, "data", options);
-        ApplyWorker::new(state.expect("an empty disk"))
+        ApplyWorker::new(state.expect("an empty disk"), DiskSpace::default())
     }
 
     /// Puts `a` until the store is at `revision`.

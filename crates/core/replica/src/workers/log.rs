@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use proto::raftpb;
 use storage::fault::{Fault, FaultKind};
-use storage::wal::{Batch, Marker, Spare, SpareJob, Wal};
+use storage::wal::{Batch, Marker, Spare, SpareJob, Spares, Wal};
 
 use super::wal_hold::{DelayedRelease, WalHold};
+use crate::Pressure;
 
 /// Entries and hard state to make durable, and the messages that wait for that.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub struct LogJob {
     pub release: Option<Box<(Marker, u64)>>,
     /// Restarts the log behind an installed snapshot. Such a job has no entries.
     pub restart: Option<Box<Marker>>,
+    /// The new shortage of space in the data directory. It applies at once, even if jobs wait.
+    pub pressure: Option<Pressure>,
     /// Messages to send once the job is durable, and not before.
     pub messages: Vec<raftpb::Message>,
 }
@@ -51,6 +54,7 @@ pub struct LogWorker {
     checkpoint: u64,
     /// `None` without backups.
     delayed: Option<DelayedRelease>,
+    pressure: Pressure,
     /// Results of the jobs that are already durable, kept until the held ones are too.
     done: LogDone,
 }
@@ -64,6 +68,7 @@ impl LogWorker {
             cut: None,
             checkpoint,
             delayed: None,
+            pressure: Pressure::None,
             done: LogDone::default(),
         }
     }
@@ -82,8 +87,31 @@ impl LogWorker {
         &mut self,
         jobs: impl IntoIterator<Item = LogJob>,
     ) -> Result<Option<LogDone>, Fault> {
-        self.held.extend(jobs);
+        for job in jobs {
+            if let Some(pressure) = job.pressure {
+                self.set_pressure(pressure)?;
+            }
+            self.held.push(job);
+        }
         self.retry()
+    }
+
+    /// Frees as much space as `pressure` calls for, now and from now on. The data directory may be
+    /// on the same disk.
+    pub(crate) fn set_pressure(&mut self, pressure: Pressure) -> Result<(), Fault> {
+        self.pressure = pressure;
+        let kept = self.wal.keep_spares(match pressure {
+            Pressure::None => Spares::Many,
+            Pressure::Tight | Pressure::Short | Pressure::Lacking => Spares::One,
+            Pressure::Exhausted => Spares::None,
+        });
+        if !self.is_full(&kept) {
+            kept?;
+        }
+        if pressure >= Pressure::Short {
+            self.give_back(true)?;
+        }
+        Ok(())
     }
 
     /// Whether jobs wait for space on the disk.
@@ -183,7 +211,7 @@ impl LogWorker {
             self.done.messages.extend(job.messages);
             self.release = job.release.or(self.release.take());
         }
-        self.give_back(false)?;
+        self.give_back(self.pressure >= Pressure::Short)?;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The store worker: writes checkpoints and rewritten segments in the background.
 
 use storage::catalog::Catalog;
-use storage::checkpoint::{CheckpointDone, CheckpointJob};
+use storage::checkpoint::{CheckpointDone, CheckpointJob, Unfinished};
 use storage::fault::{Fault, FaultKind};
 use storage::segments::{RewriteJob, Rewritten};
 
@@ -17,24 +17,37 @@ pub enum StoreJob {
     Replace(Box<Received>),
     /// Check the catalog on the disk.
     Scrub,
+    /// Measure the free space.
+    Measure,
 }
 
 /// A finished job, for [`super::ApplyWorker::stored`].
 pub enum StoreDone {
-    Checkpoint(CheckpointDone),
+    Checkpoint(CheckpointDone, FreeBytes),
+    /// The disk was full. The checkpoint has left nothing there, and the next one includes it.
+    CheckpointPostponed {
+        fault: Fault,
+        /// The size of its changes to the catalog.
+        table_bytes: u64,
+        free: FreeBytes,
+    },
     Rewrite(Rewritten),
     /// The disk was full, or no member had a copy of a corrupt record. The segment is unchanged.
     RewriteAbandoned(Fault),
     /// The received snapshot has replaced the store.
-    Replaced(Box<Received>, CheckpointDone),
+    Replaced(Box<Received>, CheckpointDone, FreeBytes),
     /// Any corruption found in the catalog. The next checkpoint replaces a corrupt file.
     Scrubbed(Option<Fault>),
+    Measured(FreeBytes),
 }
+
+/// The free space after a job. `None` if the file system does not report it.
+pub type FreeBytes = Option<u64>;
 
 /// The reason why a job was not finished.
 pub enum StoreError {
-    /// The disk is full. Run the job again later. Nothing is lost meanwhile, because the log is cut
-    /// only up to a durable checkpoint.
+    /// The disk is full, and the job cannot be postponed. Run it again later.
+    /// Nothing is lost meanwhile, because the log is cut only up to a durable checkpoint.
     NoSpace(Box<StoreJob>, Fault),
     /// The member must stop.
     Fault(Fault),
@@ -43,26 +56,48 @@ pub enum StoreError {
 /// Owner of the catalog.
 pub struct StoreWorker {
     catalog: Catalog,
+    /// The changes of postponed checkpoints.
+    unfinished: Unfinished,
+    lacks_room: bool,
 }
 
 impl StoreWorker {
     pub(crate) fn new(catalog: Catalog) -> Self {
-        StoreWorker { catalog }
+        StoreWorker {
+            catalog,
+            unfinished: Unfinished::default(),
+            lacks_room: false,
+        }
     }
 
     /// Runs the job.
     pub fn run(&mut self, job: StoreJob) -> Result<StoreDone, StoreError> {
+        let outcome = self.perform(job);
+        self.lacks_room = match &outcome {
+            Ok(StoreDone::CheckpointPostponed { .. }) | Err(StoreError::NoSpace(..)) => true,
+            Ok(StoreDone::Checkpoint(..) | StoreDone::Replaced(..)) => false,
+            _ => self.lacks_room,
+        };
+        outcome
+    }
+
+    /// Whether the last checkpoint or snapshot found no room.
+    pub fn lacks_room(&self) -> bool {
+        self.lacks_room
+    }
+
+    fn perform(&mut self, job: StoreJob) -> Result<StoreDone, StoreError> {
         match job {
-            StoreJob::Checkpoint(mut checkpoint) => match checkpoint.run(&mut self.catalog) {
-                Ok(done) => Ok(StoreDone::Checkpoint(done)),
-                Err(fault) if fault.kind() == FaultKind::NoSpace => Err(StoreError::NoSpace(
-                    Box::new(StoreJob::Checkpoint(checkpoint)),
-                    fault,
-                )),
-                Err(fault) => Err(StoreError::Fault(fault)),
-            },
+            StoreJob::Checkpoint(checkpoint) => self.checkpoint(checkpoint),
             StoreJob::Replace(mut received) => match received.job.run(&mut self.catalog) {
-                Ok(done) => Ok(StoreDone::Replaced(received, done)),
+                Ok(done) => {
+                    self.unfinished = Unfinished::default();
+                    Ok(StoreDone::Replaced(
+                        received,
+                        done,
+                        self.catalog.free_bytes(),
+                    ))
+                }
                 Err(fault) if fault.kind() == FaultKind::NoSpace => Err(StoreError::NoSpace(
                     Box::new(StoreJob::Replace(received)),
                     fault,
@@ -70,6 +105,7 @@ impl StoreWorker {
                 Err(fault) => Err(StoreError::Fault(fault)),
             },
             StoreJob::Scrub => Ok(StoreDone::Scrubbed(self.catalog.scrub())),
+            StoreJob::Measure => Ok(StoreDone::Measured(self.catalog.free_bytes())),
             StoreJob::Rewrite(rewrite) => match rewrite.run() {
                 Ok(done) => Ok(StoreDone::Rewrite(done)),
                 Err(fault) if fault.kind() == FaultKind::NoSpace || fault.is_corruption() => {
@@ -78,5 +114,25 @@ impl StoreWorker {
                 Err(fault) => Err(StoreError::Fault(fault)),
             },
         }
+    }
+
+    fn checkpoint(&mut self, mut job: CheckpointJob) -> Result<StoreDone, StoreError> {
+        job.take_over(std::mem::take(&mut self.unfinished));
+        let fault = match job.run(&mut self.catalog) {
+            Ok(done) => return Ok(StoreDone::Checkpoint(done, self.catalog.free_bytes())),
+            Err(fault) if fault.kind() == FaultKind::NoSpace => fault,
+            Err(fault) => return Err(StoreError::Fault(fault)),
+        };
+
+        let Some(unfinished) = job.give_up(&mut self.catalog).map_err(StoreError::Fault)? else {
+            let job = Box::new(StoreJob::Checkpoint(job));
+            return Err(StoreError::NoSpace(job, fault));
+        };
+        self.unfinished = unfinished;
+        Ok(StoreDone::CheckpointPostponed {
+            fault,
+            table_bytes: self.unfinished.bytes(),
+            free: self.catalog.free_bytes(),
+        })
     }
 }

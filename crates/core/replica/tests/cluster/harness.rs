@@ -196,7 +196,7 @@ impl Node {
                         Ok(done) => work.push(housekeeping::Input::Hashed(done)),
                         Err(_) => return false,
                     },
-                    E::Feed(..) | E::Swept | E::Defragmented(_) | E::Stopped => {}
+                    E::Feed(..) | E::Swept | E::Recalled(_) | E::Defragmented(_) | E::Stopped => {}
                 }
             }
             if work.is_empty() && !self.scheduler.is_sweeping() {
@@ -323,6 +323,7 @@ impl Cluster {
                 node.answers.insert(ticket, answer);
             }
             Effect::Checkpoint => node.must_own(housekeeping::Input::Checkpoint),
+            Effect::MeasureDisk => node.must_own(housekeeping::Input::Measure),
             Effect::Status(_) => {}
             Effect::SendSnapshot(to, message) => {
                 let mut outgoing = Outgoing::new(node.view.clone(), *message);

@@ -42,7 +42,7 @@ pub(super) fn apply(
                 );
                 state.tables.set(Table::Alarm, row, Vec::new());
                 outputs.facts.push(Fact::AlarmRaised { member, kind });
-                if is_nospace {
+                if is_nospace && member != quota::DISK_ALARM_ID {
                     quota::alarms_changed(state, true);
                 }
             }

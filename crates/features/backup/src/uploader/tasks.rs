@@ -115,7 +115,7 @@ impl Uploader {
             return Some(Work::FullBackup(FullBackupJob {
                 timeline,
                 at,
-                view,
+                view: view.lent().into(),
                 id: self.options.salt,
                 recipients: self.options.recipients,
                 part_bytes: self.options.sizes.part_bytes,
@@ -131,7 +131,7 @@ impl Uploader {
         let is_unhashed = self.tail.changed > schedule.hashed.0.max(full_backup);
         if is_unhashed && cursor.is_streaming() && is_older(schedule.hashed.1, pause) {
             (schedule.hashed, self.flush_to) = ((at.index, now.mono_ms), at.index);
-            schedule.to_hash = Some((at, view));
+            schedule.to_hash = Some((at, view.lent().into()));
             self.uploads.expedite(now);
         }
         let stored = cursor.restorable.map_or(0, |point| point.index);

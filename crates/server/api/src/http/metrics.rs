@@ -336,6 +336,7 @@ const TABLE: &[Row] = &[
     gauge("quorate_memory_short", "Whether this member is rejecting puts because memory is low (1) or not (0).", |now| now.member.settings().memory.is_short().into()),
     gauge("quorate_disk_buffering", "Whether the data directory is full or stalled, but the member still accepts writes into its WAL and memory (1), or not (0).", |now| now.member.is_buffering_writes().into()),
     gauge("quorate_disk_full", "Whether the WAL or the data directory is waiting for free disk space (1) or not (0).", |now| now.member.raft.disks().states.contains(&replica::DiskState::Full).into()),
+    gauge("quorate_disk_needed_bytes", "Additional disk space that the data directory needs to accept new data, in bytes, or 0.", |now| now.member.raft.disks().needed_bytes),
     gauge("quorate_disk_stalled", "Whether the WAL or the data directory has completed no write within the stall timeout, or the member is out of service because of its disk (1), or not (0).", |now| (now.member.is_disk_stalled() || now.member.raft.disks().states.contains(&replica::DiskState::Stalled)).into()),
     seconds("quorate_wal_pending_seconds", "gauge", "Age of the unfinished WAL write in seconds, or 0.", |now| now.member.wal_pending_for().as_secs_f64()),
     counter("quorate_log_dropped_lines_total", "Total number of log lines dropped because an output was blocked.", |_| logging::dropped_lines()),

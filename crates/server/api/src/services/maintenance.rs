@@ -284,7 +284,7 @@ pub(crate) async fn snapshot(call: Rc<Call>, requests: Requests) -> Result<Respo
         version: storage_version(&view),
         ..Default::default()
     };
-    snapshot::stream_of(Arc::new(Backup(view)), template, place)
+    snapshot::stream_of(Arc::new(Backup(Arc::new(view.lent()))), template, place)
 }
 
 /// Permit of a running snapshot. Records its duration when dropped.

@@ -26,6 +26,7 @@ use crate::Member;
 use crate::calls::Mailbox;
 use crate::calls::inbox::{Inbox, OfferError};
 use crate::events;
+use crate::notices::Topic;
 
 /// More changed keys than this explain a slow batch. A hundred thousand take about 100 ms.
 const CHANGES_SLOW: usize = 10_000;
@@ -428,6 +429,12 @@ impl Applier {
                     let now_s = now.map_or(0, |now| now.as_secs());
                     member.metrics.compaction_last.set(now_s);
                 }
+                Effect::Recalled(count) => member.notices().report(
+                    Topic::ENDED_DOWNLOADS,
+                    "ended snapshot downloads or backups that kept old files on a nearly full disk. \
+                     Check why their receivers are slow, or free disk space",
+                    &format!("{count} ended"),
+                ),
                 Effect::Defragmented(last) => {
                     let is_done = |(number, _): &mut (u64, _)| *number <= last;
                     for (_, done) in self.defragmenting.extract_if(.., is_done) {

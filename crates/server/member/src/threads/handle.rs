@@ -434,6 +434,10 @@ impl ReplicaDriver {
                     self.apply
                         .send(ApplyInput::Work(housekeeping::Input::Checkpoint));
                 }
+                Effect::MeasureDisk => {
+                    self.apply
+                        .send(ApplyInput::Work(housekeeping::Input::Measure));
+                }
                 Effect::Reply(ticket, answer) => {
                     if let Ok(Reply::LeaseRenewed { ttl_s: Some(_) }) = answer {
                         self.member.metrics.leases_renewed.inc();

@@ -91,6 +91,14 @@ impl SnapshotReceiver {
         IncomingFile::begin(&*self.disk, &self.layout, number)
     }
 
+    /// The disk space that is missing for a snapshot with this much data, if any. Blocks.
+    pub(crate) fn missing_bytes(&self, data_bytes: u64) -> Option<u64> {
+        let free = self.disk.free_space(&self.layout.store_dir()).ok()?;
+        // The sender may count the footers of its files with compression, or not yet at all.
+        let needed = data_bytes.saturating_add(data_bytes / 8);
+        needed.checked_sub(free).filter(|missing| *missing > 0)
+    }
+
     /// Stores the snapshot that `message` announces, and passes it to the replica, which installs
     /// it if it is still needed. `rows` visits every row, and returns a fault if the rows are
     /// incomplete or corrupt. Blocks until all rows are durable, so don't call it on an async

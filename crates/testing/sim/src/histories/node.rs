@@ -160,6 +160,7 @@ impl Node {
                     }
                     Effect::Apply(job) => self.work(housekeeping::Input::Apply(job))?,
                     Effect::Checkpoint => self.work(housekeeping::Input::Checkpoint)?,
+                    Effect::MeasureDisk => self.work(housekeeping::Input::Measure)?,
                     Effect::InstallSnapshot => self.work(housekeeping::Input::Install)?,
                     Effect::DropSnapshot => self.work(housekeeping::Input::DropReceived)?,
                     Effect::Stop(fault) => return Err(fault),
@@ -196,7 +197,11 @@ impl Node {
                         inputs.push(housekeeping::Input::Stored(done));
                     }
                     Work::Hash(job) => inputs.push(housekeeping::Input::Hashed(job.run()?)),
-                    Work::Feed(..) | Work::Swept | Work::Defragmented(_) | Work::Stopped => {}
+                    Work::Feed(..)
+                    | Work::Swept
+                    | Work::Recalled(_)
+                    | Work::Defragmented(_)
+                    | Work::Stopped => {}
                 }
             }
         }

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::{Request, StatusCode, header};
+use http::{HeaderName, Request, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message as _;
@@ -26,12 +26,17 @@ use tokio::time::{Instant, timeout};
 use super::headers::{program, text_of};
 use super::rows::{self, Rows};
 use super::running::Context;
+use crate::Member;
+use crate::notices::Topic;
 use crate::peer::codec::{self, Malformed};
 use crate::peer_versions::PeerVersion;
 use crate::threads::snapshots::{Form, SnapshotReceiver};
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.
 const PIECES_AHEAD: usize = 16;
+
+/// The header with the size of the sender's live data. etcd sends none.
+pub(super) const DATA_BYTES: HeaderName = HeaderName::from_static("x-quorate-data-bytes");
 
 /// Status and text that reject a snapshot.
 pub(crate) type SnapshotError = (StatusCode, String);
@@ -50,6 +55,7 @@ pub(crate) async fn receive(
     let began = Instant::now();
     let is_rows = text_of(request.headers(), &header::CONTENT_TYPE) == rows::ROWS;
     let sender = program(request.headers());
+    let data_bytes = text_of(request.headers(), &DATA_BYTES).parse().unwrap_or(0);
 
     let mut body = ChunkReader {
         body: request.into_body(),
@@ -90,7 +96,7 @@ pub(crate) async fn receive(
     };
 
     log("receiving database snapshot", 0);
-    match save(context, body, message, is_rows, sender).await {
+    match save(context, body, message, (is_rows, data_bytes), sender).await {
         Ok(bytes) => {
             log("received and saved database snapshot", bytes);
             metrics.received_bytes.add(bytes);
@@ -185,10 +191,11 @@ async fn save(
     context: &Context,
     mut body: ChunkReader,
     message: Message,
-    is_rows: bool,
+    (is_rows, data_bytes): (bool, u64),
     sender: PeerVersion,
 ) -> Result<u64, String> {
     let door = context.snapshots.clone();
+    let member = context.member.clone();
     let (pieces, inbox) = mpsc::channel(PIECES_AHEAD);
     let (done, outcome) = oneshot::channel();
     let mut arriving = BodyReceiver { inbox, bytes: 0 };
@@ -199,6 +206,10 @@ async fn save(
         } else {
             take_file(&door, &mut arriving, message, sender)
         };
+        match door.missing_bytes(data_bytes).filter(|_| taken.is_err()) {
+            Some(missing) => report_no_room(&member, missing),
+            None => member.notices().clear(Topic::SNAPSHOT_SPACE),
+        }
         // Fails only if the request was dropped meanwhile.
         let _ = done.send(taken.map(|()| arriving.bytes));
     };
@@ -218,6 +229,15 @@ async fn save(
     outcome
         .await
         .unwrap_or_else(|_| Err("member stopping".to_owned()))
+}
+
+fn report_no_room(member: &Member, missing_bytes: u64) {
+    let message = format!(
+        "this member cannot catch up, because the leader's snapshot does not fit beside its own data. \
+         It needs {} MiB more: free or add disk space, or replace the member",
+        missing_bytes.div_ceil(1 << 20)
+    );
+    member.notices().report(Topic::SNAPSHOT_SPACE, &message, "");
 }
 
 /// The snapshot thread's end of the body channel. `None` marks the end of the body. If the channel

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::error::{NO_ANSWER, PeerError};
 use super::running::Peer;
-use super::snapshot_in::index_of;
+use super::snapshot_in::{DATA_BYTES, index_of};
 use super::{pipeline, report, rows};
 use crate::backend_file::{Blob, file_of, no_thread, spawn};
 use crate::peer::codec;
@@ -93,7 +93,8 @@ async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
         return Err(PeerError::Content(why.to_string()));
     }
 
-    let view = peer.context.member.view.load_full();
+    let view = Arc::new(peer.context.member.view.load().lent());
+    let bytes = view.live_bytes();
     let takes_rows = peer.takes_rows.get();
     let message = if takes_rows {
         announcement(&view, message, true)
@@ -113,7 +114,7 @@ async fn send(peer: &Peer, message: Message) -> Result<(), PeerError> {
         tracing::info!("snapshot-index" = index, "remote-peer-id" = peer, "{text}");
     };
     log("sending database snapshot");
-    let posted = post(peer, &message, form, pieces).await;
+    let posted = post(peer, &message, (form, bytes), pieces).await;
     match &posted {
         Ok(()) => log("sent database snapshot"),
         Err(why) => tracing::warn!(
@@ -170,7 +171,7 @@ pub(crate) fn rows_of(
 async fn post(
     peer: &Peer,
     message: &Message,
-    form: &'static str,
+    (form, bytes): (&'static str, u64),
     mut pieces: mpsc::Receiver<Blob>,
 ) -> Result<(), PeerError> {
     // Wait for the first piece before connecting. To compute the size of a file, all keys are
@@ -181,7 +182,8 @@ async fn post(
 
     let (outbox, mut body) = mpsc::channel(1);
     let body = stream::poll_fn(move |cx| body.poll_recv(cx)).map_ok(Frame::data);
-    let request = pipeline::request(peer, PATH, form, StreamBody::new(body));
+    let mut request = pipeline::request(peer, PATH, form, StreamBody::new(body));
+    request.headers_mut().insert(DATA_BYTES, bytes.into());
 
     let feeding = async move {
         let mut head = BytesMut::new();

@@ -76,7 +76,7 @@ pub(crate) async fn answer(
                 index = view.applied().0,
                 "sending a copy of the store to a member with corrupt files"
             );
-            let pieces = rows_of(view, place).map_err(failed)?;
+            let pieces = rows_of(view.lent().into(), place).map_err(failed)?;
             Ok(with_type(rows::ROWS, "").map(|_| Body::Chunks(pieces)))
         }
     }
