@@ -37,6 +37,8 @@ pub enum Theme {
     Leases,
     /// Disks that are slow, full or fail, those of leaders above all.
     Disks,
+    /// Disks that the data outgrows: all of them, or some.
+    Capacity,
     /// Snapshots of etcd 3.7, which has no v2 store, and v2 keys after it has left.
     Etcd,
     /// Bits that flip, and members that start again.
@@ -200,6 +202,10 @@ pub struct Plan {
     pub etcd_us: u64,
     /// `None` if the cluster never has a witness.
     pub witness: Option<Witness>,
+    /// The size of each member's disk. Empty: they have no limit.
+    pub disk_bytes: Vec<u64>,
+    /// Whether a member with such a disk may miss more entries than it has room for.
+    pub may_leave_members_behind: bool,
 }
 
 /// Length of a tick by a true clock, in microseconds.
@@ -318,6 +324,8 @@ impl Plan {
             v2: 0,
             etcd_us: 0,
             witness: None,
+            disk_bytes: Vec::new(),
+            may_leave_members_behind: false,
         };
         plan.faults.bit_rot = on(rng, 200);
         // Drawn last, so that the draws above stay the same for known seeds.
@@ -337,11 +345,44 @@ impl Plan {
         plan.defragment_us = *rng.pick(&[0, 2_000_000, 15_000_000]);
         plan.v2 = *rng.pick(&[0, 0, 100, 400]);
         plan.lean_to(options.theme);
+        if options.theme == Theme::Capacity {
+            plan.add_small_disks(rng);
+        }
         let is_open = options.theme == Theme::Any && options.members.is_none();
         if options.theme == Theme::Witness || (is_open && options.seed % 10 == 9) {
             plan.add_witness(rng, options.faults);
         }
         plan
+    }
+
+    fn add_small_disks(&mut self, rng: &mut SeededRng) {
+        let usual = rng.between(100 << 10, 400 << 10);
+        let are_equal = rng.chance(500);
+        self.disk_bytes = (0..self.members)
+            .map(|_| {
+                if are_equal {
+                    usual
+                } else {
+                    rng.between(usual / 2, usual * 2)
+                }
+            })
+            .collect();
+
+        let is_calm = are_equal && rng.chance(500);
+        if is_calm {
+            (self.faults, self.network.loss) = (Faults::default(), 0);
+        }
+        self.may_leave_members_behind = self.members > 1 && !is_calm;
+
+        (self.keys, self.value_bytes) = (60, 3_000);
+        self.compactions = *rng.pick(&[1, 5, 20]);
+        self.think_us = self.think_us.min(200_000);
+        self.wal_segment_bytes = 8 << 10;
+        self.checkpoint_every_us = 300_000;
+        // These would need further members, or room for a second copy of the store.
+        (self.faults.wipe, self.faults.bit_rot, self.change_us) = (false, false, 0);
+        // The operator deletes only v3 keys.
+        self.v2 = 0;
     }
 
     fn add_witness(&mut self, rng: &mut SeededRng, has_faults: bool) {
@@ -373,7 +414,7 @@ impl Plan {
 
     fn lean_to(&mut self, theme: Theme) {
         let theme_members = match theme {
-            Theme::Any | Theme::Witness | Theme::Histories => return,
+            Theme::Any | Theme::Witness | Theme::Histories | Theme::Capacity => return,
             Theme::Snapshots => {
                 self.log_keep_entries = self.log_keep_entries.min(5);
                 self.log_keep_bytes = self.log_keep_bytes.min(2_000);

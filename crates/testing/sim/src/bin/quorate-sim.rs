@@ -62,7 +62,7 @@ struct Args {
 
 /// Worlds of `--ci`, which simulate at least [`CI_DAYS`]. New seeds belong to `--fresh`, so that a
 /// change is judged by itself and not by bugs that a new seed finds elsewhere.
-const CI_SEEDS: [(Theme, u64); 9] = [
+const CI_SEEDS: [(Theme, u64); 10] = [
     (Theme::Any, 2_100),
     (Theme::Rot, 300),
     (Theme::Etcd, 150),
@@ -71,6 +71,7 @@ const CI_SEEDS: [(Theme, u64); 9] = [
     (Theme::Leases, 300),
     (Theme::Rollback, 300),
     (Theme::Disks, 100),
+    (Theme::Capacity, 150),
     (Theme::Histories, 100),
 ];
 const CI_DAYS: u64 = 10;

@@ -150,7 +150,7 @@ impl World {
         self.call_now(client, request);
     }
 
-    fn call_now(&mut self, client: usize, request: Request) {
+    pub(super) fn call_now(&mut self, client: usize, request: Request) {
         let member = self.clients[client].member;
         let op = self.history.ops.len();
         self.history.ops.push(Op {
@@ -343,7 +343,13 @@ impl World {
         let number = self.workload.values;
         let length = self.rng.workload.below(self.plan.value_bytes) as usize;
         let mut value = format!("v{number}.").into_bytes();
-        value.resize(value.len().max(length), b'.');
+        let length = value.len().max(length);
+        if self.plan.disk_bytes.is_empty() {
+            value.resize(length, b'.');
+        } else {
+            // Compression would leave the disks empty.
+            value.resize_with(length, || self.rng.workload.between(48, 122) as u8);
+        }
         let leases = self.workload.leases.clone();
         let lease = if !leases.is_empty() && self.rng.workload.chance(300) {
             *self.rng.workload.pick(&leases)

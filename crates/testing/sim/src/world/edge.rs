@@ -37,6 +37,10 @@ impl World {
             return;
         }
         match proposal(&request) {
+            // As in the server. Elsewhere such a call is proposed, to test its rejection by the state.
+            Some(Ok(proposal)) if self.is_blocked_by_alarm(member, &proposal) => {
+                self.answer(member, op, Outcome::Failed);
+            }
             Some(Ok(mut proposal)) => {
                 if proposal.v2.is_some() {
                     let view = &self.life(member).view;
@@ -47,6 +51,18 @@ impl World {
             Some(Err(_)) => self.answer(member, op, Outcome::Failed),
             None => self.look(member, op, &request),
         }
+    }
+
+    fn is_blocked_by_alarm(&mut self, member: usize, proposal: &pb::InternalRaftRequest) -> bool {
+        let adds_data = proposal.put.is_some()
+            || proposal.lease_grant.is_some()
+            || (proposal.txn.as_ref()).is_some_and(|txn| state::quota::txn_cost(txn) > 0);
+        let has_alarm = self
+            .life(member)
+            .view
+            .alarms()
+            .is_on(pb::AlarmType::Nospace);
+        adds_data && has_alarm && !self.plan.disk_bytes.is_empty()
     }
 
     pub(super) fn propose(

@@ -453,7 +453,8 @@ impl World {
         self.machines[member].is_full = false;
         self.machines[member]
             .disk
-            .faults(|faults| (faults.capacity_bytes, faults.no_room) = (None, None));
+            .faults(|faults| faults.no_room = None);
+        self.reset_capacity(member);
     }
 
     /// Starts a member. Sometimes the power fails again during its recovery, or soon after.

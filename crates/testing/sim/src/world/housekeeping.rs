@@ -168,6 +168,7 @@ impl World {
                     ReplicaInput::Checkpointed(marker) => {
                         self.note(member, "checkpoint", marker.index, marker.term);
                     }
+                    ReplicaInput::Room(room) => self.life(member).pressure = room.pressure,
                     _ => {}
                 }
                 self.input(member, input);
@@ -191,6 +192,7 @@ impl World {
                 self.after(member, delay, Moment::Hashed);
             }
             Effect::Swept => {}
+            Effect::Recalled(_) => self.links.count("recalled view"),
             Effect::Defragmented(number) => {
                 self.note(member, "defragmented", number, 0);
                 self.links.count("defragmentation");
@@ -227,7 +229,6 @@ impl World {
         let life = self.life(member);
         let job = life.store_running.take().expect("a job is running");
         let outcome = life.store.run(job);
-        life.store_lacks_room = matches!(outcome, Err(StoreError::NoSpace(..)));
         match outcome {
             Ok(done) => {
                 let is_abandoned = matches!(done, StoreDone::RewriteAbandoned(_));

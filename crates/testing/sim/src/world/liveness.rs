@@ -33,6 +33,9 @@ impl World {
         self.note(0, "all faults end", 0, 0);
         self.heal_all();
         self.check_witness_liveness();
+        if !self.plan.disk_bytes.is_empty() {
+            self.check_deleting_restores_writes();
+        }
         if self.failure.is_some() || self.is_over {
             return;
         }
@@ -197,6 +200,9 @@ impl World {
     /// Whether the alarm NOSPACE blocks writes although this member has room, or would have room
     /// without dead data.
     fn has_needless_alarm(&self, id: u64, life: &Life) -> bool {
+        if (life.view.alarms()).has(quota::DISK_ALARM_ID, pb::AlarmType::Nospace) {
+            return true;
+        }
         let Some(quota) = self.plan.quota_bytes() else {
             return false;
         };
@@ -220,12 +226,13 @@ impl World {
             text += &match &machine.life {
                 None => format!("member {} is down; ", machine.id),
                 Some(life) => format!(
-                    "member {}: {:?}, leases {}, alarms {:?} at {} bytes, watch {:?}; ",
+                    "member {}: {:?}, leases {}, alarms {:?} at {} bytes, pressure {:?}, watch {:?}; ",
                     machine.id,
                     life.status,
                     life.view.leases().all().count(),
                     life.view.alarms().get(0),
                     life.view.file_bytes(),
+                    life.pressure,
                     life.hub.stats()
                 ),
             };

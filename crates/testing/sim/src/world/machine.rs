@@ -16,7 +16,7 @@ use replica::ids::RequestIds;
 use replica::snapshots::Incoming;
 use replica::watch::{self, Hub};
 use replica::workers::{LogDone, LogJob, LogWorker, StoreJob, StoreWorker, WalRead};
-use replica::{Config, Effect, Input, MemberId, Now, Replica, Status, Ticket};
+use replica::{Config, Effect, Input, MemberId, Now, Pressure, Replica, Status, Ticket};
 use state::membership::Member;
 use state::quota;
 use state::{HashJob, ReadView};
@@ -121,6 +121,8 @@ pub(super) struct Life {
     pub timer_us: Option<u64>,
     pub log_waiting: Vec<LogJob>,
     pub log_running: Option<Vec<LogJob>>,
+    /// A retry of the jobs that met a full disk is scheduled.
+    pub is_log_retry_due: bool,
     pub spare: Option<SpareJob>,
     pub wal_reads: VecDeque<WalRead>,
     /// Inputs that wait for the owner of the state.
@@ -128,7 +130,10 @@ pub(super) struct Life {
     /// A turn of the owner of the state is scheduled or running.
     pub is_working: bool,
     pub store_running: Option<StoreJob>,
-    pub store_lacks_room: bool,
+    /// As last reported by the owner of the state.
+    pub pressure: Pressure,
+    /// The views of downloads that have stalled.
+    pub downloads: Vec<ReadView>,
     /// The log has completed a write since the last tick.
     pub has_logged: bool,
     pub hash_running: Option<HashJob>,
@@ -307,12 +312,14 @@ impl World {
             timer_us: None,
             log_waiting: Vec::new(),
             log_running: None,
+            is_log_retry_due: false,
             spare: None,
             wal_reads: VecDeque::new(),
             work: Vec::new(),
             is_working: false,
             store_running: None,
-            store_lacks_room: false,
+            pressure: Pressure::None,
+            downloads: Vec::new(),
             has_logged: false,
             hash_running: None,
             defragmentations: (0, 0),
@@ -381,7 +388,9 @@ impl World {
                     client_urls: vec![format!("http://10.0.0.{id}:2379")],
                     cluster_version: Some("3.7.0".into()),
                     election_us: TICK_US * ELECTION_TICKS,
-                    quota_heals_at_bytes: plan.quota_bytes().map(quota::healed_bytes),
+                    quota_heals_at_bytes: Some(quota::healed_bytes(
+                        plan.quota_bytes().unwrap_or(u64::MAX),
+                    )),
                     // Members may differ in this.
                     lease_checkpoint_us: if id.is_multiple_of(2) {
                         300_000_000
@@ -595,6 +604,7 @@ impl World {
                 self.links.count("leader gave way");
                 self.note(member, "gives way", successor.0, 0);
             }
+            Effect::MeasureDisk => self.owner_input(member, housekeeping::Input::Measure),
             Effect::Checkpoint => self.owner_input(member, housekeeping::Input::Checkpoint),
             Effect::SendSnapshot(_, message) => self.send_snapshot(member, *message),
             Effect::ReadWal(read) => {
@@ -683,6 +693,7 @@ impl World {
 
     fn log_retry(&mut self, member: usize) {
         let life = self.life(member);
+        life.is_log_retry_due = false;
         if life.log_running.is_some() {
             return;
         }
@@ -709,7 +720,9 @@ impl World {
             }
             Ok(None) => {
                 self.note(member, "log held", 0, 0);
-                self.after(member, 200_000, Moment::LogRetry);
+                if !std::mem::replace(&mut self.life(member).is_log_retry_due, true) {
+                    self.after(member, 200_000, Moment::LogRetry);
+                }
                 self.start_logging(member);
             }
             Err(fault) => self.stopped(member, &fault),

@@ -22,6 +22,7 @@
 //! | `members` | members that are added, promoted, removed |
 //! | `witness` | two members and a witness: its store, the operator, and the checks |
 //! | `faults`, `bit_rot` | faults, and when they happen |
+//! | `small_disks` | disks that the data outgrows, and the deletion that frees them |
 //! | `rollback` | a member that outlives a rollback of the others |
 //! | `repair` | the scrub, and copies for members with corrupt data |
 //! | `reports` | reports to members that others are gone, true or false |
@@ -41,6 +42,7 @@ mod members;
 mod repair;
 mod reports;
 mod rollback;
+mod small_disks;
 mod snapshots;
 mod stall;
 mod startup;
@@ -363,6 +365,7 @@ impl World {
     fn start(&mut self) {
         for member in 0..self.machines.len() {
             self.draw_clock(member);
+            self.reset_capacity(member);
             self.boot(member);
         }
         for client in 0..self.plan.clients {

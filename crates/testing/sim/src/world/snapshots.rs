@@ -11,7 +11,7 @@ use replica::snapshots::{Outgoing, ends_member};
 use replica::{Input, MemberId, housekeeping};
 use state::BUCKETS;
 use std::collections::BTreeMap;
-use storage::fault::Fault;
+use storage::fault::{Fault, FaultKind};
 
 use super::{Event, World};
 
@@ -58,7 +58,7 @@ impl World {
     pub(super) fn send_snapshot(&mut self, from: usize, message: raftpb::Message) {
         let to = message.to() as usize - 1;
         let life = self.machines[from].lives;
-        let outgoing = Outgoing::new(self.life(from).view.clone(), message);
+        let outgoing = Outgoing::new(self.life(from).view.lent(), message);
         let announced = outgoing.message().clone();
         let is_etcd = self.sends_as_etcd(from);
         let streams = &mut self.snapshots;
@@ -221,6 +221,7 @@ impl World {
         rows.retain(|(bucket, ..)| !stream.is_etcd || BUCKETS.contains(bucket));
         stream.rows += rows.len() as u64;
         let slice = match visited {
+            Err(fault) if fault.kind() == FaultKind::NoSpace => return self.end_stream(id, false),
             Err(fault) => return self.stopped(from, &fault),
             Ok(true) => Slice::Rows(rows),
             Ok(false) => {

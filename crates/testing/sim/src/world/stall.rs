@@ -44,9 +44,10 @@ impl World {
             DiskState::Working
         };
         let data = data_fault
-            .or(life.store_lacks_room.then_some(DiskState::Full))
+            .or(life.store.lacks_room().then_some(DiskState::Full))
             .unwrap_or_default();
         self.input(member, Input::Disks(Disks { wal, data }));
+        self.maybe_stall_download(member);
     }
 
     fn check_data_disk(&mut self, member: usize) {
