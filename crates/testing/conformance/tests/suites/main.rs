@@ -58,6 +58,7 @@ mod root_password;
 mod salvage;
 mod secure;
 mod services;
+mod small_disks;
 mod snapshot;
 mod snapshot_form;
 mod snapshot_restore;

@@ -3,6 +3,7 @@
 mod agents;
 
 use crate::discovery;
+use crate::small_disks::{Sole, Wal, Writer};
 use conformance::cluster::{Bootstrap, Cluster, Parameters, Plan, TIMEOUT, admin};
 use conformance::dns::Dns;
 use conformance::programs::{self, Program};
@@ -187,4 +188,28 @@ fn a_cluster_from_a_discovery_token_is_upgraded() {
     let mut cluster = Cluster::unstarted(&previous(), 3);
     discover(&mut cluster, &previous(), &flags);
     upgrade(&mut cluster, &current(), None);
+}
+
+#[test]
+#[ignore = "needs the previous release"]
+fn a_disk_that_the_previous_release_has_filled_is_freed() {
+    for wal in [Wal::Elsewhere, Wal::Beside] {
+        for deletes_all in [true, false] {
+            let mut sole = Sole::start(&previous(), 110, wal, &[]);
+            let mut writer = Writer::new(sole.server.socket());
+            writer.add(80).expect("room");
+            writer.churn(1_000).expect_err("the disk is small");
+            sole.server.kill();
+            sole.server.switch_to(&current());
+            sole.server.start_without_waiting().expect("a start");
+
+            if deletes_all {
+                writer.delete_all();
+            } else {
+                writer.delete_half();
+                sole.add_room_if_needed();
+            }
+            writer.until_writes_resume();
+        }
+    }
 }
