@@ -44,7 +44,10 @@ pub(super) fn rules(report: &Report, revision: i64) -> Vec<String> {
             "Every write up to revision {revision}, where the log ends, is saved. If a client has \
              seen a later revision, the end of the log was removed without a trace."
         )),
-        LogEnd::Intact => {}
+        LogEnd::Intact => lines.push(format!(
+            "The log ends at revision {revision}. If a client has seen a later revision, the end of \
+             the log may have been removed without a trace."
+        )),
     }
     lines
 }
