@@ -259,7 +259,8 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         view.revision(),
         params.past,
     );
-    replica.start_with_room(space.room(), params.wal.segment_bytes / 8);
+    let pace_min = params.wal.segment_bytes / 8;
+    replica.start_with_room(space.room(), view.counted_bytes(), pace_min);
     replica.campaign_if_alone();
 
     Ok(Booted {

@@ -358,7 +358,10 @@ impl Replica {
                 }
             }
             Input::Applied(done) => self.batch_applied(now, done, effects),
-            Input::Resized(usage) => self.duties.files_resized(usage),
+            Input::Resized(usage) => {
+                self.room.data_bytes = usage.counted_bytes;
+                self.duties.files_resized(usage);
+            }
             Input::Room(room) => self.take_room(room, effects),
             Input::LeaseCheckpoints(wanted) => self.duties.set_lease_checkpoints(wanted),
             Input::V2Entries { are_allowed } => self.duties.allow_v2_entries(are_allowed),
@@ -423,8 +426,8 @@ impl Replica {
             }
         }
 
-        self.watch_disks(now, effects);
         self.watch_room(effects);
+        self.watch_disks(now, effects);
         if self.installing.is_some() {
             return self.expire(now, effects);
         }

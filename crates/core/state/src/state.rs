@@ -354,7 +354,9 @@ impl State {
         // A tombstone has its key in the record and in the footer.
         let overhead = RECORD_HEADER_BYTES as u64 + FOOTER_ENTRY_BYTES;
         let size = self.index_size();
-        size.keys * overhead + 2 * size.key_bytes + self.v2.as_view().bytes()
+        // The index also has deleted keys, whose tombstones are written already.
+        let name_bytes = size.key_bytes.div_ceil(size.keys.max(1));
+        self.store.index.weight() * (overhead + 2 * name_bytes) + self.v2.as_view().bytes()
     }
 
     /// Returns a job that rewrites the sealed segment with the smallest share of live bytes, if

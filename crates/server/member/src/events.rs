@@ -280,9 +280,7 @@ pub(crate) fn report_disks(member: &Member, report: DiskReport) {
         tracing::warn!("the disk of the WAL is stalled: it completes no writes. Check the disk");
     }
 
-    if (report.pressure, report.needed_bytes) != (before.pressure, before.needed_bytes) {
-        report_space(member, report);
-    }
+    report_space(member);
 
     let message = match report.states.data {
         DiskState::Working => return member.notices().clear(Topic::DATA_DISK),
@@ -298,18 +296,26 @@ pub(crate) fn report_disks(member: &Member, report: DiskReport) {
     member.notices().report(Topic::DATA_DISK, message, "");
 }
 
-fn report_space(member: &Member, report: DiskReport) {
+/// Call it every second too: a notice takes a new text only after a while.
+pub(crate) fn report_space(member: &Member) {
+    let report = member.raft.disks();
     if report.pressure < Pressure::Lacking {
         return member.notices().clear(Topic::DISK_SPACE);
     }
-    let remedy = match report.needed_bytes {
-        0 => "The member is removing compacted key history".to_owned(),
-        bytes => format!(
-            "It needs {} MiB more: free or add disk space, or delete keys and compact",
-            bytes.div_ceil(1 << 20)
-        ),
+
+    let mib = report.needed_bytes.div_ceil(1 << 20);
+    let remedy = if mib == 0 {
+        "The member is removing compacted key history".to_owned()
+    } else if member.raft.is_withdrawn() {
+        format!(
+            "It needs {mib} MiB more to catch up: free or add disk space, or replace the member"
+        )
+    } else {
+        format!("It needs {mib} MiB more: free or add disk space, or delete keys and compact")
     };
-    let message = format!("the disk of the data directory has no room for new data. {remedy}");
+    let message = format!(
+        "the disk of the data directory has no room for new data beside its reserve for deletions. {remedy}"
+    );
     member.notices().report(Topic::DISK_SPACE, &message, "");
 }
 

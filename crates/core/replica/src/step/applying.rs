@@ -75,6 +75,7 @@ impl Replica {
         self.applied = done.index;
         self.revision = done.revision;
         self.duties.v2_keys_expire(done.v2_keys_expire);
+        self.room.data_bytes = done.usage.counted_bytes;
         self.duties.files_resized(done.usage);
         self.duties.applied(done.index);
         self.checkpoint.bytes += done.bytes;

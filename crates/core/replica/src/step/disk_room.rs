@@ -35,18 +35,21 @@ pub(super) struct QuorumRoom {
     /// Bytes that the leader may still accept in this tick. A large proposal leaves a debt.
     credit: i64,
     ticks: u64,
+    /// The size of this member's data, and of the leader's as of its last heartbeat.
+    pub(super) data_bytes: u64,
+    pub(super) leader_data_bytes: u64,
 }
 
 impl Replica {
     /// Call it before the first step.
-    pub(crate) fn start_with_room(&mut self, own: Room, pace_min: u64) {
+    pub(crate) fn start_with_room(&mut self, own: Room, data_bytes: u64, pace_min: u64) {
         self.room = QuorumRoom {
             own,
             pace_min,
+            data_bytes,
             replayed_until: self.raft_state.last,
             ..QuorumRoom::default()
         };
-        self.stalls.set_room(own);
         self.renew_credit(own.headroom_bytes);
     }
 
@@ -60,7 +63,6 @@ impl Replica {
         if room.pressure >= Pressure::Short {
             self.core.drop_spilled();
         }
-        self.stalls.set_room(room);
     }
 
     /// This member's headroom, without the entries that it has accepted but not applied.
@@ -122,6 +124,8 @@ impl Replica {
     pub(super) fn watch_room(&mut self, effects: &mut Vec<Effect>) {
         self.checkpoint.is_urgent |= self.checkpoint.bytes >= self.bytes_per_checkpoint() / 2;
 
+        self.stalls.set_room(self.room_to_catch_up());
+
         let room = &mut self.room;
         room.ticks += 1;
         let is_due = room
@@ -143,6 +147,23 @@ impl Replica {
         self.renew_credit(report - LACKS_ROOM);
         self.duties
             .set_quorum_room(quorum.map(|report| report > LACKS_ROOM));
+    }
+
+    /// This member's room, with the need for the data that it has yet to receive. That can be in the
+    /// WAL and in segments at once.
+    fn room_to_catch_up(&self) -> Room {
+        let mut own = self.room.own;
+        if own.pressure >= Pressure::Lacking && self.leader_commit > self.applied {
+            let missing = self
+                .room
+                .leader_data_bytes
+                .saturating_sub(self.room.data_bytes);
+            // Only a change by a whole step is worth a report.
+            let step = self.room.pace_min.max(1);
+            let added = missing.div_ceil(step).saturating_mul(2 * step);
+            own.needed_bytes = own.needed_bytes.saturating_add(added);
+        }
+        own
     }
 
     /// The best report that a quorum reaches. `None` while further reports could improve a lack of

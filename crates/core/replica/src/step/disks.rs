@@ -1,6 +1,6 @@
 //! Connects the disk monitors to Raft, and exchanges their evidence with the other members.
 //!
-//! The evidence travels in two fields that Raft leaves unused in heartbeats. etcd and earlier
+//! The evidence travels in fields that Raft leaves unused in heartbeats. etcd and earlier
 //! releases neither set nor read them.
 //!
 //! | message | field | meaning |
@@ -9,6 +9,7 @@
 //! | heartbeat response | `reject_hint` | the follower's free space; see [`super::disk_room`] |
 //! | heartbeat | `reject` | a quorum without the receiver has working disks |
 //! | heartbeat | `reject_hint` | the leader's commit index, which can exceed the receiver's log |
+//! | heartbeat | `index` | the size of the leader's data |
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ impl Replica {
                 let is_counted = followers.working.contains_key(&message.to());
                 message.reject = Some(followers.has_quorum && !is_counted);
                 message.reject_hint = Some(self.raft_state.committed);
+                message.index = Some(self.room.data_bytes);
             }
             MessageType::MsgHeartbeatResp => {
                 message.reject = Some(self.stalls.is_suspect());
@@ -72,6 +74,7 @@ impl Replica {
             MessageType::MsgApp if is_from_leader => self.leader_commit = message.commit(),
             MessageType::MsgHeartbeat if is_from_leader && message.reject_hint() > 0 => {
                 self.leader_commit = message.reject_hint();
+                self.room.leader_data_bytes = message.index();
                 if message.reject() {
                     self.stalls.set_dispensable();
                 }

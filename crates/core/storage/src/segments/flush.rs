@@ -134,6 +134,7 @@ impl Segments {
             self.flush_in_flight.take().is_some(),
             "a flush comes back once"
         );
+        self.retired_bytes = 0;
         self.written(flushed.done);
     }
 

@@ -241,6 +241,8 @@ pub struct Segments {
     obsolete: Vec<PathBuf>,
     /// Removals of their marks from the catalog.
     obsolete_rows: Vec<Op>,
+    /// The size of the files that wait for a commit, also after a flush that was given up.
+    retired_bytes: u64,
     /// Files that no commit named when the store was opened.
     strays: Vec<PathBuf>,
     /// Sequence of the next segment. It is above the sequences of all files on disk, used or not,
@@ -535,6 +537,7 @@ impl Segments {
     /// Lets the next checkpoint remove the file of a segment that has left the store, and its marks.
     fn retire(&mut self, segment: &Segment) {
         self.obsolete.push(segment.path().to_owned());
+        self.retired_bytes += segment.stored_bytes();
         let key = ledger::row_key(segment.header.id);
         self.obsolete_rows.push((Table::Local, key, None));
     }

@@ -55,6 +55,7 @@ pub(super) fn open(
         last: None,
         file_bytes: 0,
         obsolete: Vec::new(),
+        retired_bytes: 0,
         strays: strays.iter().map(|id| dir.join(id.file_name())).collect(),
         next_sequence: used
             .map_or(0, |used| used + 1)

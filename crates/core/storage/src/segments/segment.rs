@@ -94,6 +94,12 @@ impl Segment {
         self.frames.end().map_or(self.end(), |(_, stored)| stored)
     }
 
+    /// The size of the file so far.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.footer
+            .map_or(self.flushed, |footer| self.stored_end() + footer)
+    }
+
     /// Whether it has Zstandard frames, which are slow to read.
     pub(super) fn has_old_frames(&self) -> bool {
         self.header.codec() == Codec::Zstandard && self.frames.is_compressed()

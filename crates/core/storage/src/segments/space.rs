@@ -16,7 +16,7 @@ pub const FOOTER_ENTRY_BYTES: u64 = 16;
 pub struct Space {
     /// The files of the current segments.
     pub stored: u64,
-    /// The part of `stored` that rewrites would free.
+    /// The space that rewrites and the next commit would free.
     pub reclaimable: u64,
     /// The next flush writes this much.
     pub unflushed: u64,
@@ -50,8 +50,11 @@ impl Sizes {
 impl Segments {
     /// The current sizes, for rewrites up to this live share.
     pub fn space(&self, live_share_max: f64) -> Space {
-        let mut space = Space::default();
-        let mut rewrite_min = None;
+        let mut space = Space {
+            reclaimable: self.retired_bytes,
+            ..Space::default()
+        };
+        let mut rewrite_min = (self.retired_bytes > 0).then_some(0);
         for sizes in (0..self.frozen.len()).map(|at| self.sizes(at)) {
             let live = sizes.live();
             space.stored += sizes.stored;
@@ -145,18 +148,15 @@ impl Segments {
         let record_bytes = segment.record_bytes() + open_bytes;
         let live_share = (record_bytes - ledger.dead_bytes) as f64 / record_bytes.max(1) as f64;
 
-        let (stored, unflushed) = match segment.footer {
-            Some(footer) => (segment.stored_end() + footer, 0),
-            None if record_bytes == 0 => (0, 0),
-            None => {
-                let entries = (u64::from(segment.records()) + open_records) * FOOTER_ENTRY_BYTES;
-                let footer = FOOTER_HEADER_BYTES as u64 + entries + ledger.key_bytes;
-                let end = HEADER_BYTES + record_bytes + footer;
-                (segment.flushed, end - segment.flushed)
-            }
+        let unflushed = if segment.footer.is_some() || record_bytes == 0 {
+            0
+        } else {
+            let entries = (u64::from(segment.records()) + open_records) * FOOTER_ENTRY_BYTES;
+            let footer = FOOTER_HEADER_BYTES as u64 + entries + ledger.key_bytes;
+            HEADER_BYTES + record_bytes + footer - segment.flushed
         };
         Sizes {
-            stored,
+            stored: segment.stored_bytes(),
             unflushed,
             live_share,
         }

@@ -1,18 +1,28 @@
-//! Rejects writes that would exceed the storage quota.
+//! Rejects writes that would exceed the storage quota, or fill the disks.
 
 use member::Error;
 use proto::error;
 use proto::etcdserverpb as pb;
 use state::auth::Caller;
+use state::quota::DISK_ALARM_ID;
 
 use super::{Client, Cost, admit};
 
 /// Checks a request that adds about `bytes`. If they don't fit, it first raises the alarm NOSPACE,
 /// which makes every member reject writes.
 pub(crate) async fn check(client: &impl Client, bytes: u64) -> Result<(), Error> {
-    if bytes == 0 || client.shard().member.fits_quota(bytes) {
+    if bytes == 0 {
         return Ok(());
     }
+    let member = &client.shard().member;
+    // Even a rejected entry would take room in the WAL, and the state rejects no v2 write.
+    if (member.view.load().alarms()).has(DISK_ALARM_ID, pb::AlarmType::Nospace) {
+        return Err(Error::from(&error::NO_SPACE));
+    }
+    if member.fits_quota(bytes) {
+        return Ok(());
+    }
+
     // On the heap, because it would make every write larger.
     Box::pin(raise_alarm(client)).await?;
     Err(Error::from(&error::NO_SPACE))

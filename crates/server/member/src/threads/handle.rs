@@ -229,7 +229,8 @@ impl ReplicaHandle {
         }
     }
 
-    /// Measures memory usage, and shrinks the cache to fit. Rereads the limit once a second.
+    /// Measures memory usage, and shrinks the cache to fit. Once a second, rereads the limit and
+    /// renews the notice about disk space.
     fn look_at_memory(&self, limit_reviewed: &mut Instant) {
         let driver = self.lock();
         let member = driver.as_ref().map(|driver| driver.member.clone());
@@ -239,6 +240,7 @@ impl ReplicaHandle {
         let memory = &member.settings().memory;
         if limit_reviewed.elapsed() >= Duration::from_secs(1) {
             *limit_reviewed = Instant::now();
+            events::report_space(&member);
             if memory.review_limit() {
                 self.follow_limit(&member);
             }

@@ -222,3 +222,16 @@ fn a_download_that_still_reads_can_hold_back_writes_only_for_a_while() {
     assert!(load.pressure() < Pressure::Lacking);
     assert!(read_all(&download).is_err());
 }
+
+#[test]
+fn dead_files_that_wait_for_their_commit_ask_for_the_last_spare_of_the_wal() {
+    let mut load = Load::new(1);
+    load.overwrite(150);
+    load.work(Input::Checkpoint);
+    load.leave_room(0);
+    load.delete_all();
+    load.compact();
+    load.work(Input::Measure);
+    assert!(load.driver.store.lacks_room());
+    assert_eq!(load.pressure(), Pressure::Exhausted);
+}
