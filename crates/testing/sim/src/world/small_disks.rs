@@ -15,6 +15,7 @@ const STEP_US: u64 = 60_000_000;
 const FULL_US: u64 = 3_000_000;
 /// Ticks at which a download begins that is never read, per thousand.
 const STALLED_DOWNLOADS: u64 = 4;
+const GROWTH_BYTES: u64 = 1 << 20;
 const DOWNLOADS_MAX: usize = 4;
 
 impl World {
@@ -50,8 +51,6 @@ impl World {
         if self.has_alarm() {
             self.links.count("deletion on a full disk");
         }
-
-        self.grow_disks_that_were_left_behind();
 
         let delete = |_: &World| {
             Request::Delete(pb::DeleteRangeRequest {
@@ -97,7 +96,7 @@ impl World {
 
         self.links.count("quorum that needs room");
         for member in (0..behind.len()).filter(|member| behind[*member]) {
-            self.plan.disk_bytes[member] *= 3;
+            self.plan.disk_bytes[member] += GROWTH_BYTES;
             self.reset_capacity(member);
         }
     }
@@ -153,6 +152,7 @@ impl World {
             if is_done(&self.history.ops[op].outcome) {
                 return true;
             }
+            self.grow_disks_that_were_left_behind();
         }
         false
     }
