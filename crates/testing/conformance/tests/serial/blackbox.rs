@@ -167,13 +167,16 @@ fn a_disk_fills(suite: &str, victim: impl Fn(usize) -> usize) {
     std::thread::sleep(ms(500));
     let victim = victim(cluster.leader().expect("a leader"));
     cluster.fill_disk(victim).expect("the harness works");
-    // The member first uses up the space that it has already allocated.
     let mut until = Instant::now() + RECOVERY;
     let (mut is_full, mut silence) = (false, Silence::new(&recorder));
     while Instant::now() < until {
-        if !is_full && (cluster.has_ended(victim) || cluster.log(victim).contains(OUT_OF_ROOM)) {
-            is_full = true;
-            until = Instant::now() + Duration::from_secs(12);
+        if !is_full {
+            // The member uses up the space that it has allocated, and frees what it can.
+            cluster.fill_disk(victim).expect("the harness works");
+            is_full = cluster.has_ended(victim) || cluster.log(victim).contains(OUT_OF_ROOM);
+            if is_full {
+                until = Instant::now() + Duration::from_secs(12);
+            }
         }
         silence.listen(&recorder);
         std::thread::sleep(ms(20));

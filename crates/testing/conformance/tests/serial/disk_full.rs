@@ -13,6 +13,7 @@ use conformance::wait;
 use proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -32,6 +33,7 @@ fn a_full_disk_loses_nothing_that_was_acknowledged() {
         .data_dir(&disk.folder.join("data"))
         .start();
     let (acknowledged, refusal) = block_on(fill_up(&server));
+    disk.exhaust(&server);
     let count: u64 = acknowledged.values().sum();
     note(&format!(
         "disk_full: {count} puts of {VALUE_SIZE} bytes, then: {refusal}; running: {}",
@@ -75,6 +77,7 @@ fn a_member_on_a_full_disk_stops_within_two_seconds() {
         .data_dir(&disk.folder.join("data"))
         .start();
     let (acknowledged, _) = block_on(fill_up(&server));
+    disk.exhaust(&server);
     assert!(server.is_running(), "{}", server.log());
     wait::until(
         Duration::from_secs(30),
@@ -128,10 +131,7 @@ fn a_member_waits_for_room_to_overwrite_its_log() {
             .status();
         assert!(dug.expect("fallocate").success());
     }
-    let ballast = disk.folder.join("ballast");
-    let mut file = std::fs::File::create(&ballast).expect("a file");
-    std::io::copy(&mut std::io::repeat(1), &mut file).expect_err("the disk is small");
-    drop(file);
+    let ballast = disk.fill();
 
     let member = server.socket();
     let request = pb::PutRequest {
@@ -229,6 +229,31 @@ impl SmallDisk {
             folder,
             _scratch: scratch,
         })
+    }
+
+    /// Gives all free space to a file, and returns its path.
+    fn fill(&self) -> PathBuf {
+        let ballast = self.folder.join("ballast");
+        let file = File::options().create(true).append(true).open(&ballast);
+        std::io::copy(&mut std::io::repeat(1), &mut file.expect("a file"))
+            .expect_err("the disk is small");
+        ballast
+    }
+
+    /// Takes the member's reserve away, and uses up its WAL with deletions, which no alarm rejects.
+    fn exhaust(&self, server: &Server) {
+        let request = pb::DeleteRangeRequest {
+            key: vec![b'x'; VALUE_SIZE].into(),
+            ..Default::default()
+        };
+        let deletion = || {
+            self.fill();
+            admin::call::<_, pb::DeleteRangeResponse>(server.socket(), grpc::DELETE_RANGE, &request)
+        };
+        let is_rejected = std::iter::repeat_with(deletion)
+            .take(5_000)
+            .any(|response| response.is_err());
+        assert!(is_rejected, "a full disk has accepted 1 GB");
     }
 
     fn enlarge(&self) {

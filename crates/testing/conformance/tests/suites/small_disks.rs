@@ -11,11 +11,12 @@ use conformance::cluster::disk::{Disk, Mounted};
 use conformance::cluster::{Cluster, Plan, admin};
 use conformance::grpc::{self, Failure, Grpc, block_on};
 use conformance::programs::{self, Program};
-use conformance::server::{Launch, Server, http, http_with};
+use conformance::server::{Launch, Server, http, http_with, metric};
 use conformance::suite::{Rng, note};
 use conformance::{need, wait};
 use proto::error;
 use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request::RequestPut;
 
 const SUITE: &str = "small disks";
 const MIB: u64 = 1 << 20;
@@ -266,9 +267,37 @@ fn a_member_frees_a_disk_that_another_program_has_filled() {
     wait::until(TIMEOUT, "the alarm", || {
         admin::status(writer.member).is_ok() && has_alarm(writer.member)
     });
+    let refused = admin::status(writer.member).expect("a status").raft_index;
+    assert!(writer.add(1).is_err());
+    let index = admin::status(writer.member).expect("a status").raft_index;
+    assert!(index < refused + KEYS_PER_MIB, "rejected puts fill the WAL");
+
     writer.delete_all();
     writer.until_writes_resume();
     assert!(sole.free_mib() > 15, "{} MiB free", sole.free_mib());
+}
+
+#[test]
+fn the_tombstones_of_small_keys_do_not_keep_the_alarm_on() {
+    let quorate = need!(SUITE, programs::quorate());
+    let sole = Sole::start(&quorate, 24, Wal::Beside, &[]);
+    let mut writer = Writer::new(sole.server.socket());
+    let put_many = |first: u64| {
+        let put = |key: u64| pb::RequestOp {
+            request: Some(RequestPut(grpc::put_request(format!("0/{key:0200}"), "v"))),
+        };
+        let request = pb::TxnRequest {
+            success: (first..first + 128).map(put).collect(),
+            ..Default::default()
+        };
+        admin::call::<_, pb::TxnResponse>(writer.member, grpc::TXN, &request).err()
+    };
+    let why = (0..).step_by(128).find_map(put_many).expect("an end");
+    assert_eq!(why.message(), error::NO_SPACE.text);
+
+    // No later revision exists, so the compaction keeps all tombstones.
+    writer.delete_all();
+    writer.until_writes_resume();
 }
 
 #[test]
@@ -276,18 +305,23 @@ fn deleting_v2_keys_frees_the_disk_too() {
     let quorate = need!(SUITE, programs::quorate());
     let sole = Sole::start(&quorate, 32, Wal::Elsewhere, &[]);
     let member = sole.server.socket();
-    let set = |key: u64| {
+    let set = |key: u64, bytes: usize| {
         let form = "Content-Type: application/x-www-form-urlencoded\r\n";
-        let (path, value) = (format!("/v2/keys/dir/{key}"), "v".repeat(VALUE_BYTES * 4));
+        let (path, value) = (format!("/v2/keys/dir/{key}"), "v".repeat(bytes));
         http_with(member, "PUT", &path, form, &format!("value={value}")).expect("a response")
     };
-    let rejected = (0..).map(set).find(|reply| reply.status != 201);
+    let mut replies = (0..).map(|key| set(key, VALUE_BYTES * 4));
+    let rejected = replies.find(|reply| reply.status != 201);
     assert!(has_alarm(member), "{}", rejected.expect("an end").body);
 
     let deleted = http(member, "DELETE", "/v2/keys/dir?recursive=true", "");
     assert_eq!(deleted.expect("a response").status, 200);
     let mut writer = Writer::new(member);
     writer.until_writes_resume();
+    // The v2 history has a copy of each value until 1,000 later events have replaced it.
+    for key in 0..1000 {
+        assert_eq!(set(key, 1).status, 201);
+    }
     writer.add(20).expect("the room of the v2 keys");
 }
 
@@ -359,10 +393,15 @@ fn a_minority_without_room_withdraws_and_raises_no_alarm() {
     });
     writer.add(8).expect("the others continue");
     assert!(!has_alarm(writer.member));
-    assert!(needed_mib(writer.member, "no room for new data").is_some());
 
-    grow(&mount_point(&cluster, 0), 224);
+    let mib = wait::for_answer(TIMEOUT, "status and the metric agree", || {
+        let bytes = metric(cluster.address(0), "quorate_disk_needed_bytes");
+        needed_mib(writer.member, "no room for new data")
+            .filter(|mib| mib.unsigned_abs() == bytes.div_ceil(MIB) && bytes > 16 * MIB)
+    });
+    grow(&mount_point(&cluster, 0), mib);
     cluster.wait_in_step(0, 1).expect("it returns");
+    writer.until_writes_resume();
 }
 
 #[test]
