@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use conformance::cluster::disk::{Disk, Mounted};
@@ -23,6 +23,8 @@ const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 64 << 10;
 const KEYS_PER_MIB: u64 = MIB / VALUE_BYTES as u64;
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// Longer than the delay of a notice's new text.
+const STEADY: Duration = Duration::from_secs(5);
 
 /// A sole member whose data directory has a disk of its own.
 pub(crate) struct Sole {
@@ -62,11 +64,14 @@ impl Sole {
     /// Adds the room that `status` asks for, unless the member frees enough by itself.
     pub(crate) fn add_room_if_needed(&self) {
         let member = self.server.socket();
-        let mut last = None;
+        let (mut last, mut since) = (None, Instant::now());
         let mib = wait::for_answer(TIMEOUT, "status says how much room is needed", || {
-            // The figure falls while the member works.
+            // The figure changes while the member works, and a notice follows it with a delay.
             let now = needed_mib(member, "no room for new data").or(has_room(member).then_some(0));
-            now.filter(|_| std::mem::replace(&mut last, now) == now)
+            if std::mem::replace(&mut last, now) != now {
+                since = Instant::now();
+            }
+            now.filter(|_| since.elapsed() >= STEADY)
         });
         note(&format!("{SUITE}: it needs {mib} MiB"));
         grow(self.disk.folder(), mib);
