@@ -14,6 +14,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The agent serves stale instances, or none. Its /health gives the reason.
+      - alert: QuorateAgentProblems
+        expr: quorate_agent_problems{job='quorate-agent'} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The agent has {{ $labels.kind }} problems. `quorate status` on its host gives the causes and remedies.
       - alert: QuorateAgentNotRegistered
         expr: quorate_agent_instances{job='quorate-agent',state='pending'} > 0
         for: 1m

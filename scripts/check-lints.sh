@@ -8,6 +8,4 @@ cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 cargo clippy --quiet --locked --workspace --test serial --test suites --test workloads -- -D warnings
 cargo clippy --quiet --locked -p model-check --features stateright --all-targets -- -D warnings
 
-# The crates are internal, so their documentation includes private items, and may link to them.
-RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' \
-    cargo doc --quiet --locked --workspace --no-deps --document-private-items
+RUSTDOCFLAGS='-D warnings' cargo doc --quiet --locked --workspace --no-deps --document-private-items

@@ -5,7 +5,7 @@
 #   scripts/long-tests.sh --status               the latest result of each step, with its commit
 #
 #   QUORATE_ETCD_3_6, QUORATE_ETCD_3_7   directories with those releases' binaries, for "compat etcd"
-#   QUORATE_PREVIOUS_BIN                 the previous release (default: built from the Git history)
+#   QUORATE_PREVIOUS_BIN                 the last release in scripts/releases.txt (default: built from the Git history)
 #   QUORATE_ARTIFACTS                    what "release" tests (default: built by scripts/release.sh)
 #
 # Logs and results are in target/long-tests. Exit status: 1 if a step failed, 2 for invalid arguments.
@@ -32,6 +32,7 @@ stress() {
 search() {
     step simulator simulate
     step witness simulate --witness --days 30
+    step discovery env QUORATE_SEEDS=200000 cargo test --locked -p services --lib sim::
     step planted scripts/planted-defects.sh
     step model cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1
     step decoders decoders
@@ -143,10 +144,13 @@ chart() {
 
 upgrade() {
     if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
-        mkdir -p "$target/previous"
-        git archive 4d6f9956 | tar -x -C "$target/previous"
-        (cd "$target/previous" && cargo build --locked --target-dir target)
-        export QUORATE_PREVIOUS_BIN=$target/previous/target/debug/quorate
+        local release released_commit source
+        read -r release released_commit < <(tail -n 1 scripts/releases.txt)
+        source=$target/releases/$release
+        mkdir -p "$source"
+        git archive "$released_commit" | tar -x -C "$source"
+        (cd "$source" && cargo build --locked --target-dir target)
+        export QUORATE_PREVIOUS_BIN=$source/target/debug/quorate
     fi
     ignored "$upgrade_tests"
 }

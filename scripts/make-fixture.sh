@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Lets a released binary write the data that every later version must open, as crates/testing/conformance/tests/fixtures/COMMIT.tar.gz:
+# Lets a released binary write the data that every later version must open, as crates/testing/conformance/tests/fixtures/RELEASE.tar.gz:
 #
-#   scripts/make-fixture.sh BINARY COMMIT
+#   scripts/make-fixture.sh BINARY RELEASE
 #
 #   data/                  a member's data directory after `kill -9`: a compressed segment, a plain one, and entries that only the WAL has
 #   backups/               its backup repository: two full backups and the log, up to the last write
@@ -10,9 +10,9 @@
 #   trial/                 the directory of a trial of that member, without its last writes
 #   member.txt, agent.txt  what the binary served: a line `METHOD PATH BODY`, then a line with the response, and so on
 #
-# Then add COMMIT to `RELEASES` in crates/testing/conformance/tests/suites/data_dir/released.rs. It needs curl, ip and util-linux.
+# RELEASE is a name in scripts/releases.txt. It needs curl, ip and util-linux.
 set -euo pipefail
-[[ $# == 2 ]] || { echo 'usage: scripts/make-fixture.sh BINARY COMMIT' >&2; exit 2; }
+[[ $# == 2 ]] || { echo 'usage: scripts/make-fixture.sh BINARY RELEASE' >&2; exit 2; }
 
 # In a network namespace of its own and without the caller's variables, so that no other server can receive the writes.
 if [[ -z ${QUORATE_FIXTURE_NAMESPACE:-} ]]; then

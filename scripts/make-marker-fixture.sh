@@ -1,19 +1,18 @@
 #!/usr/bin/env bash
 # Makes a released binary write a witness record and every marker file, as
-# crates/testing/conformance/tests/fixtures/COMMIT-markers.tar.gz:
+# crates/testing/conformance/tests/fixtures/RELEASE-markers.tar.gz:
 #
-#   scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY [SCENARIO...]
+#   scripts/make-marker-fixture.sh BINARY RELEASE ETCD_3.5_BINARY [SCENARIO...]
 #
 # The archive has one directory for each scenario below. Peers use Unix sockets in that directory,
 # so a test can start them anywhere. The keys are created for the fixture and protect nothing.
 #
-# Then add COMMIT to `RELEASES` in crates/testing/conformance/tests/suites/data_dir/markers.rs.
-# It needs curl, ip, strace and util-linux.
+# RELEASE is a name in scripts/releases.txt. It needs curl, ip, strace and util-linux.
 
 # shellcheck disable=SC2317,SC2329 # The scenarios are called by name.
 set -euo pipefail
 die() { echo "make-marker-fixture.sh: $*" >&2; exit 1; }
-[[ $# -ge 3 ]] || die 'usage: scripts/make-marker-fixture.sh BINARY COMMIT ETCD_3.5_BINARY [SCENARIO...]'
+[[ $# -ge 3 ]] || die 'usage: scripts/make-marker-fixture.sh BINARY RELEASE ETCD_3.5_BINARY [SCENARIO...]'
 
 # Private namespaces keep other servers out, and this machine's paths, name and boot ID too.
 if [[ -z ${QUORATE_FIXTURE_NAMESPACE:-} ]]; then
@@ -143,7 +142,7 @@ scenario_forced() {
 # Two of three members were restored from different snapshots. Lineage IDs would keep them apart, so
 # the data is that of a release without them.
 scenario_disputed() {
-    tar --extract --file "${fixture%/*}/cd950833-markers.tar.gz" --directory .. disputed
+    tar --extract --file "${fixture%/*}/0.3.0-markers.tar.gz" --directory .. disputed
     rm -f m?/member/disputed
     start 1
     start 2

@@ -7,7 +7,7 @@ use quorate::messages::{PutRequest, WatchCreateRequest};
 use quorate::{Config, Server};
 
 #[tokio::main(flavor = "current_thread")]
-pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder = tempfile::tempdir()?;
     let server = Server::start(Config::local(folder.path().join("data")))?;
     server.ready().await?;

@@ -26,8 +26,7 @@
 //!
 //! Later versions keep the items that are documented here, and may add to them.
 
-#![forbid(unsafe_code)]
-#![warn(missing_docs, missing_debug_implementations, unreachable_pub)]
+#![warn(missing_docs, missing_debug_implementations)]
 #![warn(rustdoc::private_intra_doc_links)]
 
 mod client;

@@ -1,7 +1,5 @@
 //! The `quorate` program: sets up the process, then runs a row of the table in `commands`.
 
-#![warn(unreachable_pub)]
-
 use std::process::ExitCode;
 
 mod allocator;

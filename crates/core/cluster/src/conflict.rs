@@ -33,8 +33,8 @@ impl Neighbor {
 
     /// Whether this neighbor has removed this member with `--force-new-cluster`.
     pub(crate) fn has_forced_us_out(&self) -> bool {
-        let history = self.cluster.history.as_ref();
-        self.cluster.has_removed && history.is_some_and(|history| history.event == Event::Force)
+        let lineage = self.cluster.lineage.as_ref();
+        self.cluster.has_removed && lineage.is_some_and(|lineage| lineage.event == Event::Force)
     }
 }
 
@@ -68,27 +68,27 @@ fn without_leader(process: &Process) -> RemoteCluster {
             ..LogReport::default()
         }),
         ancestry: process.ancestry.clone(),
-        history: process.history.clone(),
+        lineage: process.lineage.clone(),
         ..RemoteCluster::default()
     }
 }
 
 /// The restored copies at listed or `configured` addresses that are not `accepted`, with their
-/// history IDs.
+/// lineage IDs.
 pub(crate) fn new_restores<'a>(
     neighbors: &'a [Neighbor],
     configured: &[String],
     accepted: &[u64],
 ) -> impl Iterator<Item = (u64, &'a Neighbor)> {
     neighbors.iter().filter_map(move |found| {
-        let id = found.cluster.process().history_id()?;
+        let id = found.cluster.process().lineage_id()?;
         let is_near = found.listed.is_some() || configured.contains(&found.url);
         (found.relation == Relation::Restored && is_near && !accepted.contains(&id))
             .then_some((id, found))
     })
 }
 
-/// Whether another voter of this history has passed its own startup checks, so that the cluster
+/// Whether another voter of this lineage has passed its own startup checks, so that the cluster
 /// may be working.
 pub(crate) fn has_running_voter(me: &Process, members: &[Member], survey: &Survey) -> bool {
     any_running_voter(me, members, survey, |_| true)
@@ -111,38 +111,37 @@ fn any_running_voter(
     voters
         .flat_map(|voter| survey.of(voter))
         .flat_map(PeerStatus::member)
-        .any(|found| has_own_history(me, found) && holds(found))
+        .any(|found| has_own_lineage(me, found) && holds(found))
 }
 
-/// Whether `other` is an established member of this history. That excludes a member that only
+/// Whether `other` is an established member of this lineage. That excludes a member that only
 /// started from the same origin, and one that is still joining.
-pub(crate) fn has_own_history(me: &Process, other: &RemoteCluster) -> bool {
+pub(crate) fn has_own_lineage(me: &Process, other: &RemoteCluster) -> bool {
     let process = other.process();
-    let is_settled = match &other.history {
-        Some(history) => !history.is_pending(),
+    let is_settled = match &other.lineage {
+        Some(lineage) => !lineage.is_pending(),
         None => other.log.is_none() || process.member_ids.contains(&process.member_id),
     };
-    is_settled && me.shares_history_with(&process)
+    is_settled && me.shares_lineage_with(&process)
 }
 
-/// Like [`has_own_history`], but also excludes etcd and earlier releases, unless this member has no
-/// history either.
-pub(crate) fn has_same_history_id(me: &Process, other: &RemoteCluster) -> bool {
-    has_own_history(me, other)
-        && (me.history.is_none() || me.history_id() == other.process().history_id())
+/// Like [`has_own_lineage`], but also excludes etcd, unless this member has no lineage either.
+pub(crate) fn has_same_lineage_id(me: &Process, other: &RemoteCluster) -> bool {
+    has_own_lineage(me, other)
+        && (me.lineage.is_none() || me.lineage_id() == other.process().lineage_id())
 }
 
 #[cfg(test)]
 mod tests {
     use super::Relation::*;
     use super::*;
-    use crate::identity::History;
+    use crate::identity::Lineage;
 
     #[test]
     fn only_a_successor_or_a_new_restore_at_a_known_address_counts() {
-        let history = Some(History {
+        let lineage = Some(Lineage {
             id: 7,
-            ..History::default()
+            ..Lineage::default()
         });
         for relation in [
             Duplicate,
@@ -159,7 +158,7 @@ mod tests {
                     url: urls[0].clone(),
                     relation,
                     cluster: RemoteCluster {
-                        history: history.clone(),
+                        lineage: lineage.clone(),
                         ..RemoteCluster::default()
                     },
                     listed,

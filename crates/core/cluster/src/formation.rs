@@ -160,10 +160,10 @@ fn may_run(facts: &Facts<'_>, own: u64) -> Result<(), Wait> {
     }
 
     let replacement = facts.survey.clusters().find(|(_, cluster)| {
-        // A replaced cluster stops when it finds this member, unless it runs an earlier release.
+        // A replaced cluster stops when it finds this member, unless it runs etcd.
         let will_stop = facts.relation_to(cluster) == Relation::Predecessor
             && facts.is_listed_by(cluster)
-            && cluster.process().incarnation != 0;
+            && cluster.log.is_some();
         let shares_clients = facts.mode == Mode::StatefulSet && !will_stop;
         cluster.may_have_leader()
             && (shares_clients || facts.relation_to(cluster) == Relation::Successor)

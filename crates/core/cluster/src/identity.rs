@@ -1,7 +1,7 @@
 //! The relation between two processes (decision 0027).
 
 use serde::{Deserialize, Serialize};
-pub use state::history::{Ancestry, Event, Fork, History, Tag};
+pub use state::lineage::{Ancestry, Event, Fork, Lineage, Tag};
 use state::membership;
 
 use crate::{PeerStatus, RemoteCluster, Survey};
@@ -23,9 +23,10 @@ pub struct Process {
     /// All members of its cluster.
     pub member_ids: Vec<u64>,
     pub ancestry: Ancestry,
-    /// `None` for etcd, for earlier releases, and while the member is joining.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<History>,
+    /// `None` for etcd, until a migrated or old cluster has adopted one, and while the member is
+    /// joining.
+    #[serde(rename = "history", default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
 }
 
 /// The relation of another process to this one.
@@ -59,7 +60,7 @@ impl Relation {
 }
 
 pub fn relate(me: &Process, other: &Process) -> Relation {
-    if me.shares_history_with(other) {
+    if me.shares_lineage_with(other) {
         let is_duplicate = me.member_id == other.member_id && me.incarnation != other.incarnation;
         return if is_duplicate {
             Relation::Duplicate
@@ -83,18 +84,18 @@ pub fn relate(me: &Process, other: &Process) -> Relation {
     }
 }
 
-/// The history that the member `own`, which has none, should propose.
+/// The lineage that the member `own`, which has none, should propose.
 ///
-/// A follower adopts its leader's history. Only the leader generates a new ID, and only if all
-/// members support history IDs, have applied the index `settled`, and have no history either. Two
+/// A follower adopts its leader's lineage. Only the leader generates a new ID, and only if all
+/// members support lineage IDs, have applied the index `settled`, and have no lineage either. Two
 /// IDs would split the cluster.
-pub fn history_to_adopt(
+pub fn lineage_to_adopt(
     own: &RemoteCluster,
     survey: &Survey,
     leader: u64,
     settled: u64,
     random: u64,
-) -> Option<History> {
+) -> Option<Lineage> {
     let own_log = own.log?;
     let is_leader = own_log.member_id == leader;
 
@@ -109,7 +110,7 @@ pub fn history_to_adopt(
             found.id == own.id
                 && found
                     .log
-                    .is_some_and(|log| log.member_id == member.id && log.applied >= Some(settled))
+                    .is_some_and(|log| log.member_id == member.id && log.applied >= settled)
         };
         responses.push(
             survey
@@ -119,7 +120,7 @@ pub fn history_to_adopt(
         );
     }
 
-    if let Some(existing) = responses.iter().find_map(|found| found.history.as_ref()) {
+    if let Some(existing) = responses.iter().find_map(|found| found.lineage.as_ref()) {
         return (!existing.is_pending()).then(|| existing.clone());
     }
 
@@ -127,7 +128,7 @@ pub fn history_to_adopt(
         .iter()
         .map(|found| &found.ancestry)
         .find(|ancestry| !ancestry.is_empty());
-    is_leader.then(|| History {
+    is_leader.then(|| Lineage {
         id: random.max(1),
         event: Event::Upgrade,
         start_revision: own_log.revision.unwrap_or(0),
@@ -150,32 +151,32 @@ pub fn is_separate(stored: &Process, has_removed_members: bool, configured_membe
 }
 
 impl Process {
-    /// `None` while the history is unknown or pending.
-    pub fn history_id(&self) -> Option<u64> {
-        self.history
+    /// `None` while the lineage is unknown or pending.
+    pub fn lineage_id(&self) -> Option<u64> {
+        self.lineage
             .as_ref()
-            .map(|history| history.id)
+            .map(|lineage| lineage.id)
             .filter(|id| *id != 0)
     }
 
     /// Whether the two exchange Raft traffic.
-    pub fn shares_history_with(&self, other: &Process) -> bool {
+    pub fn shares_lineage_with(&self, other: &Process) -> bool {
         self.cluster_id == other.cluster_id
-            && Tag::of(self.history.as_ref()).accepts(Tag::of(other.history.as_ref()))
+            && Tag::of(self.lineage.as_ref()).accepts(Tag::of(other.lineage.as_ref()))
     }
 
-    /// The last revision that two different histories provably have in common.
+    /// The last revision that two different lineages provably have in common.
     pub fn shared_revision(&self, other: &Process) -> Option<i64> {
         let by_recovery = |new: &Process, old: &Process| {
-            // A recovery can replace one history with the backups or a snapshot of another.
+            // A recovery can replace one lineage with the backups or a snapshot of another.
             let may_be_source =
-                old.predates_ids() || new.history.is_none() || new.fork_from(old).is_some();
+                old.predates_ids() || new.lineage.is_none() || new.fork_from(old).is_some();
             let fork = new.ancestry.fork_from(old.cluster_id)?;
             (may_be_source && new.replaces(old)).then_some(fork.revision)
         };
         let by_common_parent = || {
-            let theirs = other.history.as_ref()?;
-            let mut parents = self.history.as_ref()?.parents.iter();
+            let theirs = other.lineage.as_ref()?;
+            let mut parents = self.lineage.as_ref()?.parents.iter();
             parents.find_map(|parent| Some(theirs.fork_from(parent.id)?.min(parent.revision)))
         };
 
@@ -192,23 +193,23 @@ impl Process {
             .find(|revision| *revision != UNKNOWN_FORK)
     }
 
-    /// Whether its cluster has run without a history ID.
+    /// Whether its cluster has run without a lineage ID.
     pub(crate) fn predates_ids(&self) -> bool {
-        self.history
+        self.lineage
             .as_ref()
-            .is_none_or(|history| history.event == Event::Upgrade)
+            .is_none_or(|lineage| lineage.event == Event::Upgrade)
     }
 
     fn fork_from(&self, parent: &Process) -> Option<i64> {
-        self.history.as_ref()?.fork_from(parent.history_id()?)
+        self.lineage.as_ref()?.fork_from(parent.lineage_id()?)
     }
 
     /// Whether a recovery has named `other` as replaced.
     fn replaces(&self, other: &Process) -> bool {
-        let named = &self.ancestry.replaced_histories;
+        let named = &self.ancestry.replaced_lineages;
         // A cluster ID repeats after a wipe or restore, so it counts only for a cluster that may have
-        // had no history ID at the recovery.
-        other.history_id().is_some_and(|id| named.contains(&id))
+        // had no lineage ID at the recovery.
+        other.lineage_id().is_some_and(|id| named.contains(&id))
             || other.predates_ids() && self.ancestry.fork_from(other.cluster_id).is_some()
     }
 
@@ -265,10 +266,10 @@ mod tests {
         Process {
             cluster_id: 100,
             member_ids: vec![1],
-            history: Some(History {
+            lineage: Some(Lineage {
                 id,
                 start_revision: 1,
-                ..History::default()
+                ..Lineage::default()
             }),
             ..Process::default()
         }
@@ -276,12 +277,12 @@ mod tests {
 
     fn restored(old: &Process, id: u64) -> Process {
         let mut new = founded(id);
-        let parents = &mut new.history.as_mut().unwrap().parents;
+        let parents = &mut new.lineage.as_mut().unwrap().parents;
         parents.extend(
-            old.history_id()
-                .map(|id| state::history::Parent { id, revision: 5 }),
+            old.lineage_id()
+                .map(|id| state::lineage::Parent { id, revision: 5 }),
         );
-        parents.extend(old.history.iter().flat_map(|history| &history.parents));
+        parents.extend(old.lineage.iter().flat_map(|lineage| &lineage.parents));
         new.ancestry = Ancestry::after_restore(old.member_ids.clone());
         new
     }
@@ -292,7 +293,7 @@ mod tests {
             revision: 5,
         };
         let mut ancestry = old.ancestry.clone().after_recovery(fork, Vec::new());
-        ancestry.replaced_histories.extend(old.history_id());
+        ancestry.replaced_lineages.extend(old.lineage_id());
         Process {
             cluster_id: 100 + id,
             ancestry,
@@ -330,11 +331,11 @@ mod tests {
         let first = &founded(1);
         let second = &recovered(first, 2);
         let etcd = &Process {
-            history: None,
+            lineage: None,
             ..founded(1)
         };
         let mut over_refounded = recovered(first, 2);
-        over_refounded.ancestry.replaced_histories.push(7);
+        over_refounded.ancestry.replaced_lineages.push(7);
         let with_token = |process| Process {
             cluster_id: 9,
             ..process
@@ -385,20 +386,29 @@ mod tests {
     }
 
     #[test]
+    fn json_keeps_the_released_names_of_the_lineage() {
+        let mut process = founded(7);
+        process.ancestry.replaced_lineages.push(5);
+        let json = serde_json::json!(process);
+        assert_eq!(json["history"]["id"], 7);
+        assert_eq!(json["ancestry"]["replaced_histories"][0], 5);
+    }
+
+    #[test]
     fn a_new_id_is_drawn_only_if_no_member_can_have_one() {
         let members = [1, 2].map(|id| membership::Member {
             id,
             peer_urls: Some(vec![id.to_string()]),
             ..Default::default()
         });
-        let response = |member_id, applied, id: Option<u64>| RemoteCluster {
+        let response = |member_id, applied: Option<u64>, id: Option<u64>| RemoteCluster {
             members: members.to_vec(),
-            log: Some(crate::LogReport {
+            log: applied.map(|applied| crate::LogReport {
                 member_id,
                 applied,
                 ..Default::default()
             }),
-            history: id.and_then(|id| founded(id).history),
+            lineage: id.and_then(|id| founded(id).lineage),
             ..RemoteCluster::default()
         };
         let own = response(1, Some(10), None);
@@ -417,9 +427,9 @@ mod tests {
                 all.map(|(url, found)| (url.to_owned(), PeerStatus::Member(found)))
                     .into(),
             );
-            let adopted = history_to_adopt(&own, &survey, leader, 10, 99);
-            assert_eq!(adopted.map(|history| history.id), expected);
+            let adopted = lineage_to_adopt(&own, &survey, leader, 10, 99);
+            assert_eq!(adopted.map(|lineage| lineage.id), expected);
         }
-        assert_eq!(history_to_adopt(&own, &Survey::default(), 1, 10, 99), None);
+        assert_eq!(lineage_to_adopt(&own, &Survey::default(), 1, 10, 99), None);
     }
 }

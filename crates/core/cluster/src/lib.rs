@@ -5,7 +5,6 @@
 //! and [`Voters`] whether it amounts to a quorum. The other modules choose the next step from these.
 
 #![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 pub mod admission;
 pub mod conflict;
@@ -13,6 +12,7 @@ pub mod formation;
 pub mod identity;
 pub mod loss;
 pub mod recover;
+pub mod release;
 mod report;
 pub mod restore;
 pub mod scale_down;

@@ -1,4 +1,4 @@
-//! Decides what a member loses if it gives up its data for that of another history.
+//! Decides what a member loses if it gives up its data for that of another lineage.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub struct Loss {
     pub shared_revision: Option<i64>,
     /// `None`: the data cannot be read.
     pub extent: Option<Extent>,
-    /// False if the cluster was made from this history at a known revision: the operator accepted
+    /// False if the cluster was made from this lineage at a known revision: the operator accepted
     /// the loss with that restore or recovery.
     pub needs_consent: bool,
 }
@@ -22,14 +22,14 @@ impl Loss {
     /// The loss of `own`, which has stored `extent`, if it joins `target`.
     ///
     /// `has_diverged`: it has committed entries that its cluster has lost. A rollback of the other
-    /// members' volumes causes that, and keeps the history ID.
+    /// members' volumes causes that, and keeps the lineage ID.
     pub fn of(
         own: &Process,
         extent: Option<Extent>,
         has_diverged: bool,
         target: &Process,
     ) -> Option<Loss> {
-        if own.shares_history_with(target) {
+        if own.shares_lineage_with(target) {
             return has_diverged.then_some(Loss {
                 shared_revision: None,
                 extent,
@@ -46,7 +46,7 @@ impl Loss {
             return None;
         }
 
-        // A snapshot from before the history ID identifies its source only by the members.
+        // A snapshot from before the lineage ID identifies its source only by the members.
         let is_early_restore = relation == Relation::Rival
             && own.predates_ids()
             && own.ancestry.source_members != target.ancestry.source_members
@@ -87,21 +87,21 @@ impl fmt::Display for Loss {
 
 #[cfg(test)]
 mod tests {
-    use state::history::Parent;
+    use state::lineage::Parent;
 
     use super::*;
-    use crate::identity::{Ancestry, History, UNKNOWN_FORK};
+    use crate::identity::{Ancestry, Lineage, UNKNOWN_FORK};
 
-    /// All have one cluster ID. A history leaves its parent at revision 10.
+    /// All have one cluster ID. A lineage leaves its parent at revision 10.
     fn process(id: u64, parent: Option<u64>) -> Process {
-        let history = History {
+        let lineage = Lineage {
             id,
             parents: Vec::from_iter(parent.map(|id| Parent { id, revision: 10 })),
-            ..History::default()
+            ..Lineage::default()
         };
         Process {
             cluster_id: 7,
-            history: Some(history),
+            lineage: Some(lineage),
             ..Process::default()
         }
     }
@@ -113,11 +113,11 @@ mod tests {
         let restored = &process(3, Some(1));
         let sibling = &process(4, Some(1));
         let mut recovered = process(5, Some(1));
-        recovered.ancestry.replaced_histories.push(1);
+        recovered.ancestry.replaced_lineages.push(1);
         let mut from_diverged = recovered.clone();
-        from_diverged.history.as_mut().unwrap().parents[0].revision = UNKNOWN_FORK;
+        from_diverged.lineage.as_mut().unwrap().parents[0].revision = UNKNOWN_FORK;
         let mut over_refounded = recovered.clone();
-        over_refounded.ancestry.replaced_histories.push(2);
+        over_refounded.ancestry.replaced_lineages.push(2);
         let early = &Process {
             member_id: 9,
             member_ids: vec![9],

@@ -2,7 +2,7 @@
 
 use state::membership::{Member, Witness};
 
-use crate::identity::{Ancestry, History, Process, Relation, relate};
+use crate::identity::{Ancestry, Lineage, Process, Relation, relate};
 use crate::{PeerStatus, Position, RemoteCluster, Survey, Voters};
 
 /// The content of this member's directories.
@@ -113,16 +113,16 @@ impl Facts {
         let is_current = |other: &Process| {
             self.registered
                 .as_ref()
-                .is_none_or(|own| own.shares_history_with(other) || relate(own, other).is_newer())
+                .is_none_or(|own| own.shares_lineage_with(other) || relate(own, other).is_newer())
         };
         let mut others: Vec<_> = self
             .positions
             .clusters()
             .map(|(_, reply)| reply.process())
             .collect();
-        // Prefer a process with a history ID. One without would count the members of every history
+        // Prefer a process with a lineage ID. One without would count the members of every lineage
         // as its peers.
-        others.sort_by_key(|other| other.history_id().is_none());
+        others.sort_by_key(|other| other.lineage_id().is_none());
         others
             .into_iter()
             .find(is_current)
@@ -133,18 +133,18 @@ impl Facts {
         self.process().map(|own| own.cluster_id)
     }
 
-    pub fn history_id(&self) -> Option<u64> {
-        self.process()?.history_id()
+    pub fn lineage_id(&self) -> Option<u64> {
+        self.process()?.lineage_id()
     }
 
-    /// Whether a reply comes from the history to recover.
+    /// Whether a reply comes from the lineage to recover.
     pub fn is_peer(&self, reply: &RemoteCluster) -> bool {
         self.process()
-            .is_some_and(|own| own.shares_history_with(&reply.process()))
+            .is_some_and(|own| own.shares_lineage_with(&reply.process()))
     }
 
-    /// Whether a snapshot with these members and this history is another cluster's.
-    pub fn is_foreign_snapshot(&self, members: &[Member], history: Option<&History>) -> bool {
+    /// Whether a snapshot with these members and this lineage is another cluster's.
+    pub fn is_foreign_snapshot(&self, members: &[Member], lineage: Option<&Lineage>) -> bool {
         let Some(own) = self.process() else {
             return false;
         };
@@ -159,16 +159,16 @@ impl Facts {
         });
 
         let saved = Process {
-            history: history.cloned(),
+            lineage: lineage.cloned(),
             ..Process::default()
         };
-        let Some((own_id, saved_id)) = own.history_id().zip(saved.history_id()) else {
+        let Some((own_id, saved_id)) = own.lineage_id().zip(saved.lineage_id()) else {
             return !shares_member;
         };
 
         let is_related = own_id == saved_id
             || own.shared_revision(&saved).is_some()
-            || own.ancestry.replaced_histories.contains(&saved_id);
+            || own.ancestry.replaced_lineages.contains(&saved_id);
         !is_related
     }
 
@@ -319,7 +319,7 @@ impl Facts {
         };
 
         for (url, reply) in self.positions.clusters() {
-            let its_peers = self.positions.within_history(&reply.process());
+            let its_peers = self.positions.within_lineage(&reply.process());
             let responds = |member: &Member| its_peers.responds(reply.id, member.peer_urls());
             let works = reply.log.is_some_and(|log| log.has_leader)
                 || Voters::of(&reply.members, responds).has_quorum();
@@ -327,7 +327,7 @@ impl Facts {
             let is_replacement = match relate(&me, &reply.process()) {
                 Relation::Successor if !works => return Err(Refusal::RunThere(url.clone())),
                 Relation::Successor | Relation::Restored | Relation::Rival => true,
-                // The snapshot restores of etcd and of earlier releases record no ancestry.
+                // Data that etcd or an early release has restored from a snapshot has no ancestry.
                 Relation::Unrelated => {
                     reply.ancestry.is_empty() && reply.members.iter().any(is_known)
                 }
@@ -540,45 +540,45 @@ mod tests {
         assert_eq!(choose(&facts, None), Ok(Choice::Local));
     }
 
-    fn history(id: u64) -> Option<History> {
-        Some(History {
+    fn lineage(id: u64) -> Option<Lineage> {
+        Some(Lineage {
             id,
-            ..History::default()
+            ..Lineage::default()
         })
     }
 
-    /// This member has history 1, and all peers have history 2 under the same cluster ID.
-    fn beside_other_history(peers: &str) -> Facts {
+    /// This member has lineage 1, and all peers have lineage 2 under the same cluster ID.
+    fn beside_other_lineage(peers: &str) -> Facts {
         let mut facts = facts(3, "2/9", peers);
         if let Local::Member(stored) = &mut facts.local {
-            stored.process.history = history(1);
+            stored.process.lineage = lineage(1);
         }
         for status in facts.positions.0.values_mut() {
             if let PeerStatus::Member(reply) = status {
-                reply.history = history(2);
+                reply.lineage = lineage(2);
             }
         }
         facts
     }
 
     #[test]
-    fn a_member_of_another_history_is_no_survivor() {
+    fn a_member_of_another_lineage_is_no_survivor() {
         assert_eq!(
-            choose(&beside_other_history("2 5/50"), None),
+            choose(&beside_other_lineage("2 5/50"), None),
             Ok(Choice::Local)
         );
         assert_eq!(
-            choose(&beside_other_history("2 2/5, 3 2/5"), None),
+            choose(&beside_other_lineage("2 2/5, 3 2/5"), None),
             Err(Replaced("u2".into()))
         );
     }
 
     #[test]
-    fn a_snapshot_is_identified_by_its_history_and_otherwise_by_its_members() {
-        let facts = beside_other_history("");
+    fn a_snapshot_is_identified_by_its_lineage_and_otherwise_by_its_members() {
+        let facts = beside_other_lineage("");
         for (member, saved, is_foreign) in [
-            (77, history(1), false),
-            (1, history(2), true),
+            (77, lineage(1), false),
+            (1, lineage(2), true),
             (1, None, false),
             (77, None, true),
         ] {

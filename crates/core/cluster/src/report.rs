@@ -27,22 +27,23 @@ pub struct LogReport {
     pub is_corrupt: bool,
     /// Number of read replicas that it does not count toward `--max-learners`.
     pub exempt_learners: u64,
-    /// The effective limit for all other learners. `None` from earlier releases.
-    pub learners_max: Option<u64>,
+    /// The effective limit for all other learners.
+    pub learners_max: u64,
     /// Whether the member can use the witness. `None` if the cluster has none.
     pub witness: Option<bool>,
     /// Its disk is full or stalled.
     pub is_log_blocked: bool,
     /// It has just started, and its member list lacks changes that it has committed.
     pub is_replaying: bool,
-    /// Random at each start. 0 from earlier releases.
+    /// Random at each start.
     pub incarnation: u64,
     /// See [`crate::identity::token_hash`].
     pub token_hash: Option<u64>,
     /// A hash of its backup URL.
     pub repository: Option<u64>,
-    /// Its applied index and revision. `None` from releases without history IDs.
-    pub applied: Option<u64>,
+    /// Its applied index.
+    pub applied: u64,
+    /// `None` for a waiting member, which has not replayed its log.
     pub revision: Option<i64>,
 }
 
@@ -57,13 +58,14 @@ impl LogReport {
         for (name, value) in [
             ("witness", self.witness.map(u64::from)),
             ("exempt", Some(self.exempt_learners)),
-            ("learners", self.learners_max),
+            ("learners", Some(self.learners_max)),
             ("blocked", Some(self.is_log_blocked.into())),
             ("replaying", self.is_replaying.then_some(1)),
             ("incarnation", Some(self.incarnation)),
+            // Released members read this name, although the value is no lineage ID.
             ("lineage", self.token_hash),
             ("repository", self.repository),
-            ("applied", self.applied),
+            ("applied", Some(self.applied)),
             ("revision", self.revision.map(i64::unsigned_abs)),
         ] {
             text.extend(value.map(|value| format!(" {name}={value}")));
@@ -71,7 +73,7 @@ impl LogReport {
         text
     }
 
-    /// Ignores unknown fields.
+    /// Ignores unknown fields. `None` if a field is missing, as from a release that is too old.
     pub fn decode(text: &str) -> Option<LogReport> {
         let field = |name: &str| {
             let value = text.split(' ').find_map(|word| word.strip_prefix(name));
@@ -86,15 +88,15 @@ impl LogReport {
             },
             has_leader: field("leader=")? != 0,
             is_corrupt: field("corrupt=")? != 0,
-            exempt_learners: field("exempt=").unwrap_or(0),
-            learners_max: field("learners="),
+            exempt_learners: field("exempt=")?,
+            learners_max: field("learners=")?,
             witness: field("witness=").map(|value| value != 0),
-            is_log_blocked: field("blocked=").is_some_and(|value| value != 0),
+            is_log_blocked: field("blocked=")? != 0,
             is_replaying: field("replaying=").is_some_and(|value| value != 0),
-            incarnation: field("incarnation=").unwrap_or(0),
+            incarnation: field("incarnation=")?,
             token_hash: field("lineage="),
             repository: field("repository="),
-            applied: field("applied="),
+            applied: field("applied=")?,
             revision: field("revision=").and_then(|value| value.try_into().ok()),
         })
     }

@@ -82,8 +82,8 @@ pub struct Origin {
     pub used_ids: Vec<u64>,
     /// The old cluster's ID. There are two if the data is not from the local member's cluster.
     pub cluster_ids: Vec<u64>,
-    /// Their history IDs, where known.
-    pub history_ids: Vec<u64>,
+    /// Their lineage IDs, where known.
+    pub lineage_ids: Vec<u64>,
     pub ancestry: Ancestry,
     pub peer_urls: Vec<String>,
     /// Whether the new member takes the place of an old one. If not, this may be a drill.
@@ -204,9 +204,9 @@ impl Request {
             Descent::Copy => ancestry = Ancestry::after_restore(origin.member_ids.clone()),
             Descent::Successor => {
                 ancestry
-                    .replaced_histories
-                    .splice(..0, origin.history_ids.clone());
-                ancestry.replaced_histories.dedup();
+                    .replaced_lineages
+                    .splice(..0, origin.lineage_ids.clone());
+                ancestry.replaced_lineages.dedup();
                 ancestry
                     .replaced
                     .retain(|fork| !origin.cluster_ids.contains(&fork.cluster_id));
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn only_a_replacement_in_place_takes_the_witness_or_the_backups() {
-        // Without a history ID, only a recovery is known to be newer.
+        // Without a lineage ID, only a recovery is known to be newer.
         let old = Process {
             cluster_id: 7,
             member_ids: vec![1],

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use state::membership::Member;
 
 use crate::LogReport;
-use crate::identity::{Ancestry, History, Process};
+use crate::identity::{Ancestry, Lineage, Process};
 
 /// The process at one peer URL. Each text is the error of the request.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,10 +59,10 @@ pub struct RemoteCluster {
     pub id: u64,
     /// By ascending ID.
     pub members: Vec<Member>,
-    /// `None` from etcd, and from earlier releases.
+    /// `None` from etcd.
     pub log: Option<LogReport>,
     pub ancestry: Ancestry,
-    pub history: Option<History>,
+    pub lineage: Option<Lineage>,
     /// Whether it has removed the member that asked.
     pub has_removed: bool,
 }
@@ -77,7 +77,7 @@ impl RemoteCluster {
             incarnation: log.incarnation,
             member_ids: self.members.iter().map(|member| member.id).collect(),
             ancestry: self.ancestry.clone(),
-            history: self.history.clone(),
+            lineage: self.lineage.clone(),
         }
     }
 
@@ -127,7 +127,7 @@ impl RemoteCluster {
         };
 
         // `member add` derives an ID from the time. Such a member has no name until it has served.
-        // A restored member beside one that has served is a conflict of histories instead.
+        // A restored member beside one that has served is a conflict of lineages instead.
         let token = |cluster: &RemoteCluster| cluster.log?.token_hash;
         let tokens_differ = token(self).zip(token(other)).is_some_and(|(a, b)| a != b);
         let is_founder = if listed.client_urls.is_empty() {
@@ -161,21 +161,15 @@ pub struct Applicant {
     /// Whether it has no evidence of an existing cluster.
     pub is_pristine: bool,
     /// Whether it will stay a learner.
-    #[serde(default)]
     pub is_read_replica: bool,
     /// Whether it has a backup repository.
-    #[serde(default)]
     pub has_repository: bool,
     /// See [`crate::identity::token_hash`].
-    #[serde(default)]
     pub token_hash: Option<u64>,
     /// Whether its TLS options admit clients that have no certificate.
-    #[serde(default)]
     pub accepts_any_client: bool,
     /// Whether its TLS options admit peers that have no certificate.
-    #[serde(default)]
     pub accepts_any_peer: bool,
-    #[serde(default)]
     pub plaintext: crate::admission::Plaintext,
 }
 
@@ -184,18 +178,18 @@ pub struct Applicant {
 pub struct Survey(pub BTreeMap<String, PeerStatus>);
 
 impl Survey {
-    /// This survey without the processes that have `me`'s cluster ID, but another history. The
+    /// This survey without the processes that have `me`'s cluster ID, but another lineage. The
     /// methods that select by cluster ID would count them as its members.
     #[must_use]
-    pub fn within_history(&self, me: &Process) -> Survey {
+    pub fn within_lineage(&self, me: &Process) -> Survey {
         let is_foreign = |found: &RemoteCluster| {
-            found.id == me.cluster_id && !me.shares_history_with(&found.process())
+            found.id == me.cluster_id && !me.shares_lineage_with(&found.process())
         };
         let mut survey = self.clone();
         for status in survey.0.values_mut() {
             if status.member().is_ok_and(is_foreign) {
                 *status =
-                    PeerStatus::Stopped("a member with another history runs there".to_owned());
+                    PeerStatus::Stopped("a member with another lineage runs there".to_owned());
             }
         }
         survey

@@ -3,24 +3,24 @@
 
 use std::time::Duration;
 
-use cluster::identity::{Event, History, Process};
+use cluster::identity::{Event, Lineage, Process};
 use cluster::startup::{
     Circumstances, Effect, Input, Markers, Options, Output, Request, Startup, Stored, Waits,
 };
 use cluster::state::Reason;
 use cluster::{LogReport, PeerStatus, RemoteCluster, Survey};
-use state::history::Parent;
+use state::lineage::Parent;
 use state::membership::Member;
 
 const CLUSTER_ID: u64 = 7;
-const OLD_HISTORY_ID: u64 = 10;
+const OLD_LINEAGE_ID: u64 = 10;
 
-/// A member that is joining the restored cluster has the same cluster ID, and no history yet.
+/// A member that is joining the restored cluster has the same cluster ID, and no lineage yet.
 #[test]
 fn a_member_that_is_still_joining_does_not_end_the_wait_beside_a_restore() {
     let joining = RemoteCluster {
         members: Vec::new(),
-        history: None,
+        lineage: None,
         ..old_voter(false)
     };
     let output = start_beside(joining, copy(Event::Restore));
@@ -33,7 +33,7 @@ fn a_member_that_is_still_joining_does_not_end_the_wait_beside_a_restore() {
 }
 
 /// Each member that a forced start has removed runs for a moment before it exits. Two of them must
-/// not resume the old history.
+/// not resume the old lineage.
 #[test]
 fn after_a_forced_start_only_a_voter_with_a_leader_shows_that_the_old_cluster_works() {
     for (has_leader, expected) in [(false, Some(Reason::Removed)), (true, None)] {
@@ -47,7 +47,7 @@ fn after_a_forced_start_only_a_voter_with_a_leader_shows_that_the_old_cluster_wo
     }
 }
 
-/// Starts member 1 of the old history. The arguments respond at the addresses of members 2 and 3.
+/// Starts member 1 of the old lineage. The arguments respond at the addresses of members 2 and 3.
 fn start_beside(second: RemoteCluster, third: RemoteCluster) -> Output<Request> {
     let stored = Stored {
         process: Process {
@@ -78,30 +78,30 @@ fn reason(output: &Output<Request>) -> Option<Reason> {
     })
 }
 
-/// Member 2 of the old history.
+/// Member 2 of the old lineage.
 fn old_voter(has_leader: bool) -> RemoteCluster {
-    let history = History {
-        id: OLD_HISTORY_ID,
-        ..History::default()
+    let lineage = Lineage {
+        id: OLD_LINEAGE_ID,
+        ..Lineage::default()
     };
-    response(2, has_leader, history)
+    response(2, has_leader, lineage)
 }
 
-/// Member 3, in a history that `event` has made from the old one.
+/// Member 3, in a lineage that `event` has made from the old one.
 fn copy(event: Event) -> RemoteCluster {
-    let history = History {
-        id: OLD_HISTORY_ID + 1,
+    let lineage = Lineage {
+        id: OLD_LINEAGE_ID + 1,
         event,
         parents: vec![Parent {
-            id: OLD_HISTORY_ID,
+            id: OLD_LINEAGE_ID,
             revision: 5,
         }],
-        ..History::default()
+        ..Lineage::default()
     };
-    response(3, true, history)
+    response(3, true, lineage)
 }
 
-fn response(member_id: u64, has_leader: bool, history: History) -> RemoteCluster {
+fn response(member_id: u64, has_leader: bool, lineage: Lineage) -> RemoteCluster {
     RemoteCluster {
         id: CLUSTER_ID,
         members: members(),
@@ -110,7 +110,7 @@ fn response(member_id: u64, has_leader: bool, history: History) -> RemoteCluster
             has_leader,
             ..LogReport::default()
         }),
-        history: Some(history),
+        lineage: Some(lineage),
         ..RemoteCluster::default()
     }
 }

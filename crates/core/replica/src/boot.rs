@@ -18,7 +18,7 @@ use cluster::startup::Stored;
 use prost::Message as _;
 use proto::etcdserverpb::{AlarmType, InternalRaftRequest, RequestHeader};
 use proto::raftpb;
-use state::history::{self, Ancestry, Change, History};
+use state::lineage::{self, Ancestry, Change, Lineage};
 use state::membership::{ChangeContext, Member, Membership, Witness};
 use state::quota::DISK_ALARM_ID;
 use state::{Params as StateParams, State};
@@ -65,7 +65,7 @@ pub struct Params {
     pub wal: wal::Options,
     pub segments: SegmentsOptions,
     /// A nonce: a new random number at each start. It is the base of the request IDs
-    /// ([`crate::ids`]), and the ID of any history that this start begins.
+    /// ([`crate::ids`]), and the ID of any lineage that this start begins.
     pub drawn: u64,
     /// Called with the segment, the offset and the last remaining index if the WAL's tail is discarded.
     pub on_torn_tail: fn(&str, u64, u64),
@@ -111,7 +111,7 @@ pub struct Booted {
     pub witness: Option<Witness>,
     /// Index and term of the last entry known to be committed.
     pub committed: (u64, u64),
-    pub history: history::Own,
+    pub lineage: lineage::Own,
     identity: Identity,
     ancestry: Ancestry,
     /// The index of the last membership change in the log.
@@ -122,7 +122,7 @@ impl Booted {
     /// The facts that decide whether the member may run.
     #[must_use]
     pub fn stored(&self) -> Stored {
-        let history = self.history.at_start();
+        let lineage = self.lineage.at_start();
         Stored {
             process: Process {
                 cluster_id: self.identity.cluster_id,
@@ -130,8 +130,8 @@ impl Booted {
                 // This process does not respond yet, so any member that does is another process.
                 incarnation: 0,
                 member_ids: self.members.iter().map(|member| member.id).collect(),
-                ancestry: self.ancestry.clone().or_of(history),
-                history: history.cloned(),
+                ancestry: self.ancestry.clone().or_of(lineage),
+                lineage: lineage.cloned(),
             },
             members: self.members.clone(),
             members_index: self.last_change.max(self.committed.0),
@@ -166,7 +166,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     }
 
     let ancestry = Ancestry::read(&*disk, &params.layout.member_dir());
-    let history_id = params.drawn.max(1);
+    let lineage_id = params.drawn.max(1);
 
     let store_dir = params.layout.store_dir();
     let (catalog, recovered) = Catalog::open(disk.clone(), &store_dir)?;
@@ -205,7 +205,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
 
     if params.force_new_cluster {
         let fork = Change::Force {
-            id: history_id,
+            id: lineage_id,
             ancestry: ancestry.clone(),
         };
         go_on_alone(params.config.member.0, &fork, &mut wal, &mut log, &state)?;
@@ -227,7 +227,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
     let ids = Arc::new(RequestIds::new(params.config.member, params.drawn));
     let members = members_after(&state, &log.entries).into_values().collect();
     let witnesses = witnesses_with(state.view().members(), applied, &log.entries);
-    let history = own_history(params.config.member.0, &state, &log);
+    let lineage = own_lineage(params.config.member.0, &state, &log);
     let last_change = log
         .entries
         .iter()
@@ -240,9 +240,9 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
 
     let view = state.view();
     let mut duties = start_duties(&params, &state);
-    if view.history().as_deref().is_some_and(History::is_pending) {
-        duties.propose_history(&Change::Begin {
-            id: history_id,
+    if view.lineage().as_deref().is_some_and(Lineage::is_pending) {
+        duties.propose_lineage(&Change::Begin {
+            id: lineage_id,
             ancestry: ancestry.clone(),
         });
     }
@@ -275,7 +275,7 @@ pub fn start(disk: Arc<dyn Disk>, params: Params) -> Result<Booted, Fault> {
         members,
         witness: witnesses.into_iter().next(),
         committed,
-        history,
+        lineage,
         identity: params.identity,
         ancestry,
         last_change,
@@ -302,14 +302,14 @@ fn make_room(
     Ok(space)
 }
 
-fn own_history(me: u64, state: &State, log: &wal::Recovered) -> history::Own {
+fn own_lineage(me: u64, state: &State, log: &wal::Recovered) -> lineage::Own {
     let count_up_to = |index: u64| log.entries.partition_point(|entry| entry.index() <= index);
     let applied = state.applied().0;
     let committed = log.hard_state.commit().max(applied);
     let entries = &log.entries[count_up_to(applied)..count_up_to(committed)];
 
     let is_listed = members_after(state, entries).contains_key(&me);
-    history::Own::new(me, &state.view(), entries, is_listed)
+    lineage::Own::new(me, &state.view(), entries, is_listed)
 }
 
 fn change_entry(change: &raftpb::ConfChange, term: u64, index: u64) -> raftpb::Entry {
@@ -342,7 +342,7 @@ fn go_on_alone(
         .map_or(term, |last| term.max(last.term()));
 
     let mut entries = Vec::new();
-    // Before a leader's first entry, the history is still pending. The new ID precedes the removals,
+    // Before a leader's first entry, the lineage is still pending. The new ID precedes the removals,
     // so that no crash leaves a sole member with the old one.
     let last_term = log
         .entries

@@ -98,9 +98,9 @@ pub fn compare(mark: u64, all: &[Participant]) -> Findings {
     let are_nodes_off = digests.iter().any(|d| d.v2_newest != own.v2_newest);
     let value = |part, digest: Digest| {
         Some(match part {
-            Part::Revision => (digest.keys?.revision.unsigned_abs(), 0),
-            Part::Keys if digest.keys?.compacted != own.keys?.compacted => return None,
-            Part::Keys => (digest.keys?.hash?.into(), 0),
+            Part::Revision => (digest.keys.revision.unsigned_abs(), 0),
+            Part::Keys if digest.keys.compacted != own.keys.compacted => return None,
+            Part::Keys => (digest.keys.hash?.into(), 0),
             Part::V2Keys if are_nodes_off => {
                 (digest.v2, digest.v2_index.wrapping_sub(digest.v2_newest))
             }
@@ -202,7 +202,7 @@ mod tests {
         passwords: 3,
         leases: 4,
         members: 5,
-        keys: Some(KEYS),
+        keys: KEYS,
     };
 
     /// Member 1 compares.
@@ -221,7 +221,6 @@ mod tests {
     }
 
     fn keyed(keys: KeysDigest) -> Digest {
-        let keys = Some(keys);
         Digest { keys, ..SAME }
     }
 
@@ -279,13 +278,11 @@ mod tests {
             hash: Some(0),
             ..KEYS
         });
-        let (old_release, salted) = (
-            Digest { keys: None, ..SAME },
-            Digest {
-                passwords: 0,
-                ..SAME
-            },
-        );
+        let unhashed = keyed(KeysDigest { hash: None, ..KEYS });
+        let salted = Digest {
+            passwords: 0,
+            ..SAME
+        };
         for (own, others, learners, agreement, blamed) in [
             (SAME, vec![], &[][..], Agrees, &[][..]),
             (SAME, vec![Some(SAME), None], &[], Agrees, &[]),
@@ -295,7 +292,7 @@ mod tests {
             (odd, vec![Some(SAME), Some(SAME)], &[], Differs, &[1]),
             (odd, vec![Some(SAME)], &[], Differs, &[0]),
             (SAME, vec![Some(compacted); 2], &[], Unknown, &[]),
-            (SAME, vec![Some(old_release); 2], &[], Unknown, &[]),
+            (SAME, vec![Some(unhashed); 2], &[], Unknown, &[]),
             (salted, vec![Some(SAME); 2], &[], Agrees, &[1]),
             (SAME, vec![Some(odd)], &[2], Agrees, &[2]),
             (odd, vec![Some(SAME)], &[1], Differs, &[1]),

@@ -56,7 +56,7 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    pub fn new(tick_us: u64, election_ticks: u64) -> DiskMonitor {
+    pub(crate) fn new(tick_us: u64, election_ticks: u64) -> DiskMonitor {
         DiskMonitor {
             tick_us,
             election_us: tick_us * election_ticks,
@@ -64,33 +64,33 @@ impl DiskMonitor {
         }
     }
 
-    pub fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.is_slow
     }
 
     /// Whether the pending write lags by an election timeout.
-    pub fn is_lagging(&self) -> bool {
+    pub(crate) fn is_lagging(&self) -> bool {
         self.is_lagging
     }
 
     /// Whether the other members commit about as fast as before.
-    pub fn others_keep_up(&self) -> bool {
+    pub(crate) fn others_keep_up(&self) -> bool {
         self.others_keep_up
     }
 
     /// Notes that a write has completed since the last observation.
-    pub fn written(&mut self) {
+    pub(crate) fn written(&mut self) {
         self.has_written = true;
     }
 
     /// Notes that a snapshot replaces the log. The timing of its entries is outdated.
-    pub fn log_replaced(&mut self) {
+    pub(crate) fn log_replaced(&mut self) {
         self.sample = None;
         self.commit_us = 0;
     }
 
     /// Call it after each step.
-    pub fn observe(&mut self, now_us: u64, progress: Progress) {
+    pub(crate) fn observe(&mut self, now_us: u64, progress: Progress) {
         self.clock_us += now_us.saturating_sub(self.observed_us).min(self.tick_us);
         self.observed_us = now_us;
 

@@ -15,7 +15,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub fn insert(&mut self, id: u64, ticket: Ticket, deadline_us: u64) {
+    pub(crate) fn insert(&mut self, id: u64, ticket: Ticket, deadline_us: u64) {
         let before = self.waiting.insert(id, ticket);
         assert!(before.is_none(), "request id {id:x} is already in flight");
         self.deadlines.push_back((deadline_us, id));
@@ -23,12 +23,12 @@ impl Pending {
 
     /// Removes and returns the call that waits for this request, if it came through this member and
     /// still waits.
-    pub fn take(&mut self, id: u64) -> Option<Ticket> {
+    pub(crate) fn take(&mut self, id: u64) -> Option<Ticket> {
         self.waiting.remove(&id)
     }
 
     /// Removes and returns the calls that have timed out.
-    pub fn expire(&mut self, now: Now) -> Vec<Ticket> {
+    pub(crate) fn expire(&mut self, now: Now) -> Vec<Ticket> {
         let mut expired = Vec::new();
         while let Some(&(deadline, id)) = self.deadlines.front() {
             if deadline > now.monotonic_us && self.waiting.contains_key(&id) {
@@ -45,16 +45,16 @@ impl Pending {
     }
 
     /// The deadlines and IDs of the waiting calls, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
         let all = self.deadlines.iter().copied();
         all.filter(|(_, id)| self.waiting.contains_key(id))
     }
 
-    pub fn contains(&self, id: u64) -> bool {
+    pub(crate) fn contains(&self, id: u64) -> bool {
         self.waiting.contains_key(&id)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 }

@@ -35,7 +35,7 @@ mod recovery;
 mod translate;
 mod witnessing;
 
-pub use back_pressure::HELD_BYTES_MAX;
+pub(crate) use back_pressure::HELD_BYTES_MAX;
 use divergence::Divergence;
 use held_change::HeldChange;
 use joining::joined;
@@ -168,7 +168,7 @@ fn is_change(entry: &eraftpb::Entry) -> bool {
 }
 
 impl RaftCore {
-    pub fn new(config: &CoreConfig, log: RaftLog) -> Result<Self, raft::Error> {
+    pub(crate) fn new(config: &CoreConfig, log: RaftLog) -> Result<Self, raft::Error> {
         // Lease-based reads are unsafe: the lease counts ticks, and a paused member misses them.
         let read_only_option = ReadOnlyOption::Safe;
         planted!(StaleReadAfterPause: read_only_option = ReadOnlyOption::LeaseBased);
@@ -224,7 +224,7 @@ impl RaftCore {
         Ok(core)
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.propose_all();
         self.tick_held_change();
         self.tick_known_leader();
@@ -238,7 +238,7 @@ impl RaftCore {
     }
 
     /// Starts an election without waiting for a timeout.
-    pub fn campaign(&mut self) {
+    pub(crate) fn campaign(&mut self) {
         // raft-rs ignores this for a member that may not be elected: a learner, or one with changes
         // to apply.
         if self.may_stand() {
@@ -260,7 +260,7 @@ impl RaftCore {
             || log.persisted == log.last_index()
     }
 
-    pub fn read_index(&mut self, context: Vec<u8>) {
+    pub(crate) fn read_index(&mut self, context: Vec<u8>) {
         self.divergence.read_floor = self.node.raft.raft_log.committed;
         let mut message = eraftpb::Message::default();
         message.set_msg_type(eraftpb::MessageType::MsgReadIndex);
@@ -305,7 +305,7 @@ impl RaftCore {
     /// # Errors
     /// [`LogLost`]. The message is dropped then, because the library would panic (etcd does,
     /// #20269).
-    pub fn receive(&mut self, message: &raftpb::Message) -> Result<(), LogLost> {
+    pub(crate) fn receive(&mut self, message: &raftpb::Message) -> Result<(), LogLost> {
         let Some(message) = message_in(message) else {
             return Ok(());
         };
@@ -386,12 +386,12 @@ impl RaftCore {
     }
 
     /// Index and term of the last entry known to be committed.
-    pub fn committed(&self) -> (u64, u64) {
+    pub(crate) fn committed(&self) -> (u64, u64) {
         let log = &self.node.raft.raft_log;
         (log.committed, log.term(log.committed).unwrap_or(0))
     }
 
-    pub fn report_unreachable(&mut self, peer: u64) {
+    pub(crate) fn report_unreachable(&mut self, peer: u64) {
         self.node.report_unreachable(peer);
     }
 
@@ -400,7 +400,7 @@ impl RaftCore {
     /// rest of its random timeout. A wrong report is cheap: members that still hear the leader
     /// reject the pre-vote. Without pre-votes it could cost the leader its term, so the report is
     /// ignored.
-    pub fn report_gone(&mut self, peer: u64) {
+    pub(crate) fn report_gone(&mut self, peer: u64) {
         let raft = &mut self.node.raft;
         if raft.pre_vote && raft.leader_id == peer && raft.state == StateRole::Follower {
             raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
@@ -408,7 +408,7 @@ impl RaftCore {
     }
 
     /// Reports whether a snapshot was sent. Until then raft sends nothing else to that member.
-    pub fn report_snapshot(&mut self, peer: u64, is_sent: bool) {
+    pub(crate) fn report_snapshot(&mut self, peer: u64, is_sent: bool) {
         let status = if is_sent {
             SnapshotStatus::Finish
         } else {
@@ -418,11 +418,11 @@ impl RaftCore {
     }
 
     /// Whether raft has accepted a snapshot. The next ready names it.
-    pub fn has_snapshot(&self) -> bool {
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.node.snap().is_some()
     }
 
-    pub fn transfer_leader(&mut self, target: u64) {
+    pub(crate) fn transfer_leader(&mut self, target: u64) {
         if Some(target) != self.witness_id() {
             self.propose_all();
             self.node.transfer_leader(target);
@@ -430,7 +430,7 @@ impl RaftCore {
     }
 
     /// Returns the next bundle of work, if there is any.
-    pub fn ready(&mut self) -> Option<Ready> {
+    pub(crate) fn ready(&mut self) -> Option<Ready> {
         if !self.holds_proposals() {
             self.propose_all();
         }
@@ -534,7 +534,7 @@ impl RaftCore {
     }
 
     /// Notes that everything up to the ready of this number is durable.
-    pub fn persisted(&mut self, number: u64) {
+    pub(crate) fn persisted(&mut self, number: u64) {
         self.written = self.written.max(number);
         while let Some((_, bytes)) = self.unwritten.front().filter(|(first, _)| *first <= number) {
             self.unwritten_bytes -= bytes;
@@ -545,48 +545,48 @@ impl RaftCore {
     }
 
     /// Notes that the state has applied everything up to this entry.
-    pub fn applied(&mut self, index: u64, term: u64) {
+    pub(crate) fn applied(&mut self, index: u64, term: u64) {
         self.node.advance_apply_to(index);
         self.node.mut_store().set_applied(index, term);
         self.retry_held_change();
     }
 
     /// Term of the last durable entry.
-    pub fn durable_term(&self) -> u64 {
+    pub(crate) fn durable_term(&self) -> u64 {
         let log = &self.node.raft.raft_log;
         log.term(log.persisted).unwrap_or(0)
     }
 
     /// Term of the last entry of the log; 0 if it is empty.
-    pub fn last_term(&self) -> u64 {
+    pub(crate) fn last_term(&self) -> u64 {
         self.node.raft.raft_log.last_term()
     }
 
     /// The current term and the member that got this member's vote in it; 0 for none.
-    pub fn vote(&self) -> (u64, u64) {
+    pub(crate) fn vote(&self) -> (u64, u64) {
         (self.node.raft.term, self.node.raft.vote)
     }
 
     /// Whether there is a leader right now. It may be lost in the middle of a step.
-    pub fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.node.raft.leader_id != raft::INVALID_ID
     }
 
     /// Whether a proposal would reach a leader that accepts it. A leader that has been silent for an
     /// election timeout, or whose process has ended, does not count.
-    pub fn accepts_proposals(&self) -> bool {
+    pub(crate) fn accepts_proposals(&self) -> bool {
         self.has_leader()
             && !self.is_transferring()
             && self.node.raft.election_elapsed < self.election_ticks
     }
 
     /// Whether this leader hands over its leadership. Raft takes no proposals meanwhile.
-    pub fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
     }
 
     /// ID and match index of the other voters, without the witness. Empty unless this member leads.
-    pub fn other_voters(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn other_voters(&self) -> impl Iterator<Item = (u64, u64)> {
         let raft = &self.node.raft;
         let progress = (raft.state == StateRole::Leader).then(|| raft.prs().iter());
         (progress.into_iter().flatten())
@@ -597,7 +597,7 @@ impl RaftCore {
 
     /// Best next leader: of the other voters that answered recently, the one with the longest known
     /// log.
-    pub fn successor(&self) -> Option<u64> {
+    pub(crate) fn successor(&self) -> Option<u64> {
         let raft = &self.node.raft;
         let voters = raft.prs().conf().voters().ids();
         let may_lead =
@@ -612,7 +612,7 @@ impl RaftCore {
 
     /// Last index known to be in a member's log and in this leader's own. `None` if this member
     /// does not lead or does not know the other one.
-    pub fn matched(&self, peer: u64) -> Option<(u64, u64)> {
+    pub(crate) fn matched(&self, peer: u64) -> Option<(u64, u64)> {
         let raft = &self.node.raft;
         let matched = |id| raft.prs().get(id).map(|progress| progress.matched);
         (raft.state == StateRole::Leader)
@@ -622,7 +622,7 @@ impl RaftCore {
 
     /// Whether this leader sends a follower new entries as they come. An idle follower stays in the
     /// probing state after a lost message.
-    pub fn is_replicating_to(&self, follower: u64) -> bool {
+    pub(crate) fn is_replicating_to(&self, follower: u64) -> bool {
         let raft = &self.node.raft;
         raft.prs().get(follower).is_some_and(|progress| {
             progress.state == ProgressState::Replicate
@@ -631,13 +631,13 @@ impl RaftCore {
     }
 
     /// Raft's configuration: voters and learners.
-    pub fn conf_state(&self) -> raftpb::ConfState {
+    pub(crate) fn conf_state(&self) -> raftpb::ConfState {
         conf_state_out(&self.node.raft.prs().conf().to_conf_state())
     }
 
     /// Applies a committed membership change. One that the state rejected has node id 0 and changes
     /// nothing.
-    pub fn apply_change(&mut self, change: &raftpb::ConfChange) -> Result<(), raft::Error> {
+    pub(crate) fn apply_change(&mut self, change: &raftpb::ConfChange) -> Result<(), raft::Error> {
         if change.node_id() == self.node.raft.id && self.are_proposals_deferred {
             self.propose_all();
         }
@@ -666,11 +666,11 @@ impl RaftCore {
 
     /// Whether this member was removed while it led, and no other member has confirmed that it
     /// knows.
-    pub fn is_unheard(&self) -> bool {
+    pub(crate) fn is_unheard(&self) -> bool {
         !self.farewell.is_empty()
     }
 
-    pub fn raft_state(&self) -> RaftState {
+    pub(crate) fn raft_state(&self) -> RaftState {
         let raft = &self.node.raft;
         let voters = raft.prs().conf().voters();
         let is_own_quorum = voters.is_singleton() && voters.contains(raft.id);

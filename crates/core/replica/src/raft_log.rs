@@ -18,7 +18,7 @@ use spilled::Spilled;
 
 /// Entries `base.0 + 1 ..= last`, without gaps.
 #[derive(Debug, Default)]
-pub struct RaftLog {
+pub(crate) struct RaftLog {
     hard_state: HardState,
     conf_state: ConfState,
     /// Index and term of the entry before the first one.
@@ -34,7 +34,7 @@ pub struct RaftLog {
 
 impl RaftLog {
     /// Builds the log from recovered parts. `entries` must follow `base` without a gap.
-    pub fn new(
+    pub(crate) fn new(
         hard_state: HardState,
         conf_state: ConfState,
         base: (u64, u64),
@@ -51,7 +51,7 @@ impl RaftLog {
     }
 
     /// Appends entries and replaces a conflicting tail, exactly as in the write-ahead log.
-    pub fn append(&mut self, entries: &[Entry]) {
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let last = self.base.0 + self.entries.len() as u64;
         assert!(
@@ -80,7 +80,7 @@ impl RaftLog {
     }
 
     /// Restarts the log behind a snapshot and drops all entries.
-    pub fn restart(&mut self, index: u64, term: u64) {
+    pub(crate) fn restart(&mut self, index: u64, term: u64) {
         assert!(
             index >= self.base.0,
             "a restart at {index} before the base {}",
@@ -93,7 +93,7 @@ impl RaftLog {
     }
 
     /// Notes that the state has applied everything up to this entry.
-    pub fn set_applied(&mut self, index: u64, term: u64) {
+    pub(crate) fn set_applied(&mut self, index: u64, term: u64) {
         assert!(
             index >= self.applied.0,
             "applied index goes back from {} to {index}",
@@ -103,13 +103,13 @@ impl RaftLog {
     }
 
     /// Drops everything up to and including `index`, and all spilled entries.
-    pub fn cut(&mut self, index: u64) {
+    pub(crate) fn cut(&mut self, index: u64) {
         self.spilled = Spilled::default();
         self.take_front(index, |_, _, _| {});
     }
 
     /// Leaves the entries up to and including `index` to the WAL, in slices of `slice_bytes`.
-    pub fn spill(&mut self, index: u64, slice_bytes: u64) {
+    pub(crate) fn spill(&mut self, index: u64, slice_bytes: u64) {
         self.take_front(index, |spilled, previous, entry| {
             spilled.push(previous, entry, slice_bytes);
         });
@@ -129,12 +129,12 @@ impl RaftLog {
     }
 
     /// Size of all entries in memory.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns the index up to which the log must be cut so that at most `bytes` remain.
-    pub fn index_for_bytes(&self, bytes: u64) -> u64 {
+    pub(crate) fn index_for_bytes(&self, bytes: u64) -> u64 {
         let mut left = self.bytes;
         let mut index = self.base.0;
         for entry in &self.entries {
@@ -148,12 +148,12 @@ impl RaftLog {
     }
 
     /// Index of the last entry, or of the base when there is none.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.base.0 + self.entries.len() as u64
     }
 
     /// The loaded entries from `index` on, if the WAL was read for that one.
-    pub fn loaded_from(&self, index: u64) -> Option<&[Entry]> {
+    pub(crate) fn loaded_from(&self, index: u64) -> Option<&[Entry]> {
         self.loaded.values().find_map(|slice| tail(slice, index))
     }
 
@@ -167,7 +167,7 @@ fn size(entry: &Entry) -> u64 {
 }
 
 /// The consecutive `entries` from `index` on, if they contain that one.
-pub fn tail(entries: &[Entry], index: u64) -> Option<&[Entry]> {
+pub(crate) fn tail(entries: &[Entry], index: u64) -> Option<&[Entry]> {
     let at = index.checked_sub(entries.first()?.index)?;
     entries.get(at as usize..).filter(|tail| !tail.is_empty())
 }

@@ -80,7 +80,7 @@ impl ReadFailures {
 }
 
 impl Reads {
-    pub fn add(&mut self, ticket: Ticket, wanted: ReadPurpose, deadline_us: u64) {
+    pub(crate) fn add(&mut self, ticket: Ticket, wanted: ReadPurpose, deadline_us: u64) {
         if wanted == ReadPurpose::Barrier {
             let deadlines_us = &mut self.failures.deadlines_us;
             deadlines_us[usize::from(deadlines_us[0].is_some())] = Some(deadline_us);
@@ -100,13 +100,13 @@ impl Reads {
 
     /// Number of unanswered reads, including those that only wait for the state to catch up.
     /// Otherwise a slow apply would let them pile up without bound.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
     /// Requests a new round, even without reads. Its confirmation shows that the leader still has
     /// a quorum, and that messages reach it.
-    pub fn check_leader(&mut self, deadline_us: u64) {
+    pub(crate) fn check_leader(&mut self, deadline_us: u64) {
         self.leader_check_us = Some(deadline_us);
 
         // The response to a running round may be outdated.
@@ -116,13 +116,13 @@ impl Reads {
         }
     }
 
-    pub fn is_checking_leader(&self) -> bool {
+    pub(crate) fn is_checking_leader(&self) -> bool {
         self.leader_check_us.is_some()
     }
 
     /// Whether a round must start now: there is none for the waiting reads, or the last one is
     /// overdue.
-    pub fn wants_round(&self, now: Now) -> bool {
+    pub(crate) fn wants_round(&self, now: Now) -> bool {
         match &self.round {
             None => !self.waiting.is_empty() || self.is_checking_leader(),
             Some(round) => now.monotonic_us >= round.asked_us + RETRY_US,
@@ -130,7 +130,7 @@ impl Reads {
     }
 
     /// Starts or repeats a round, under a context that was never used before.
-    pub fn start_round(&mut self, now: Now, context: u64) -> Vec<u8> {
+    pub(crate) fn start_round(&mut self, now: Now, context: u64) -> Vec<u8> {
         assert!(
             self.round
                 .as_ref()
@@ -149,7 +149,7 @@ impl Reads {
 
     /// Confirms a round: its reads may be answered once `index` is applied. Late answers to earlier
     /// contexts are ignored.
-    pub fn confirm(&mut self, context: &Bytes, index: u64) {
+    pub(crate) fn confirm(&mut self, context: &Bytes, index: u64) {
         let expected = self.round.as_ref().map(|r| r.context.to_be_bytes());
         if expected.as_ref().map(|c| &c[..]) != Some(&context[..]) {
             return;
@@ -162,14 +162,17 @@ impl Reads {
     }
 
     /// Notes that another member than before is the leader. Call it after [`Reads::leader_changed`].
-    pub fn leader_elected(&mut self) {
+    pub(crate) fn leader_elected(&mut self) {
         self.failures.failed += u64::from(self.failures.deadlines_us[0].is_some());
         self.failures.end_round(!self.waiting.is_empty());
     }
 
     /// Removes and returns the reads that `may` allows before their confirmed index is applied.
     /// `may` sees each read only once, just after its round was confirmed.
-    pub fn take_early(&mut self, may: impl Fn(ReadPurpose) -> bool) -> Vec<(Ticket, ReadPurpose)> {
+    pub(crate) fn take_early(
+        &mut self,
+        may: impl Fn(ReadPurpose) -> bool,
+    ) -> Vec<(Ticket, ReadPurpose)> {
         let unseen = std::mem::take(&mut self.unseen).min(self.confirmed.len());
         let mut early = Vec::new();
         for (_, reads) in self.confirmed.iter_mut().rev().take(unseen) {
@@ -186,7 +189,7 @@ impl Reads {
     }
 
     /// Removes and returns the reads whose index is applied.
-    pub fn take_ready(&mut self, applied: u64) -> Vec<(Ticket, ReadPurpose)> {
+    pub(crate) fn take_ready(&mut self, applied: u64) -> Vec<(Ticket, ReadPurpose)> {
         planted!(ReadBeforeItIsApplied: applied = u64::MAX);
         let mut ready = Vec::new();
         while self
@@ -203,14 +206,14 @@ impl Reads {
 
     /// Removes and returns the reads that wait for a round, after a change of leader. Their clients
     /// retry. Source: upstream `errLeaderChanged`.
-    pub fn leader_changed(&mut self) -> Vec<Ticket> {
+    pub(crate) fn leader_changed(&mut self) -> Vec<Ticket> {
         let round = self.round.take().map(|r| r.reads).unwrap_or_default();
         self.count -= round.len();
         round.iter().map(|r| r.ticket).collect()
     }
 
     /// Removes and returns the reads that have timed out.
-    pub fn expire(&mut self, now: Now) -> Vec<Ticket> {
+    pub(crate) fn expire(&mut self, now: Now) -> Vec<Ticket> {
         self.leader_check_us
             .take_if(|deadline_us| *deadline_us <= now.monotonic_us);
         if self.failures.deadlines_us[0].is_some_and(|deadline| deadline <= now.monotonic_us) {

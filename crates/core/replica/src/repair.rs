@@ -16,7 +16,7 @@ use bytes::Bytes;
 use cluster::startup::Markers;
 use proto::raftpb::HardState;
 use state::Importer;
-use state::history::{self, History, Tag};
+use state::lineage::{self, Lineage, Tag};
 use storage::catalog::{Catalog, Recovered};
 use storage::datadir::DataDir;
 use storage::disk::Disk;
@@ -85,8 +85,8 @@ pub fn repair_segments(disk: &Arc<dyn Disk>, params: &Params) -> Result<Vec<Faul
 #[derive(Debug)]
 pub struct Donors {
     pub peer_urls: Vec<String>,
-    /// The history that they must have.
-    pub history: Tag,
+    /// The lineage that they must have.
+    pub lineage: Tag,
     /// The catalog has no member list, so further members may exist.
     pub is_list_lost: bool,
 }
@@ -119,16 +119,16 @@ pub fn donors(disk: &dyn Disk, params: &Params) -> Donors {
     let is_complete = entries
         .first()
         .is_none_or(|first| first.index() <= applied + 1);
-    let stored = history::stored(store.as_ref(), &entries)
+    let stored = lineage::stored(store.as_ref(), &entries)
         .filter(|found| is_complete && !found.is_pending());
-    let recorded = known.history_id.map(|id| History {
+    let recorded = known.lineage_id.map(|id| Lineage {
         id,
-        ..History::default()
+        ..Lineage::default()
     });
 
     let mut donors = Donors {
         peer_urls: Vec::new(),
-        history: Tag::of(stored.or(recorded).as_ref()),
+        lineage: Tag::of(stored.or(recorded).as_ref()),
         is_list_lost: membership.members.is_empty(),
     };
     let logged = members_with(&membership, applied, &entries);

@@ -62,7 +62,7 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// `before` is the last result: a lack of room ends only once there is a margin.
-    pub fn assess(&self, before: Pressure) -> Room {
+    pub(crate) fn assess(&self, before: Pressure) -> Room {
         let segments = &self.segments;
         let headroom = self.headroom();
         let margin = self.margin();
@@ -94,13 +94,13 @@ impl Usage {
     }
 
     /// Whether a checkpoint fits if it writes no dead records.
-    pub fn fits_checkpoint(&self) -> bool {
+    pub(crate) fn fits_checkpoint(&self) -> bool {
         self.checkpoint_bytes() <= self.free
     }
 
     /// The most that a rewrite may write. While a view holds replaced files, a rewrite may free
     /// nothing, so it must leave the margin.
-    pub fn rewrite_bytes_max(&self, has_held_files: bool) -> u64 {
+    pub(crate) fn rewrite_bytes_max(&self, has_held_files: bool) -> u64 {
         if has_held_files {
             self.headroom().saturating_sub(self.margin())
         } else {
@@ -108,7 +108,7 @@ impl Usage {
         }
     }
 
-    pub fn segment_bytes_max(&self) -> u64 {
+    pub(crate) fn segment_bytes_max(&self) -> u64 {
         let capacity = self.free.saturating_add(self.segments.stored);
         (capacity / SEGMENTS_PER_DISK).max(self.wal_segment / 8)
     }

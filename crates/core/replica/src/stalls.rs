@@ -107,7 +107,7 @@ pub(crate) struct StallMonitor {
 }
 
 impl StallMonitor {
-    pub fn new(config: &Config) -> StallMonitor {
+    pub(crate) fn new(config: &Config) -> StallMonitor {
         let timeout_us = config.stall_timeout_us.unwrap_or(TIMEOUT_US);
         StallMonitor {
             election: config.election_ticks,
@@ -118,38 +118,38 @@ impl StallMonitor {
         }
     }
 
-    pub fn set_states(&mut self, states: Disks<DiskState>) {
+    pub(crate) fn set_states(&mut self, states: Disks<DiskState>) {
         self.states = states;
     }
 
-    pub fn set_room(&mut self, room: Room) {
+    pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;
     }
 
     /// Notes that a quorum of other members has working disks.
-    pub fn set_dispensable(&mut self) {
+    pub(crate) fn set_dispensable(&mut self) {
         self.dispensable_until = self.now + self.election / 2;
     }
 
     /// Whether the cluster should not rely on this member's disks.
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.now < self.suspect_until
     }
 
-    pub fn should_hand_over(&self) -> bool {
+    pub(crate) fn should_hand_over(&self) -> bool {
         self.should_hand_over
     }
 
     /// Never [`DiskHealth::Slow`].
-    pub fn health(&self) -> DiskHealth {
+    pub(crate) fn health(&self) -> DiskHealth {
         self.health
     }
 
-    pub fn report(&self) -> DiskReport {
+    pub(crate) fn report(&self) -> DiskReport {
         self.report
     }
 
-    pub fn tick(&mut self, seen: Observation) {
+    pub(crate) fn tick(&mut self, seen: Observation) {
         self.now += 1;
         let count = |ticks: u64, goes_on: bool| if goes_on { ticks + 1 } else { 0 };
         let wal = count(self.blocked_for.wal, self.states.wal != DiskState::Working);

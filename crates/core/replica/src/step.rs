@@ -702,7 +702,7 @@ impl Replica {
             (before.leader, before.term) != (after.leader, after.term) && before.leader != 0;
         if has_lost_leader {
             self.collect_orphans();
-            // The next leader may be etcd or a release that ignores the conditions.
+            // The next leader may be etcd, which ignores the conditions.
             self.conditions.clear();
             for ticket in self.reads.leader_changed() {
                 effects.push(Effect::Reply(ticket, Err(&error::LEADER_CHANGED)));

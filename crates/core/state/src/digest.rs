@@ -69,13 +69,11 @@ pub struct Digest {
     pub leases: u32,
     /// Members, removed members, alarms and the cluster's version.
     pub members: u32,
-    /// The v3 keys. Earlier releases do not send it.
-    #[serde(default)]
-    pub keys: Option<KeysDigest>,
+    pub keys: KeysDigest,
 }
 
 /// The v3 keys at a [`Mark`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysDigest {
     pub revision: i64,
     /// Hashes are comparable only after the same compaction.
@@ -89,9 +87,8 @@ impl Digest {
     /// older than the mark. Walks the whole index.
     #[must_use]
     pub fn hash_keys(mut self, view: &ReadView) -> Digest {
-        if let Some(keys) = &mut self.keys
-            && keys.compacted == view.compact_revision()
-        {
+        let keys = &mut self.keys;
+        if keys.compacted == view.compact_revision() {
             assert!(
                 view.revision() >= keys.revision,
                 "the view is older than the mark"
@@ -156,7 +153,7 @@ impl Mark {
             passwords,
             leases: leases.0,
             members: self.members(),
-            keys: Some(self.keys),
+            keys: self.keys,
         }
     }
 

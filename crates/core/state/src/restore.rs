@@ -23,8 +23,8 @@ use storage::planted;
 use storage::segments::{FlushJob, Flushed, RecordMeta, Revision, Segments, SegmentsOptions};
 
 use crate::footprint::Footprint;
-use crate::history::History;
 use crate::lease::{self, Lease};
+use crate::lineage::Lineage;
 use crate::membership::{self, Member, Membership};
 use crate::mvcc::Store;
 use crate::mvcc::load::Loader;
@@ -56,8 +56,8 @@ pub(crate) fn state(
         alarms: alarms_of(&rows)?,
         alarm_level: Default::default(),
         auth,
-        history: get(&rows, Table::Cluster, tables::cluster::HISTORY)
-            .and_then(History::from_row)
+        lineage: get(&rows, Table::Cluster, tables::cluster::LINEAGE)
+            .and_then(Lineage::from_row)
             .map(Arc::new),
     };
     let compacted = compacted_revision(&rows)?;
@@ -286,17 +286,17 @@ impl Importer {
         Ok(())
     }
 
-    /// The history that the rows belong to.
+    /// The lineage that the rows belong to.
     #[must_use]
-    pub fn history(&self) -> Option<History> {
-        get(&self.rows, Table::Cluster, tables::cluster::HISTORY).and_then(History::from_row)
+    pub fn lineage(&self) -> Option<Lineage> {
+        get(&self.rows, Table::Cluster, tables::cluster::LINEAGE).and_then(Lineage::from_row)
     }
 
-    /// Drops the history ID from rows that etcd has used. The ID may be stale, because etcd keeps
+    /// Drops the lineage ID from rows that etcd has used. The ID may be stale, because etcd keeps
     /// the row even through a restore.
-    pub fn forget_history(&mut self) {
+    pub fn forget_lineage(&mut self) {
         self.rows
-            .remove(&(Table::Cluster, tables::cluster::HISTORY.to_vec()));
+            .remove(&(Table::Cluster, tables::cluster::LINEAGE.to_vec()));
     }
 
     /// Keeps the v2 keys of the state that this import replaces. Use it for a snapshot of etcd 3.6

@@ -317,6 +317,7 @@ impl State {
             "a checkpoint of another state"
         );
         self.store.segments.flushed(done.flushed);
+        self.v2.saved();
     }
 
     /// Ends a checkpoint that was given up; see [`CheckpointJob::give_up`].
@@ -345,6 +346,12 @@ impl State {
     /// A fault if a file cannot be removed.
     pub fn remove_strays(&mut self) -> Result<(), Fault> {
         self.store.segments.remove_strays()
+    }
+
+    /// Estimated disk space that the next checkpoint takes for the changes of v2.
+    #[must_use]
+    pub fn unsaved_v2_bytes(&self) -> u64 {
+        self.v2.unsaved_bytes()
     }
 
     /// Estimated disk space that deleting everything takes before it frees any: a tombstone for

@@ -117,8 +117,8 @@ pub(crate) mod meta {
 pub(crate) mod cluster {
     pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
     pub(crate) const DOWNGRADE: &[u8] = b"downgrade";
-    /// Not etcd's. See [`crate::history`].
-    pub(crate) const HISTORY: &[u8] = b"quorateHistory";
+    /// Not etcd's. See [`crate::lineage`].
+    pub(crate) const LINEAGE: &[u8] = b"quorateHistory";
 }
 
 /// Keys of the auth table.

@@ -56,7 +56,7 @@ pub(crate) struct SmallTables {
     pub alarm_level: crate::quota::AlarmLevel,
     pub auth: auth::Store,
     pub version: ClusterVersion,
-    pub history: Option<Arc<crate::history::History>>,
+    pub lineage: Option<Arc<crate::lineage::Lineage>>,
 }
 
 /// etcd's buckets in bbolt's order. Every file has all of them, even if empty.
@@ -388,8 +388,8 @@ impl ReadView {
             ];
             let is_own = bucket == "meta" && own.contains(&key);
             // Members that run etcd lack this row.
-            let is_history = bucket == "cluster" && key == tables::cluster::HISTORY;
-            if !is_own && !is_history {
+            let is_lineage = bucket == "cluster" && key == tables::cluster::LINEAGE;
+            if !is_own && !is_lineage {
                 crc = crc32c::crc32c_append(crc, key);
                 crc = crc32c::crc32c_append(crc, value);
             }

@@ -774,7 +774,7 @@ fn is_log_unfinished(disk: &dyn Disk, layout: &Layout) -> Result<bool, Fault> {
         return exists(&staging);
     };
     let named = recorded_wal_dir(disk, &staging)?;
-    // Earlier releases recorded the path as it was given, which may be relative.
+    // The marker of an early release has the path as it was given, which may be relative.
     Ok(named.is_some_and(|named| named == absolute(wal_dir) || named == *wal_dir))
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct PacedFile<'a> {
 
 impl<'a> PacedFile<'a> {
     /// `path` appears in faults.
-    pub fn new(file: Arc<dyn File>, path: &'a Path) -> Self {
+    pub(crate) fn new(file: Arc<dyn File>, path: &'a Path) -> Self {
         PacedFile {
             file,
             path,
@@ -37,7 +37,7 @@ impl<'a> PacedFile<'a> {
     ///
     /// # Errors
     /// The write or the sync failed. Nothing that this object wrote can be trusted then.
-    pub fn write_at(&mut self, mut offset: u64, data: &[u8]) -> Result<(), Fault> {
+    pub(crate) fn write_at(&mut self, mut offset: u64, data: &[u8]) -> Result<(), Fault> {
         for part in data.chunks(SLICE_BYTES as usize) {
             self.file
                 .write_at(offset, part)
@@ -61,7 +61,7 @@ impl<'a> PacedFile<'a> {
     ///
     /// # Errors
     /// The sync failed. Nothing that this object wrote can be trusted then.
-    pub fn finish(mut self) -> Result<Arc<dyn File>, Fault> {
+    pub(crate) fn finish(mut self) -> Result<Arc<dyn File>, Fault> {
         self.sync()?;
         Ok(self.file)
     }

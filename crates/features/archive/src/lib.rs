@@ -2,8 +2,6 @@
 //!
 //! Start with [`Archive`], the [`backup::Store`] of a URL. Its calls block.
 //! [`ConditionalObject`] holds the record of a witness.
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 mod age;
 mod bucket;

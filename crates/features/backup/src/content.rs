@@ -37,7 +37,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, time_ms: u64, entry: &Entry) {
     fits.expect("a vector grows");
 }
 
-/// A field after those of `raftpb.Entry`, which earlier releases skip.
+/// A field after those of `raftpb.Entry`, which its decoder skips.
 #[derive(prost::Message)]
 struct Extension {
     /// The entry may have been acknowledged before its recorded time.

@@ -9,7 +9,6 @@
 //!
 //! Start with [`Uploader`] for a member, and with [`plan()`] and [`restore`] for recovery.
 #![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 mod backlog;
 mod cleanup;

@@ -171,9 +171,9 @@ pub enum Kind {
     Claim {
         term: u64,
     },
-    /// The history with this ID claims the timeline.
+    /// The lineage with this ID claims the timeline.
     Owner {
-        history: u64,
+        lineage: u64,
     },
     /// The operator has given up the cluster, whose uploads ended at `index`.
     Discarded {
@@ -306,7 +306,7 @@ impl Object {
             ("expired", &[index], _) => Kind::Expired { index },
             ("claim", &[term], _) => Kind::Claim { term },
             ("owner", &[high, low], _) => Kind::Owner {
-                history: high << 32 | low,
+                lineage: high << 32 | low,
             },
             ("discarded", &[index], _) => Kind::Discarded { index },
             ("stale", &[index, term], _) => Kind::Stale { index, term },
@@ -362,7 +362,7 @@ impl fmt::Display for Object {
             Kind::RestoreTest { index, time_ms } => write!(f, "proof-{index:012}-{time_ms}"),
             Kind::Expired { index } => write!(f, "expired-{index:012}"),
             Kind::Claim { term } => write!(f, "claim-{term}"),
-            Kind::Owner { history } => write!(f, "owner-{}-{}", history >> 32, *history as u32),
+            Kind::Owner { lineage } => write!(f, "owner-{}-{}", lineage >> 32, *lineage as u32),
             Kind::Discarded { index } => write!(f, "discarded-{index:012}"),
             Kind::Stale { index, term } => write!(f, "stale-{index:012}-{term}"),
             Kind::Retention { sequence, periods } => {

@@ -233,7 +233,10 @@ pub fn missing_permissions(
             ));
         }
         for name in names {
-            wanted.extend(below(&format!("{name}/"), may_write));
+            // An instance of a name with capitals also has a key under the lowercase name.
+            for name in [name, &name.to_ascii_lowercase()] {
+                wanted.extend(below(&format!("{name}/"), may_write));
+            }
         }
     }
     if is_new && scope.lookups.is_empty() {

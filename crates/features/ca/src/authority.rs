@@ -39,7 +39,7 @@ pub struct Authority {
     pub id: String,
     /// Grows at the start and at the end of a rotation.
     generation: u64,
-    /// As of the creation of these CAs by a rotation. Earlier releases drop it.
+    /// As of the creation of these CAs by a rotation. Older files may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     created_after: Option<Departures>,
     /// Signs only the certificates of the peer port.

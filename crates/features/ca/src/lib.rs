@@ -7,8 +7,6 @@
 //!
 //! Times are seconds since 1970, and are passed in. Decision 0020 has the reasons.
 
-#![forbid(unsafe_code)]
-
 pub mod agent;
 mod authority;
 mod dir;

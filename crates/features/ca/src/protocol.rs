@@ -8,6 +8,8 @@ use crate::{Authority, Departures, Version};
 /// Needs no certificate. `GET` returns [`Hello`]. `POST` takes [`JoinRequest`] on the peer port, and
 /// [`AgentRequest`] on the client port.
 pub const JOIN_PATH: &str = "/join";
+/// The HTTP status of a poll whose host or group is revoked, or whose group no longer exists.
+pub const ACCESS_ENDED: u16 = 410;
 /// On the client port, for root: `POST` takes [`Command`].
 pub const ADMIN_PATH: &str = "/quorate/pki";
 /// Largest request on either path.
@@ -35,10 +37,8 @@ pub struct JoinRequest {
     /// False: run the checks, and change nothing.
     pub commit: bool,
     /// The name or ID of a lost member to remove.
-    #[serde(default)]
     pub replace: Option<String>,
-    /// False for a read replica, and from earlier releases, which check the limit of voters themselves.
-    #[serde(default)]
+    /// False for a read replica.
     pub will_vote: bool,
 }
 
@@ -50,13 +50,8 @@ pub struct JoinResponse {
     /// Of members' certificates.
     pub lifetime: u64,
     /// Whether the responding member has `--backup-url`.
-    #[serde(default)]
     pub has_backups: bool,
-    #[serde(default)]
     pub inherited: Inherited,
-    /// Whether the cluster has a witness, which limits it to two voters.
-    #[serde(default)]
-    pub has_witness: bool,
     /// Only after a commit.
     pub authority: Option<Authority>,
 }
@@ -151,8 +146,8 @@ pub struct Exchange {
     pub version: Option<Version>,
     /// Only if it is newer than the caller's.
     pub authority: Option<Authority>,
-    /// `None` from earlier releases, like `usage`.
-    pub departures: Option<Departures>,
+    pub departures: Departures,
+    /// `None` until it serves clients.
     pub usage: Option<Usage>,
 }
 

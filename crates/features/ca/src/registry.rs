@@ -137,16 +137,12 @@ pub struct CertRow {
     pub expires: u64,
     pub state: CertState,
     /// The name of its CA.
-    #[serde(default)]
     pub issuer: String,
     /// It names no user.
-    #[serde(default)]
     pub is_proxy: bool,
     /// The serial numbers of its unrevoked renewals.
-    #[serde(default)]
     pub successors: Vec<String>,
     /// Open connections, on the members that have responded.
-    #[serde(default)]
     pub connections: u64,
     /// The reason that it is not replaced, although it has a successor.
     pub pending: Option<Pending>,

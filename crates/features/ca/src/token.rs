@@ -9,6 +9,9 @@ use crate::{hex, unhex};
 const PREFIX: &str = "quorate";
 /// Bech32m has at most 1,023 characters.
 const ADDRESS_BYTES_MAX: usize = 560;
+const TEXT_BYTES_MAX: usize = 1023;
+/// A text is searched for a token at this many places.
+const STARTS_MAX: usize = 8;
 const ADDRESSES_MAX: usize = 3;
 
 /// The token's first byte. The cluster goes by its own record instead.
@@ -41,6 +44,8 @@ pub enum TokenError {
     Checksum,
     #[error("the token has an unknown format; install the release that the cluster runs")]
     Format,
+    #[error("there are several different tokens; keep only one")]
+    Several,
 }
 
 impl Token {
@@ -58,15 +63,30 @@ impl Token {
         }
     }
 
-    /// Ignores what copying adds: line breaks, spaces, quotes, and the command before the token.
+    /// Ignores what copying adds: line breaks, spaces, quotes, and text before or after the token.
     pub fn parse(text: &str) -> Result<Token, TokenError> {
-        let text = text
-            .replace(|c: char| !c.is_alphanumeric(), "")
-            .to_lowercase();
-        let start = text
-            .find(&format!("{PREFIX}1"))
-            .ok_or(TokenError::NotAToken)?;
-        let (_, bytes) = bech32::decode(&text[start..]).map_err(|_| TokenError::Checksum)?;
+        // A token may be wrapped, so only its checksum shows with which word it ends.
+        let (mut joined, mut ends) = (String::new(), Vec::new());
+        for word in text.split(|c: char| !c.is_alphanumeric()) {
+            joined += &word.to_lowercase();
+            ends.push(joined.len());
+        }
+        ends.dedup();
+
+        let prefix = format!("{PREFIX}1");
+        let starts = Vec::from_iter(joined.match_indices(&prefix).take(STARTS_MAX));
+        if starts.is_empty() {
+            return Err(TokenError::NotAToken);
+        }
+        let mut found = starts.into_iter().filter_map(|(start, _)| {
+            let possible = start + 1..=start + TEXT_BYTES_MAX;
+            let mut ends = ends.iter().rev().filter(|end| possible.contains(end));
+            ends.find_map(|end| Some(bech32::decode(&joined[start..*end]).ok()?.1))
+        });
+        let bytes = found.next().ok_or(TokenError::Checksum)?;
+        if found.any(|other| other != bytes) {
+            return Err(TokenError::Several);
+        }
         Token::from_bytes(&bytes).ok_or(TokenError::Format)
     }
 
@@ -129,6 +149,8 @@ mod tests {
             format!("“{a}\n  {b}”"),
             format!("{a}\\\n{b}"),
             format!("sudo quorate join {text}"),
+            format!("{a}\n{b}\nPass this token to `quorate join`. It works once, until 12:00.\n"),
+            format!("root@quorate1:~# quorate token create\n{text}\nroot@quorate1:~#"),
             text.to_uppercase(),
         ] {
             assert!(Token::parse(&copied) == Ok(token()), "{copied}");
@@ -137,6 +159,10 @@ mod tests {
             assert_eq!(Token::parse(&text[..end]).err(), Some(TokenError::Checksum));
         }
         assert_eq!(Token::parse(b).err(), Some(TokenError::NotAToken));
+
+        let other = Token::new(TokenKind::Agent, token().pin, token().addresses);
+        let both = Token::parse(&format!("{text}\n{other}\n"));
+        assert_eq!(both.err(), Some(TokenError::Several));
     }
 
     #[test]

@@ -16,9 +16,7 @@ pub struct Usage {
     pub seen: BTreeMap<String, Sighting>,
     /// Serial numbers whose clients may not have reconnected since the member's recent start.
     pub unsettled: BTreeSet<String>,
-    /// `None` from earlier releases.
-    #[serde(default)]
-    pub agents: Option<AgentUsage>,
+    pub agents: AgentUsage,
 }
 
 /// The polls of agents at one member.
@@ -219,7 +217,7 @@ mod tests {
                 [("a", vec!["b"]), ("c", vec![]), ("b", vec!["c"])].map(|(serial, successors)| {
                     let row = serde_json::json!({
                         "name": "shop", "serial": serial, "key": "", "expires": 9, "state": "valid",
-                        "successors": successors,
+                        "successors": successors, "issuer": "", "is_proxy": false, "connections": 0,
                     });
                     serde_json::from_value::<CertRow>(row).unwrap()
                 });

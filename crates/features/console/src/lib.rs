@@ -8,8 +8,6 @@
 //! A member serves it from `api::http::console`, and `quorate console` from [`standalone`]. It knows no
 //! member: it reads keys as any client does, with the user's permissions. `docs/operate/console.md` has the routes.
 
-#![forbid(unsafe_code)]
-
 pub mod files;
 pub mod guard;
 pub mod keys;

@@ -22,14 +22,14 @@ const REDIRECTS_MAX: usize = 10;
 
 /// Sends requests, each on a connection of its own.
 #[derive(Clone, Debug)]
-pub struct Http {
+pub(crate) struct Http {
     dialer: Dialer,
     proxy: Option<HttpProxy>,
 }
 
 /// An answer of any status.
 #[derive(Clone, Debug)]
-pub struct Response {
+pub(crate) struct Response {
     pub status: StatusCode,
     /// `X-Etcd-Index`; 0 without one.
     pub index: u64,
@@ -41,7 +41,7 @@ impl Http {
     ///
     /// # Errors
     /// The proxy's URL is none, or the system's authorities cannot be read.
-    pub fn new(proxy: &str) -> Result<Self, String> {
+    pub(crate) fn new(proxy: &str) -> Result<Self, String> {
         let proxy = (!proxy.is_empty()).then(|| HttpProxy::parse(proxy));
         let connector = Connector::for_tool(&ToolOptions::default())?;
         Ok(Http {
@@ -54,7 +54,7 @@ impl Http {
     ///
     /// # Errors
     /// The connection failed or the answer is too large.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         endpoint: &Endpoint,

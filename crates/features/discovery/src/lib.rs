@@ -8,8 +8,6 @@
 //!
 //! Start with [`registry::join`], which both kinds of service share.
 
-#![forbid(unsafe_code)]
-
 mod http;
 pub mod registry;
 pub mod srv;

@@ -1,7 +1,7 @@
 //! Classifies the connection errors that have their own remedy.
 //!
 //! A probe knows the kind of its own connection error. Other errors exist only as text: those in an
-//! [`Overview`](crate::Overview), which an older release may have written, those that a gRPC proxy
+//! [`Overview`](crate::Overview), which another member has written, those that a gRPC proxy
 //! relays, and those in a survey of peers. This module is the one place that matches their wording,
 //! which is Go's.
 

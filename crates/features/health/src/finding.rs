@@ -59,7 +59,7 @@ templates! {
     OlderCluster => "This cluster was recovered or restored from cluster {1}, which still \
         runs at {0}. That one is at revision {2}, and this one at {3}.",
     RivalCluster => "Cluster {1} at {0} has the same origin or ID as this one, but a \
-        separate history. It is at revision {2}, and this cluster at {3}.",
+        separate lineage. It is at revision {2}, and this cluster at {3}.",
     SeparateCluster => "{0} is a separate cluster of one member, although --initial-cluster lists \
         several. Its data directory was created or restored without that list.",
     UntrustedCluster => "The replaced cluster seems to run at {0}, with a CA that this one \
@@ -133,6 +133,7 @@ templates! {
         fills the quota.",
     BackupsDisabled => "Backups are disabled.",
     BackupsInconsistent => "{0} has different backup settings: {1}.",
+    ReleaseTooOld => "{0} runs {1}, which is too old for a rolling upgrade to this release.",
     SettingsDiffer => "{0} has different settings: {1}.",
     BackupsGap => "The backups have a gap: no point between {1} and {2} can be restored.",
     BackupsFailing => "Backups are failing on {0}: {1}",
@@ -365,6 +366,7 @@ templates! {
     CheckLoad => "If this persists, check its disk, CPU load and network.",
     CheckDisk => "Repair is automatic while a peer has an intact copy. Check the disk, and \
         replace it if this recurs.",
+    UpgradeToLastRelease => "First upgrade every member to {2}: see docs/operate/upgrading.md.",
     UpgradeDisk => "Use a faster or dedicated disk.",
     TuneTimeouts => "Check the network, or raise --heartbeat-interval and --election-timeout.",
     RenewCertificate => "Replace the certificate files. The member reloads them without a \

@@ -13,7 +13,6 @@
 mod connection_error;
 mod finding;
 mod installation;
-mod legacy_keys;
 mod metrics;
 mod overview;
 mod probes;

@@ -1,7 +1,7 @@
 //! The state of a cluster, as members report it to each other and to clients.
 //!
-//! The JSON is exchanged between releases. Make new fields optional, and keep the former name of a
-//! renamed one in [`crate::legacy_keys`].
+//! The JSON is exchanged between releases. Make new fields optional, and keep every name that the
+//! last release reads or documents.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,9 +49,9 @@ pub struct Overview {
     /// See [`identity::Ancestry::encode`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ancestry: Option<String>,
-    /// See [`identity::History::encode`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub history: Option<String>,
+    /// See [`identity::Lineage::encode`].
+    #[serde(rename = "history", skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<String>,
     /// Other clusters that were found while collecting, in addition to those in the reports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub neighbors: Vec<Neighbor>,
@@ -127,7 +127,7 @@ impl Member {
         self.report.as_ref()?.witness.as_ref()
     }
 
-    /// `None` for etcd, earlier releases, and most unreachable members.
+    /// `None` for etcd, and for most unreachable members.
     pub fn state(&self) -> Option<MemberState> {
         self.report
             .as_ref()
@@ -166,7 +166,7 @@ impl From<&pb::Member> for Member {
 
 /// The state of one member. Sizes are in bytes. etcd provides only some of the fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default, remote = "Self")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Report {
     /// Name and version, such as `etcd 3.6.0`.
     pub program: String,
@@ -175,9 +175,9 @@ pub struct Report {
     /// The facts behind the reason in `state`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
-    /// The random ID of its history, once it has one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub history: Option<Id>,
+    /// The random ID of its lineage, once it has one.
+    #[serde(rename = "history", skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Id>,
     /// Term and index of the last log entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_entry: Option<(u64, u64)>,
@@ -326,7 +326,7 @@ pub struct Rotation {
 
 /// The state of a member's continuous backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default, remote = "Self")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Backups {
     /// Empty if unknown.
     pub url: String,
@@ -413,8 +413,8 @@ pub struct Neighbor {
     pub url: String,
     /// Zero if TLS has failed.
     pub cluster: Id,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub history: Option<Id>,
+    #[serde(rename = "history", skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Id>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
     /// An upper bound in place of `revision`, from a member that waits before it replays its log.
@@ -491,6 +491,8 @@ impl Notice {
     pub const SEPARATE: &str = "separate-cluster";
     /// The topic for [`crate::Kind::AddedAsNew`], which the rules find by themselves.
     pub const ADDED_AS_NEW: &str = "added-as-new";
+    /// The topic for [`crate::Kind::ReleaseTooOld`].
+    pub const OLD_RELEASE: &str = "old-release";
 }
 
 /// The body of status 503, from a process that cannot provide an overview yet.
@@ -539,7 +541,7 @@ pub struct Alarm {
     /// `NOSPACE` or `CORRUPT`.
     pub kind: String,
     /// The alarm is known to stop only its member, and not the cluster.
-    #[serde(rename = "isQuarantine", default)]
+    #[serde(rename = "isQuarantine")]
     pub is_quarantine: bool,
 }
 

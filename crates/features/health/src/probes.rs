@@ -3,7 +3,7 @@
 //! Any part of a probe may be missing. Responses are matched to members by ID and never by URL,
 //! because several members may advertise the same one.
 
-use cluster::identity::{Ancestry, History, Process, relate};
+use cluster::identity::{Ancestry, Lineage, Process, relate};
 use cluster::state::{Cause, MemberState, Reason};
 use proto::etcdserverpb as pb;
 use serde::Serialize;
@@ -163,10 +163,10 @@ impl Probe {
             cluster_id: self.cluster().unwrap_or_default().0,
             member_ids: self.members.iter().map(|member| member.id.0).collect(),
             ancestry: ancestry.and_then(Ancestry::decode).unwrap_or_default(),
-            history: self
+            lineage: self
                 .overview
                 .as_ref()
-                .and_then(|overview| History::decode(overview.history.as_deref()?)),
+                .and_then(|overview| Lineage::decode(overview.lineage.as_deref()?)),
             ..Process::default()
         }
     }
@@ -314,7 +314,7 @@ impl Probe {
         }
         let name = &installation.name;
 
-        // Restored members with different tokens report only the consequence, another history.
+        // Restored members with different tokens report only the consequence, another lineage.
         let token = self
             .waiting
             .as_ref()
@@ -435,13 +435,13 @@ pub fn diagnose(probes: &[Probe], now: i64) -> Diagnosis {
 }
 
 fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
-    // Among histories with one cluster ID, the first endpoint selects the one to describe.
+    // Among lineages with one cluster ID, the first endpoint selects the one to describe.
     let first = probes
         .iter()
         .find(|probe| probe.cluster() == Some(cluster) && !probe.members.is_empty());
     let own = first.map(Probe::process).unwrap_or_default();
     let in_cluster =
-        |probe: &&Probe| probe.cluster().is_some() && own.shares_history_with(&probe.process());
+        |probe: &&Probe| probe.cluster().is_some() && own.shares_lineage_with(&probe.process());
     let mut responses: Vec<_> = probes.iter().filter(in_cluster).collect();
     responses
         .sort_by_key(|probe| std::cmp::Reverse((!probe.members.is_empty(), probe.freshness())));
@@ -497,7 +497,7 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
                 } else {
                     relate(&best.process(), &probe.process()).into()
                 },
-                history: probe.process().history_id().map(Id),
+                lineage: probe.process().lineage_id().map(Id),
                 revision: probe
                     .own_report()
                     .cloned()
@@ -584,13 +584,13 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
     let is_connected = responses.iter().all(|probe| probe.overview.is_none())
         && (responses.iter())
             .any(|probe| probe.read == Some(Read::Served) && probe.metrics.is_connected_to(id));
-    // Without a leader no login succeeds, which leaves only the metrics. They have no history ID.
-    let has_other_history = |other: &Neighbor| {
+    // Without a leader no login succeeds, which leaves only the metrics. They have no lineage ID.
+    let has_other_lineage = |other: &Neighbor| {
         use Relation::{Newer, Older, Rival};
         other.listed == Some(id) && matches!(other.relation, Newer | Older | Rival)
     };
     let is_displaced = (responses.iter().flat_map(|probe| &probe.overview))
-        .any(|overview| overview.neighbors.iter().any(has_other_history));
+        .any(|overview| overview.neighbors.iter().any(has_other_lineage));
     let own = probes
         .iter()
         .filter(|probe| probe.metrics.member() == Some(id) && !is_displaced);

@@ -78,7 +78,7 @@ pub(crate) fn choices(reason: Reason) -> (Remedy, Option<Remedy>) {
         | Restarting => (AwaitStart, None),
 
         BesideRestore => (OverrideRestore, Some(DiscardMemberData)),
-        OtherHistory | OtherCluster | Diverged => (KeepMemberData, Some(DiscardMemberData)),
+        OtherLineage | OtherCluster | Diverged => (KeepMemberData, Some(DiscardMemberData)),
         RestoredAlone => (RestoreAll, Some(DiscardMemberData)),
         Moved | Copy => (RetireCopy, None),
 

@@ -9,8 +9,8 @@ pub(crate) mod witness;
 
 use std::collections::BTreeMap;
 
-use cluster::Voters;
 use cluster::state::{MemberState, Reason};
+use cluster::{Voters, release};
 use serde::Serialize;
 use state::quota::DISK_ALARM_ID;
 
@@ -110,6 +110,7 @@ pub fn assess(mut overview: Overview, now: i64) -> Assessed {
             rules.unreachable(member);
             continue;
         };
+        rules.release(member, report);
         rules.peer_urls(member, report);
         rules.replication(member, report);
         rules.integrity(member, report);
@@ -416,7 +417,7 @@ impl<'a> Rules<'a> {
             return false;
         }
 
-        // A member with a report has this cluster's history, so it would join another.
+        // A member with a report has this cluster's lineage, so it would join another.
         if self.has_quorum() && member.report.is_none() {
             cause.endpoints = self.endpoints();
         }
@@ -459,9 +460,21 @@ impl<'a> Rules<'a> {
         self.add(rule, Some(member), &[]);
     }
 
+    fn release(&mut self, member: &Member, report: &Report) {
+        if release::is_too_old(&report.program) {
+            let rule = (Warning, ReleaseTooOld, UpgradeToLastRelease);
+            self.add(rule, Some(member), &[&report.program, &release::LAST]);
+        }
+    }
+
     fn notices(&mut self, member: &Member, report: &Report) {
+        let is_too_old = |it: &Member| it.reports(|it| release::is_too_old(&it.program));
         for notice in &report.notices {
-            if notice.topic == Notice::ADDED_AS_NEW {
+            // Other rules find these problems.
+            if notice.topic == Notice::ADDED_AS_NEW
+                || notice.topic == Notice::OLD_RELEASE
+                    && self.overview.members.iter().any(is_too_old)
+            {
                 continue;
             }
             if notice.topic == Notice::SEPARATE {
@@ -694,7 +707,7 @@ fn can_acknowledge(voter: &Member) -> bool {
     voter.serves_peers != Some(false)
         && voter.serves_reads != Some(false)
         && voter.reports(|report| {
-            // Earlier releases report only the causes.
+            // A report from etcd or from metrics has only the causes.
             can_append(report) && report.can_acknowledge.unwrap_or(!report.is_quarantined)
         })
 }

@@ -1,6 +1,6 @@
 //! Tables of cluster states with the expected findings.
 
-use ::cluster::identity::{Ancestry, Event, History};
+use ::cluster::identity::{Ancestry, Event, Lineage};
 use ::cluster::state::{MemberState, Reason};
 use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
@@ -242,6 +242,9 @@ fn each_member_problem_has_its_finding() {
         (r#""isLearner":true,"applied":1"#, "Degraded 0 Lagging"),
         (r#""isQuarantined":true"#, "Degraded 0 Quarantined"),
         (r#""isDisputed":true"#, "Degraded 1 DataDisputed"),
+        (r#""program":"Quorate 0.4.0""#, "Degraded 1 ReleaseTooOld"),
+        (r#""program":"Quorate 0.4.0","notices":[{"topic":"old-release"}]"#, "Degraded 1 ReleaseTooOld"),
+        (r#""notices":[{"topic":"old-release"}]"#, "Degraded 1 MemberNotice"),
         (r#""corruptFiles":2,"repairedFiles":1"#, "Degraded 1 FilesCorrupt"),
         (r#""corruptFiles":2,"repairedFiles":2"#, "Healthy 1 FilesRepaired"),
         (r#""syncSeconds":0.2,"roundTripSeconds":0.2"#, "Healthy 1 SlowDisk SlowNetwork"),
@@ -367,6 +370,7 @@ fn the_sample_is_reproduced() {
     );
 }
 
+/// The file is an overview of 0.5.0, without the former names that its manual does not list.
 #[test]
 fn every_field_of_a_released_member_is_preserved() {
     fn contains(new: &Value, old: &Value) -> bool {
@@ -440,10 +444,10 @@ fn probes_are_combined_by_member_id() {
         ("Degraded 0 AddressTaken", |probes| {
             probes[2] = answered(2, 3)
         }),
-        // Only the history IDs differ.
+        // Only the lineage IDs differ.
         ("Unavailable 0 RivalCluster", |probes| {
             for (probe, id) in probes.iter_mut().zip([5, 5, 6]) {
-                let history = History {
+                let lineage = Lineage {
                     id,
                     event: Event::Founding,
                     start_revision: 1,
@@ -451,7 +455,7 @@ fn probes_are_combined_by_member_id() {
                     ancestry: Ancestry::default(),
                 };
                 probe.overview = Some(Overview {
-                    history: Some(history.encode()),
+                    lineage: Some(lineage.encode()),
                     ..Overview::default()
                 });
             }

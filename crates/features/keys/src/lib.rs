@@ -1,8 +1,5 @@
 //! The logic of `quorate keys`. It is a client of the API, so it also works against etcd.
 
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
-
 pub mod diff;
 pub mod error;
 pub mod files;

@@ -7,7 +7,6 @@
 //! The member keeps its id, term, vote and entries. A refusal comes before the first change, and says
 //! how to go on. `storage::datadir::conversion` makes the change atomic.
 #![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 mod backup;
 mod client_changes;

@@ -72,10 +72,10 @@ pub fn create_member(
     request: &Request,
 ) -> Result<(NewCluster, V2Keys), Fault> {
     let mut origin = origin.clone();
-    let source = rows.history().filter(|history| !history.is_pending());
+    let source = rows.lineage().filter(|lineage| !lineage.is_pending());
     origin
-        .history_ids
-        .extend(source.as_ref().map(|history| history.id));
+        .lineage_ids
+        .extend(source.as_ref().map(|lineage| lineage.id));
     origin.ancestry = origin.ancestry.or_of(source.as_ref());
 
     let new = request

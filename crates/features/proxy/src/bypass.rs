@@ -12,35 +12,35 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// The target of probes. The NOSPACE alarm affects all members, and would hide their differences.
-pub const HEALTH_PATH: &str = "/health?exclude=NOSPACE";
+pub(crate) const HEALTH_PATH: &str = "/health?exclude=NOSPACE";
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 
 /// The members that a proxy bypasses.
-pub struct Bypass<M: Members> {
+pub(crate) struct Bypass<M: Members> {
     monitor: Arc<Monitor<M>>,
     bypassed: watch::Sender<Vec<M::Address>>,
 }
 
 impl<M: Members> Bypass<M> {
-    pub fn new(members: M) -> Self {
+    pub(crate) fn new(members: M) -> Self {
         Bypass {
             monitor: Monitor::new(members),
             bypassed: watch::Sender::default(),
         }
     }
 
-    pub fn contains(&self, member: &M::Address) -> bool {
+    pub(crate) fn contains(&self, member: &M::Address) -> bool {
         self.bypassed.borrow().contains(member)
     }
 
     /// Completes once the member is bypassed.
-    pub async fn wait_for(&self, member: &M::Address) {
+    pub(crate) async fn wait_for(&self, member: &M::Address) {
         let mut changes = self.bypassed.subscribe();
         let _ = changes.wait_for(|all| all.contains(member)).await;
     }
 
     /// Checks the member in the background.
-    pub fn suspect(&self, member: &M::Address) {
+    pub(crate) fn suspect(&self, member: &M::Address) {
         let monitor = self.monitor.clone();
         let bypassed = self.bypassed.clone();
         let address = member.clone();

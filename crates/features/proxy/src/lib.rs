@@ -6,8 +6,6 @@
 //!
 //! Start with [`gateway::run`], [`grpc::run`] and [`v2::run`].
 
-#![forbid(unsafe_code)]
-
 mod bypass;
 pub mod gateway;
 pub mod grpc;

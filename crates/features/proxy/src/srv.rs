@@ -13,7 +13,7 @@ use crate::gateway::{CONNECT_MAX, connect};
 
 /// Servers by SRV records. Without `--insecure-discovery` only those with TLS and a good
 /// certificate count; none at all is no error, as in etcd.
-pub async fn discover(
+pub(crate) async fn discover(
     domain: &str,
     name: &str,
     is_insecure: bool,

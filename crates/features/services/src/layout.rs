@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::concurrency::end_of_prefix;
 
-use crate::drain::marker;
+use crate::marker;
 use crate::names;
 
 /// The prefix if no option names one.
@@ -109,6 +109,27 @@ impl Prefixes {
         starts.map(|start| Span::below(start.as_bytes())).collect()
     }
 
+    /// The ranges in which a service, whose name is in lowercase, can have keys.
+    pub(crate) fn folders(&self, name: &str) -> Vec<Span> {
+        let mut starts = Vec::new();
+        for path in &self.paths {
+            // See `locate` for go-zero's keys.
+            let last = path.trim_end_matches('/').rsplit('/').next();
+            let is_own = path != &format!("{PREFIX}/")
+                && last.is_some_and(|last| last.eq_ignore_ascii_case(name));
+            let folder = if is_own {
+                path
+            } else {
+                &format!("{path}{name}/")
+            };
+            starts.extend([format!("/{folder}"), folder.clone()]);
+        }
+        starts
+            .iter()
+            .map(|start| Span::below(start.as_bytes()))
+            .collect()
+    }
+
     /// The name and the id in a key, after its longest prefix. The id may be empty.
     pub(crate) fn locate<'a>(&self, key: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let key = key.strip_prefix(b"/").unwrap_or(key);
@@ -126,6 +147,12 @@ impl Prefixes {
             }
             None => (rest, &[][..]),
         })
+    }
+
+    /// Whether a key belongs to a service, whose name matches in any case.
+    pub(crate) fn is_of(&self, service: &str, key: &[u8]) -> bool {
+        let parts = self.locate(key);
+        parts.is_some_and(|(name, _)| name.eq_ignore_ascii_case(service.as_bytes()))
     }
 
     /// The validated name and id in a key. `None`: the key is elsewhere.
@@ -161,6 +188,34 @@ pub struct Span {
 }
 
 impl Span {
+    /// Whether it has all keys of `other`.
+    pub(crate) fn covers(&self, other: &Span) -> bool {
+        self.start <= other.start && other.end <= self.end
+    }
+
+    pub(crate) fn overlaps(&self, other: &Span) -> bool {
+        self.start < other.end && other.start < self.end
+    }
+
+    /// Its keys that none of `others` has.
+    pub(crate) fn without(&self, others: &[Span]) -> Vec<Span> {
+        let (mut rest, mut start) = (Vec::new(), self.start.clone());
+        let others = others.iter().filter(|other| other.overlaps(self));
+        for other in Span::joined(others.cloned().collect()) {
+            let start = std::mem::replace(&mut start, other.end);
+            rest.push(Span {
+                start,
+                end: other.start,
+            });
+        }
+        rest.push(Span {
+            start,
+            end: self.end.clone(),
+        });
+        rest.retain(|span| span.start < span.end);
+        rest
+    }
+
     pub(crate) fn below(prefix: &[u8]) -> Span {
         Span {
             start: Bytes::copy_from_slice(prefix),

@@ -1,50 +1,64 @@
 //! Services by name: registration with health checks, DNS, and a catalog over HTTP.
 //!
 //! ```text
-//! checks --> register --writes--> cluster
-//!    |          ^                    |
-//!    |          +------ follow <-----+  one watch
-//!    v                    |
-//! directory <-- mirror <--+
+//! checks --> register --writes--> cluster --one watch--> follow
+//!    |          ^                                          |
+//!    |          +----------------- updates <---------------+
+//!    v                                |
+//!  mirror (with the directory) <------+------- cache
+//!    |
 //!    +--> dns, catalog, listing, selection
 //! ```
 //!
 //! A service is keys, and this crate is a client that reads and writes them. It names no member, so it
 //! works within one, in `quorate agent`, and in front of etcd. It connects to no address that it has
-//! read from a key. `directory`, the answers of `dns`, and the decisions of `register` and `mirror`
-//! are pure: time is an argument.
+//! read from a key. `mirror`, `directory`, the answers of `dns`, and the decisions of `register` and
+//! `cache` are pure: time is an argument. `sim` runs them for several hosts.
+//!
+//! The modules are layered. The repository test `layers` has their order, with its reasons.
 //!
 //! Start with [`Server::start`] and [`register::Registrar`]. `docs/develop/services.md` is the manual.
 
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
-
 pub mod agent;
+mod alias;
+mod cache;
 mod calls;
 mod catalog;
+mod clock;
+mod counters;
 mod directory;
 mod dns;
 mod drain;
+mod environment;
 mod follow;
 mod layout;
 mod limits;
 mod listing;
-mod metrics;
+mod marker;
 mod mirror;
 mod names;
+pub mod problems;
 pub mod register;
+pub mod selection;
 mod server;
 mod settings;
+mod shared_mirror;
+#[cfg(test)]
+mod sim;
 mod throttle;
+mod update;
 mod value;
 
-pub use drain::marker::is_drain_marker;
+pub use counters::Counters;
+pub use directory::{AbsentInstance, Unknown};
 pub use drain::{DrainOutcome, DrainRequest};
-pub use follow::{Follower, Position, Source, Subscriber, Update};
+pub use environment::Environment;
+pub use follow::{Follower, Position, Source, Subscriber};
 pub use layout::{PREFIX, Prefixes, Span};
-pub use limits::Limits;
-pub use listing::{AbsentInstance, IgnoredKey, ListedInstance, ListedService, Listing, Staleness};
-pub use metrics::Counters;
-pub use mirror::{selection, watch_listing};
-pub use server::{Host, Ports, Server};
+pub use limits::{ConnectionLimits, Limits};
+pub use listing::{IgnoredKey, ListedInstance, ListedService, Listing, watch_listing};
+pub use marker::is_drain_marker;
+pub use mirror::Staleness;
+pub use server::{Ports, Server};
 pub use settings::{Given, OptionError, Settings};
+pub use update::Update;

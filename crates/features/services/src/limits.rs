@@ -1,4 +1,4 @@
-//! Divides a memory limit among the parts of DNS, the catalog and listings.
+//! Divides the limits on memory and open files among the parts of DNS, the catalog and listings.
 
 use machine::shares::Share;
 
@@ -35,5 +35,36 @@ impl Limits {
     #[must_use]
     pub fn of_process() -> Limits {
         Limits::within(machine::memory::limit().saturating_mul(2))
+    }
+}
+
+/// Bounds on connections. A quarter of the open files remains for checks, recursors, the cache and
+/// the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    pub(crate) catalog: usize,
+    /// Less than `catalog`, so that other requests always find a connection that is idle or free.
+    pub(crate) blocking_queries: usize,
+    pub(crate) dns: usize,
+    /// Of an agent's gateway. Each takes two files.
+    pub gateway: usize,
+}
+
+impl ConnectionLimits {
+    /// Bounds the memory of the catalog's connections.
+    pub(crate) const CATALOG_MAX: usize = 4_096;
+    const DNS_MAX: usize = 256;
+
+    #[must_use]
+    pub fn of_process() -> ConnectionLimits {
+        let files = usize::try_from(machine::open_files::limit()).unwrap_or(usize::MAX);
+        let share = (files / 16).max(1);
+        let catalog = (share * 5).min(Self::CATALOG_MAX);
+        ConnectionLimits {
+            catalog,
+            blocking_queries: catalog * 7 / 8,
+            dns: share.min(Self::DNS_MAX),
+            gateway: share * 3,
+        }
     }
 }

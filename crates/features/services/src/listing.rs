@@ -3,21 +3,27 @@
 //! `docs/develop/services.md` describes the JSON. Start with [`Listing::read`].
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Error};
-use http::HeaderMap;
+use http::{HeaderMap, Response};
 use proto::error::Code;
 use proto::etcdserverpb::RangeRequest;
 use serde::Serialize;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
 use transport::grpc::status::Status;
 
-use crate::directory::{Api, Directory, Entry};
-use crate::follow::{read, v2};
+use crate::directory::{AbsentInstance, Api, Directory, Entry, Gap, Unknown};
+use crate::environment::Environment;
+use crate::follow::{Source, read, v2};
 use crate::layout::{Prefixes, Span};
 use crate::limits::Limits;
+use crate::mirror::Staleness;
+use crate::shared_mirror::{STALE_POLL, SharedMirror};
+use crate::update::V2Failure;
 
 /// One for the process, as the memory limit is.
 static TURN: Semaphore = Semaphore::const_new(1);
@@ -34,24 +40,9 @@ pub struct Listing {
     pub absent: Vec<AbsentInstance>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<Staleness>,
-}
-
-/// Marks instances that no member with a quorum has confirmed recently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Staleness {
-    /// The time since the last confirmation. etcd does not reveal it.
+    /// The reason why instances may be missing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub age_ms: Option<u64>,
-}
-
-/// A drained instance that is not registered now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct AbsentInstance {
-    pub service: String,
-    pub id: String,
-    pub reason: String,
-    /// The key that records the drain.
-    pub key: String,
+    pub incomplete: Option<Unknown>,
 }
 
 /// A name and its instances.
@@ -111,7 +102,7 @@ impl Listing {
     /// # Errors
     /// Other listings take too long.
     pub async fn turn() -> Result<SemaphorePermit<'static>, Status> {
-        let turn = tokio::time::timeout(TURN_WAIT_MAX, TURN.acquire()).await;
+        let turn = timeout(TURN_WAIT_MAX, TURN.acquire()).await;
         turn.ok().and_then(Result::ok).ok_or_else(|| {
             let text = "too many concurrent service listings; try again";
             Status::new(Code::ResourceExhausted, text)
@@ -119,8 +110,9 @@ impl Listing {
     }
 
     /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
-    /// them, but is stale without one. `v2_bodies` are the responses to [`Prefixes::v2_targets`]; a refusal or an empty
-    /// one means that there are none. Keys beyond `limits` are counted in the first row of `left_out`.
+    /// them, but is stale without one. `v2_bodies` are the responses to [`Prefixes::v2_targets`],
+    /// and empty if the API is not served. Keys beyond `limits` are counted in the first row of
+    /// `left_out`.
     ///
     /// # Errors
     /// The cluster does not answer, or the user may read no service.
@@ -130,23 +122,46 @@ impl Listing {
         v2_bodies: &[Bytes],
         limits: Limits,
     ) -> Result<Listing, Error> {
+        let v2_bodies = v2_bodies.iter().cloned().map(Ok).collect();
+        Listing::read_named(calls, prefixes, None, v2_bodies, limits).await
+    }
+
+    async fn read_named(
+        calls: &impl Client,
+        prefixes: &Prefixes,
+        name: Option<&str>,
+        v2_bodies: Vec<Result<Bytes, V2Failure>>,
+        limits: Limits,
+    ) -> Result<Listing, Error> {
+        let is_wanted = |key: &[u8]| name.is_none_or(|name| prefixes.is_of(name, key));
         let mut directory = Directory::new(prefixes.clone(), 0, limits.directory_bytes);
         let spans = read::readable(calls, &prefixes.spans()).await?;
+        let mut gaps = Gap::denied(&prefixes.spans(), &spans);
         let stale = staleness(calls, &spans[0]).await;
         read::pages(calls, &spans, true, |_, page| {
-            for kv in page {
+            for kv in page.iter().filter(|kv| is_wanted(&kv.key)) {
                 read::put(&mut directory, kv);
             }
         })
         .await?;
-        for (key, value, lifetime) in v2_bodies
-            .iter()
-            .filter_map(|body| v2::keys(body, 0))
-            .flatten()
-        {
-            directory.put(Api::V2, key.as_bytes(), value.as_bytes(), lifetime);
+
+        for ((span, _), body) in prefixes.v2_directories().zip(v2_bodies) {
+            match body.and_then(|body| v2::tree::read(&body, 0)) {
+                Ok((keys, _)) => {
+                    for one in keys.iter().filter(|one| is_wanted(one.key.as_bytes())) {
+                        let (key, value) = (one.key.as_bytes(), one.value.as_bytes());
+                        directory.put(Api::V2, key, value, one.lifetime);
+                    }
+                }
+                Err(why) => gaps.extend(why.doubt().map(|why| Gap {
+                    why,
+                    api: Api::V2,
+                    span,
+                })),
+            }
         }
-        Ok(Listing::of(&directory, stale))
+        directory.set_gaps(|_| true, gaps);
+        Ok(Listing::of(&directory, name, stale))
     }
 
     /// Dates a stale listing by the headers of its member's `/version`.
@@ -157,52 +172,134 @@ impl Listing {
         }
     }
 
-    pub(crate) fn of(directory: &Directory, stale: Option<Staleness>) -> Listing {
-        let services = directory.services().map(|(name, service)| ListedService {
-            name: name.to_owned(),
-            instances: service
-                .entries()
+    /// All services, or only the one with `name`.
+    pub(crate) fn of(
+        directory: &Directory,
+        name: Option<&str>,
+        stale: Option<Staleness>,
+    ) -> Listing {
+        let name = name.map(str::to_ascii_lowercase);
+        let name = name.as_deref();
+        let entries = match name {
+            Some(name) => directory.find(name, |_| true),
+            None => directory.find_all(|_| true),
+        };
+        // `incomplete` has the error.
+        let entries = entries.unwrap_or_default();
+        let services = entries.chunk_by(|one, next| one.service == next.service);
+        let services = services.map(|entries| ListedService {
+            name: entries[0].service.to_string(),
+            instances: entries
+                .iter()
                 .map(|entry| listed(directory, entry))
                 .collect(),
         });
-        let left_out = directory.left_out().map(|(key, why)| IgnoredKey {
+
+        let incomplete = directory.doubt(name);
+        let no_room =
+            (directory.no_room()).filter(|_| name.is_none() || incomplete == Some(Unknown::Full));
+        let evicted = no_room.map(|why| IgnoredKey {
+            key: String::new(),
+            api: Api::V3,
+            reason: format!(
+                "{} more keys are not listed: {why}",
+                directory.skipped_keys()
+            ),
+        });
+        let is_wanted = |key: &[u8]| name.is_none_or(|name| directory.prefixes().is_of(name, key));
+        let left_out = directory
+            .left_out()
+            .filter(|(key, _)| is_wanted(&key.bytes));
+        let left_out = left_out.map(|(key, why)| IgnoredKey {
             key: String::from_utf8_lossy(&key.bytes).into_owned(),
             api: key.api,
             reason: why.to_owned(),
         });
-        let overflow = (directory.overflow > 0).then(|| IgnoredKey {
-            key: String::new(),
-            api: Api::V3,
-            reason: format!(
-                "{} more keys are not listed: {}",
-                directory.overflow,
-                directory.no_room()
-            ),
-        });
+        let mut absent = directory.absent();
+        absent.retain(|instance| name.is_none_or(|name| instance.service == name));
         Listing {
             services: services.collect(),
-            left_out: overflow.into_iter().chain(left_out).collect(),
-            absent: directory.absent(),
+            left_out: evicted.into_iter().chain(left_out).collect(),
+            absent,
             stale,
+            incomplete,
         }
     }
 
-    /// Keeps only what concerns one service.
-    pub fn keep(&mut self, prefixes: &Prefixes, name: &str) {
-        self.services
-            .retain(|service| service.name.eq_ignore_ascii_case(name));
-        self.absent
-            .retain(|instance| instance.service.eq_ignore_ascii_case(name));
-        self.left_out.retain(|IgnoredKey { key, .. }| {
-            let parts = prefixes.locate(key.as_bytes());
-            key.is_empty()
-                || parts.is_some_and(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes()))
-        });
+    /// # Errors
+    /// It has no instance, but there may be some.
+    pub fn known(self) -> Result<Listing, Unknown> {
+        match self.incomplete {
+            Some(why) if self.services.is_empty() => Err(why),
+            _ => Ok(self),
+        }
     }
 
     /// One line of JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("all keys of maps are texts")
+    }
+}
+
+impl Source {
+    /// All services that the user may read, of both APIs, or only the one with `name`.
+    ///
+    /// # Errors
+    /// As [`Listing::read`].
+    pub async fn list(&self, prefixes: &Prefixes, name: Option<&str>) -> Result<Listing, Error> {
+        self.log_in().await?;
+        // The first call finds an endpoint that answers.
+        if let Err(why @ Error::DeadlineExceeded { .. }) =
+            read::probe(self, &prefixes.spans()[0]).await
+        {
+            return Err(why);
+        }
+        let limits = Limits::of_process();
+        let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
+        for target in prefixes.v2_targets() {
+            let response = v2::get_once(self, &target, budget).await;
+            let body = response.map(Response::into_body);
+            budget = budget.saturating_sub(body.as_ref().map_or(0, Bytes::len));
+            bodies.push(body);
+        }
+        let mut listing = Listing::read_named(self, prefixes, name, bodies, limits).await?;
+        if listing.stale.is_some()
+            && let Ok(version) = v2::get_once(self, "/version", 4 << 10).await
+        {
+            listing.set_age(version.headers());
+        }
+        Ok(listing)
+    }
+}
+
+/// Calls `show` with [`Source::list`], and again after each change, and when they become stale or fresh.
+pub async fn watch_listing(
+    source: &Source,
+    prefixes: Prefixes,
+    name: Option<&str>,
+    mut show: impl FnMut(Listing),
+) -> Infallible {
+    let mirror =
+        SharedMirror::new(prefixes, false, Environment::standalone()).without_skipped_log();
+    let showing = async {
+        let mut shown = (0, false);
+        loop {
+            let has_changed = |known: &Directory| known.index() != shown.0;
+            let changed = mirror.until(|state| state.known().is_some_and(has_changed));
+            let _ = timeout(STALE_POLL, changed).await;
+            let Some(directory) = mirror.served() else {
+                continue;
+            };
+            let stale = mirror.staleness();
+            let current = (directory.index(), stale.is_some());
+            if std::mem::replace(&mut shown, current) != current {
+                show(Listing::of(&directory, name, stale));
+            }
+        }
+    };
+    tokio::select! {
+        never = mirror.follow(source, None) => never,
+        never = showing => never,
     }
 }
 
@@ -212,7 +309,7 @@ async fn staleness(calls: &impl Client, readable: &Span) -> Option<Staleness> {
         count_only: true,
         ..RangeRequest::default()
     };
-    let is_stale = match tokio::time::timeout(CONFIRM_MAX, calls.call(&request)).await {
+    let is_stale = match timeout(CONFIRM_MAX, calls.call(&request)).await {
         Ok(outcome) => outcome.is_err_and(|why| why.is_unavailable()),
         Err(_) => true,
     };

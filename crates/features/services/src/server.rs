@@ -1,65 +1,30 @@
 //! Runs DNS and the catalog, and the tasks that keep their directory current, on one thread.
 
+mod connections;
+
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use contain::Boundary;
 use tokio::sync::watch;
 use transport::listen::{BindError, Listener, SocketOptions};
 use transport::{Protocols, Transport};
 
-use crate::agent::cache_file::CacheFile;
+use crate::cache::CacheFile;
 use crate::catalog::Catalog;
+use crate::counters::Counters;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
+use crate::environment::Environment;
 use crate::follow::Source;
-use crate::limits::Limits;
-use crate::metrics::Counters;
-use crate::mirror::Mirror;
+use crate::limits::ConnectionLimits;
+use crate::mirror::Input;
 use crate::register::{Instances, Publisher};
 use crate::settings::Settings;
-
-/// Prometheus has a connection for each service. More wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 2_048;
-
-/// What the process around a server gives it.
-pub struct Host {
-    /// The limits at the start.
-    pub limits: Limits,
-    /// The limits under the current memory limit, if that is known.
-    pub current_limits: Box<dyn Fn() -> Option<Limits> + Send>,
-    /// Contains the panics of DNS and the catalog.
-    pub boundary: Boundary,
-    /// Whether the source's data is wrong or outdated, so that nothing may be served. It must not block.
-    pub is_wrong: Box<dyn Fn() -> bool + Send>,
-    /// Called with whether the source refuses the credentials. It must not block.
-    pub on_refusal: Box<dyn Fn(bool) + Send>,
-}
-
-impl Host {
-    /// For a process without a member. It learns of wrong data from the cluster's alarms.
-    pub(crate) fn standalone() -> Host {
-        Host {
-            limits: Limits::of_process(),
-            current_limits: Box::new(|| machine::memory::is_readable().then(Limits::of_process)),
-            boundary: Boundary::new("services"),
-            is_wrong: Box::new(|| false),
-            on_refusal: Box::new(|_| {}),
-        }
-    }
-
-    /// Runs a task, and after each panic and its backoff a new one.
-    pub(crate) async fn restarting<F: Future>(&self, mut task: impl FnMut() -> F) -> F::Output {
-        loop {
-            match self.boundary.run_async(task()).await {
-                Ok(output) => return output,
-                Err(_) => tokio::time::sleep(self.boundary.backoff()).await,
-            }
-        }
-    }
-}
+use crate::shared_mirror::SharedMirror;
+use crate::update::Update;
+use connections::Connections;
 
 /// The bound sockets. Queries wait in them until the server starts.
 pub struct Ports {
@@ -112,16 +77,16 @@ impl Server {
         settings: Settings,
         ports: Ports,
         source: Source,
-        host: Host,
+        environment: Environment,
     ) -> Result<Server, String> {
-        Server::with(settings, ports, source, host, None)
+        Server::with(settings, ports, source, environment, None)
     }
 
     pub(crate) fn with(
         settings: Settings,
         Ports { dns, catalog }: Ports,
         source: Source,
-        host: Host,
+        environment: Environment,
         agent: Option<AgentParts>,
     ) -> Result<Server, String> {
         for port in &dns {
@@ -136,7 +101,7 @@ impl Server {
         }
         let limits = transport::Options {
             threads: 1,
-            connections_max: CONNECTIONS_MAX,
+            connections_max: ConnectionLimits::of_process().catalog,
             streams_max: 16,
             receive_window: 64 << 10,
             keepalive_interval: None,
@@ -144,29 +109,35 @@ impl Server {
             ping_gap_min: Duration::from_secs(5),
             header_timeout: Duration::from_secs(120),
         };
-        let parts = Arc::new(Mutex::new(Some((settings, dns, source, host, agent))));
+        let parts = Arc::new(Mutex::new(Some((
+            settings,
+            dns,
+            source,
+            environment,
+            agent,
+        ))));
         let transport = Transport::start(&limits, move |_| {
             let parts = parts.lock().unwrap_or_else(PoisonError::into_inner).take();
-            let (settings, dns, source, host, agent) = parts.expect("there is one thread");
+            let (settings, dns, source, environment, agent) = parts.expect("there is one thread");
             // For the tasks of connections.
-            host.boundary.adopt_thread();
-            let source = source.within(host.limits);
+            environment.boundary.adopt_thread();
+            let source = source.within(environment.limits);
             let zones = settings.zones;
-            let mirror = Rc::new(Mirror::new(
+            let mirror = Rc::new(SharedMirror::new(
                 settings.prefixes,
                 !zones.skydns.is_empty(),
-                host,
+                environment,
             ));
             agent.iter().for_each(|agent| agent.cache.restore(&mirror));
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
             let catalog = Rc::new(Catalog::new(mirror.clone(), counters.clone(), datacenter));
-            (catalog, async move {
+            (Rc::new(Connections(catalog)), async move {
                 let server = Dns::new(
                     mirror.clone(),
                     counters,
-                    Responder::new(zones, mirror.host.limits.memo_bytes),
+                    Responder::new(zones, mirror.environment.limits.memo_bytes),
                 );
                 dns.into_iter().for_each(|port| server.serve(port));
                 run(&mirror, &source, agent.as_ref()).await;
@@ -192,12 +163,14 @@ impl Server {
 }
 
 /// Keeps the mirror current, and for an agent also its cache and its registrations. Never returns.
-async fn run(mirror: &Mirror, source: &Source, agent: Option<&AgentParts>) {
-    let host = &mirror.host;
+async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>) {
+    let environment = &mirror.environment;
     let sessions = async {
         loop {
-            let publisher =
-                agent.map(|agent| Publisher::new(source, &agent.counters, agent.instances.clone()));
+            let publisher = agent.map(|agent| {
+                let instances = agent.instances.clone();
+                Publisher::new(source, &agent.counters, &environment.problems, instances)
+            });
             let publisher = publisher.as_ref();
             let publish = async { Some(publisher?.run_beside(Some(mirror)).await) };
             let both = async {
@@ -208,14 +181,14 @@ async fn run(mirror: &Mirror, source: &Source, agent: Option<&AgentParts>) {
             };
 
             // It ends only with a panic, which may have left the directory half changed.
-            let _ = host.boundary.run_async(both).await;
-            mirror.forget();
-            tokio::time::sleep(host.boundary.backoff()).await;
+            let _ = environment.boundary.run_async(both).await;
+            mirror.apply(Input::V3(Update::Untrusted));
+            tokio::time::sleep(environment.boundary.backoff()).await;
         }
     };
     let keep = async {
         let cache = &agent?.cache;
-        Some(host.restarting(|| cache.keep(mirror)).await)
+        Some(environment.restarting(|| cache.keep(mirror)).await)
     };
     tokio::select! {
         () = sessions => {}

@@ -140,7 +140,7 @@ impl Instance {
     /// an address that grpc-go compares with `==`, which panics on an object.
     pub(crate) fn to_value(&self) -> String {
         let address = self.address.to_string();
-        // Earlier releases read a drained instance as a failing one.
+        // Without `Failing`, the value would be a drain marker, and would lose its address.
         let drained = self.drained.as_ref().map(|_| "drained");
         let mut value = match drained.or(self.failing.as_deref()) {
             None => json!({ "Addr": address }),
@@ -524,7 +524,7 @@ mod tests {
         let samples: Vec<_> = WRITTEN.iter().map(|(value, _)| value.as_bytes()).collect();
         fuzz::target("service-values", &samples, |value| {
             let _ = SkyRecord::parse(value);
-            let _ = crate::drain::marker::parse(value);
+            let _ = crate::marker::Marker::parse(value);
             if let Ok(Instance { address, .. }) = Instance::parse(value)
                 && address.port.is_some()
             {

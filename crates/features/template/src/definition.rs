@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::Value;
-use yaml_events::{Kind, Parser};
+use serde_json::{Map, Value};
+use yaml::{Content, Entry};
 
 /// Each definition has its own connection and watch.
 const DEFINITIONS_MAX: usize = 100;
@@ -50,9 +50,6 @@ pub const SETTINGS: [Setting; 5] = [
         help: "permissions of DEST (default: its current ones, or 600 for a new file)",
     },
 ];
-
-/// The YAML parser, which gets a file's path and content, and leaves scalars as text.
-type ReadDocuments = fn(&str, &[u8]) -> Result<Vec<Value>, String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Definition {
@@ -121,10 +118,7 @@ impl Definition {
     ///
     /// # Errors
     /// The directory cannot be listed.
-    pub fn in_directory(
-        dir: &Path,
-        read_documents: ReadDocuments,
-    ) -> std::io::Result<Vec<Result<Definition, String>>> {
+    pub fn in_directory(dir: &Path) -> std::io::Result<Vec<Result<Definition, String>>> {
         let mut paths = Vec::new();
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
@@ -137,7 +131,7 @@ impl Definition {
 
         let mut results: Vec<Result<Definition, String>> = Vec::new();
         for path in paths {
-            let result = Definition::in_file(dir, &path, read_documents).and_then(|new| {
+            let result = Definition::in_file(dir, &path).and_then(|new| {
                 if results.iter().flatten().any(|old| old.dest == new.dest) {
                     Err("an earlier definition has the same dest".to_owned())
                 } else if results.len() >= DEFINITIONS_MAX {
@@ -151,24 +145,19 @@ impl Definition {
         Ok(results)
     }
 
-    fn in_file(dir: &Path, path: &Path, parse: ReadDocuments) -> Result<Definition, String> {
+    fn in_file(dir: &Path, path: &Path) -> Result<Definition, String> {
         if !path.is_file() {
             return Err("not a regular file".to_owned());
         }
         let bytes = machine::text_file::read(path).map_err(|why| why.to_string())?;
-        refuse_tags(&machine::text_file::decode(&bytes))?;
-        let mut documents = parse(&path.to_string_lossy(), &bytes)?;
-        documents.retain(|document| !document.is_null());
-        let [Value::Object(fields)] = &documents[..] else {
-            return Err("expected one mapping, with at least source and dest".to_owned());
-        };
+        let fields = read_fields(&path.to_string_lossy(), &bytes)?;
 
         let path_of = |name| match fields.get(name).and_then(Value::as_str) {
             None | Some("") => Err(format!("expected a path as {name}")),
             Some(path) => Ok(dir.join(path)),
         };
         let mut definition = Definition::new(path_of("source")?, path_of("dest")?);
-        for (name, value) in fields {
+        for (name, value) in &fields {
             let value = value.as_str();
             let value = value.ok_or_else(|| format!("expected text as {name}"))?;
             if name != "source" && name != "dest" {
@@ -179,22 +168,29 @@ impl Definition {
     }
 }
 
-/// YAML would take the `!` that negates a shell command for a tag, and drop it.
-fn refuse_tags(text: &str) -> Result<(), String> {
-    let mut parser = Parser::new(text);
-    while let Ok(event) = parser.event() {
-        match event.kind {
-            Kind::StreamEnd => break,
-            Kind::Scalar { tag: Some(tag), .. } if tag.starts_with('!') => {
-                let line = event.start.line;
-                return Err(format!(
-                    "line {line}: put text that begins with ! in quotes"
-                ));
-            }
-            _ => {}
+/// The one mapping of a definition's file.
+fn read_fields(path: &str, bytes: &[u8]) -> Result<Map<String, Value>, String> {
+    const EXPECTED: &str = "expected one mapping, with at least source and dest";
+
+    let mut documents = yaml::read_trees(path, bytes)?;
+    documents.retain(|root| !root.is_null());
+    let [root] = &documents[..] else {
+        return Err(EXPECTED.to_owned());
+    };
+    let Content::Mapping(entries) = &root.content else {
+        return Err(EXPECTED.to_owned());
+    };
+
+    // YAML would take the `!` that negates a shell command for a tag, and drop it.
+    for Entry { value, .. } in entries {
+        if value.scalar().is_some_and(|scalar| scalar.has_local_tag) {
+            let line = value.place.line;
+            return Err(format!(
+                "line {line}: put text that begins with ! in quotes"
+            ));
         }
     }
-    Ok(())
+    yaml::fields_of(path, entries)
 }
 
 #[cfg(test)]
@@ -203,11 +199,13 @@ mod tests {
 
     #[test]
     fn a_negated_command_needs_quotes() {
-        assert!(
-            refuse_tags("dest: a\ncheck: ! grep a")
-                .unwrap_err()
-                .starts_with("line 2")
-        );
-        assert_eq!(refuse_tags("check: '! grep a'\nmode: !!str 644"), Ok(()));
+        let read = |text: &str| read_fields("a.yaml", text.as_bytes());
+        for text in ["dest: a\ncheck: ! grep a", "dest: a\ncheck: !grep a"] {
+            assert!(read(text).unwrap_err().starts_with("line 2"), "{text}");
+        }
+
+        let fields = read("check: '! grep a'\nmode: !!str 644").unwrap();
+        assert_eq!(fields["check"], "! grep a");
+        assert_eq!(fields["mode"], "644");
     }
 }

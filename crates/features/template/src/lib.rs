@@ -11,9 +11,6 @@
 //!
 //! Start with [`Template`]. `docs/develop/templates.md` is the manual.
 
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
-
 mod definition;
 mod destination;
 mod failure;

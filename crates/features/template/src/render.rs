@@ -143,6 +143,7 @@ impl SharedInputs {
                 Answer::Denied => Err(format!(
                     "permission denied for {query}; grant read access to the user"
                 )),
+                Answer::Unknown(why) => Err(format!("cannot read the instances of {query}: {why}")),
                 Answer::NotText(key) => Err(format!("key {key} is not UTF-8 text")),
             };
             (query, value)

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::time::Duration;
 
@@ -96,8 +95,7 @@ impl Template {
 
     async fn run_schedule(&self) -> Failure {
         let started = Instant::now();
-        let seed = RandomState::new().hash_one(());
-        let mut schedule = Schedule::new(self.definition.debounce, seed);
+        let mut schedule = Schedule::new(self.definition.debounce, fastrand::u64(..));
         // An earlier process may have left one.
         schedule.request_reload(Duration::ZERO);
 

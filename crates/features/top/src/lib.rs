@@ -9,8 +9,6 @@
 //! Callers pass the time. Memory does not grow with the number of keys or clients. Start with
 //! `prefix` for the way that keys are grouped, and `rows` for the choice of rows.
 
-#![forbid(unsafe_code)]
-
 mod client;
 mod counts;
 mod history;

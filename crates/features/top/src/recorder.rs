@@ -1,6 +1,5 @@
 //! Counts the requests of one connection thread. Recording neither allocates nor reads a clock.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::client::StoredClient;
@@ -92,7 +91,7 @@ struct Tables {
 impl Default for Tables {
     fn default() -> Tables {
         Tables {
-            seed: RandomState::new().hash_one(0),
+            seed: fastrand::u64(..),
             total: Counts::default(),
             records: 0,
             clients: Table::default(),

@@ -37,8 +37,8 @@ pub struct Report {
     pub space: Option<Space>,
     pub space_age_seconds: u64,
     pub quota_bytes: u64,
-    /// Leases that exist now. `None` from an earlier release.
-    pub active_leases: Option<u64>,
+    /// Leases that exist now.
+    pub active_leases: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct MemberRow {
 #[serde(rename_all = "lowercase")]
 pub enum Coverage {
     Counted,
-    /// It runs etcd or an earlier release.
+    /// It runs etcd.
     Unsupported,
     Unreachable,
 }

@@ -10,9 +10,6 @@
 //! `budget`, `decide` and `replay` are pure, and `follow` acts on them. Start with [`run`].
 //! `docs/internals/formats/trial.md` describes the directory.
 
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
-
 mod backups;
 mod blockers;
 mod budget;

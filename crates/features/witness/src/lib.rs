@@ -2,8 +2,6 @@
 //! what to write.
 //!
 //! Start with [`Store`]. No error contains a credential, or any content of the store.
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 mod credentials;
 mod etcd;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 /// Body of a request: framed messages.
 #[derive(Debug)]
-pub enum Body {
+pub(crate) enum Body {
     /// All of them.
     Whole(Option<Bytes>),
     /// They come one by one, until all senders are dropped.

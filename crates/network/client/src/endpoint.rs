@@ -1,7 +1,6 @@
 //! Endpoints as people write them, and connections to the first one that answers.
 
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -169,8 +168,7 @@ fn split_url(text: &str) -> (&str, &str) {
 
 /// Puts endpoints in random order.
 pub fn shuffle(endpoints: &mut [Endpoint]) {
-    // Each hasher has other keys, which derive from a seed of the system.
-    endpoints.sort_by_cached_key(|_| RandomState::new().hash_one(()));
+    fastrand::shuffle(endpoints);
 }
 
 /// Connects to endpoints.

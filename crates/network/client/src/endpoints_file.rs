@@ -1,7 +1,6 @@
 //! A file with one endpoint on each line, which an agent keeps equal to the cluster's voters.
 
 use std::fs::File;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -39,8 +38,7 @@ pub(crate) fn merged(old: &[Endpoint], mut new: Vec<Endpoint>, is_secure: bool) 
     merged.retain(|one| position(&new, one).is_some());
     for one in new {
         if position(&merged, &one).is_none() {
-            let place = RandomState::new().hash_one(()) % (merged.len() as u64 + 1);
-            merged.insert(place as usize, one);
+            merged.insert(fastrand::usize(..=merged.len()), one);
         }
     }
     merged

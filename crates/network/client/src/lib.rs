@@ -6,8 +6,6 @@
 //!
 //! Start with [`Channel::call_until`] for v3 and [`http1::Http::send`] for v2.
 
-#![forbid(unsafe_code)]
-
 mod address;
 mod advertised;
 mod body;

@@ -16,10 +16,10 @@ const TYPE_AT: usize = 3;
 const SETTINGS: u8 = 4;
 
 /// Whether the server's first frame is valid HTTP/2, or the connection error that preceded it.
-pub type PrefaceResult = Result<bool, DialError>;
+pub(crate) type PrefaceResult = Result<bool, DialError>;
 
 /// Wraps a connection, and reports whether the server starts with an HTTP/2 preface.
-pub struct PrefaceStream<S> {
+pub(crate) struct PrefaceStream<S> {
     stream: S,
     received: usize,
     report: Option<oneshot::Sender<PrefaceResult>>,
@@ -27,7 +27,7 @@ pub struct PrefaceStream<S> {
 
 impl<S> PrefaceStream<S> {
     /// The receiver gets an error if the connection ends without a frame.
-    pub fn new(stream: S) -> (Self, oneshot::Receiver<PrefaceResult>) {
+    pub(crate) fn new(stream: S) -> (Self, oneshot::Receiver<PrefaceResult>) {
         let (report, reported) = oneshot::channel();
         let greeted = PrefaceStream {
             stream,

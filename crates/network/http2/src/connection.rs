@@ -119,7 +119,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub fn new(size: u32) -> Self {
+    pub(crate) fn new(size: u32) -> Self {
         Window {
             left: size,
             credit: 0,
@@ -128,7 +128,7 @@ impl Window {
     }
 
     /// Takes bytes that arrive. Returns whether they are allowed.
-    pub fn take(&mut self, bytes: u32) -> bool {
+    pub(crate) fn take(&mut self, bytes: u32) -> bool {
         let left = self.left.checked_sub(bytes);
         self.left = left.unwrap_or(0);
         left.is_some()
@@ -136,7 +136,7 @@ impl Window {
 
     /// Returns by how much to open the window, after `bytes` were read. That is worth a frame when
     /// half of it is used up.
-    pub fn give(&mut self, bytes: u32) -> Option<u32> {
+    pub(crate) fn give(&mut self, bytes: u32) -> Option<u32> {
         self.credit += bytes;
         assert!(
             self.credit <= self.size - self.left,
@@ -151,7 +151,7 @@ impl Window {
 
     /// Bytes that arrived and were not read.
     #[cfg(test)]
-    pub fn missing(&self) -> u32 {
+    pub(crate) fn missing(&self) -> u32 {
         self.size - self.left - self.credit
     }
 }

@@ -14,7 +14,7 @@ const KEPT_MAX: usize = 4;
 
 /// A header of a request.
 #[derive(Clone, Debug)]
-pub enum Field {
+pub(crate) enum Field {
     Method(Method),
     Scheme,
     Path(PathAndQuery),
@@ -70,7 +70,7 @@ impl Field {
 
 /// Reason for refusing a request without its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HeadError {
+pub(crate) enum HeadError {
     Malformed,
     /// The headers are larger than allowed.
     TooLarge,
@@ -78,14 +78,14 @@ pub enum HeadError {
 
 /// The head of a request, and the length of its body if the client names it.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub(crate) struct Head {
     pub parts: Rc<Parts>,
     pub content_length: Option<u64>,
 }
 
 /// Reads the heads of a connection's requests.
 #[derive(Default)]
-pub struct Heads {
+pub(crate) struct Heads {
     decoder: Decoder<Field>,
     /// Heads with their blocks, the newest last. Valid until the table changes.
     kept: Vec<(Box<[u8]>, Head)>,
@@ -95,7 +95,7 @@ pub struct Heads {
 
 impl Heads {
     /// Reads a block that begins a request.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         block: &[u8],
         bytes_max: usize,
@@ -136,7 +136,10 @@ impl Heads {
     }
 
     /// Reads the block behind a body. Its headers are ignored.
-    pub fn read_trailers(&mut self, block: &[u8]) -> Result<Result<(), HeadError>, Malformed> {
+    pub(crate) fn read_trailers(
+        &mut self,
+        block: &[u8],
+    ) -> Result<Result<(), HeadError>, Malformed> {
         let mut outcome = Ok(());
         self.decoder.decode(block, |field, _| {
             if !matches!(field, Field::Other(..)) {

@@ -12,7 +12,7 @@ const IDLE_FRAMES_MAX: u32 = 10_000;
 
 /// Counts the pings that came too early since we last sent part of an answer.
 #[derive(Debug)]
-pub struct Strikes {
+pub(crate) struct Strikes {
     /// Shortest interval between the pings of a client with a call in progress.
     gap: Duration,
     last: Option<Duration>,
@@ -25,7 +25,7 @@ pub struct Strikes {
 }
 
 impl Strikes {
-    pub fn new(gap: Duration) -> Self {
+    pub(crate) fn new(gap: Duration) -> Self {
         Strikes {
             gap,
             last: None,
@@ -37,26 +37,26 @@ impl Strikes {
 
     /// Part of an answer was sent. The client may open two windows when it reads that, which may be
     /// long after we have sent the last part.
-    pub fn sent(&mut self) {
+    pub(crate) fn sent(&mut self) {
         self.has_sent = true;
         self.idle_frames = self.idle_frames.saturating_add(2);
         self.useful();
     }
 
     /// A frame brought something.
-    pub fn useful(&mut self) {
+    pub(crate) fn useful(&mut self) {
         self.idle_frames = self.idle_frames.max(IDLE_FRAMES_MAX);
     }
 
     /// Counts a frame that brings nothing. Returns whether it was one too many.
-    pub fn idle(&mut self) -> bool {
+    pub(crate) fn idle(&mut self) -> bool {
         let left = self.idle_frames.checked_sub(1);
         self.idle_frames = left.unwrap_or(0);
         left.is_none()
     }
 
     /// Counts a ping. Returns whether it was one too many.
-    pub fn ping(&mut self, now: Duration, has_calls: bool) -> bool {
+    pub(crate) fn ping(&mut self, now: Duration, has_calls: bool) -> bool {
         let last = self.last.replace(now);
         if std::mem::take(&mut self.has_sent) {
             self.count = 0;

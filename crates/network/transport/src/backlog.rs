@@ -7,7 +7,7 @@ use std::task::Waker;
 
 /// The unsent responses of all connections.
 #[derive(Default)]
-pub struct TotalBacklog {
+pub(crate) struct TotalBacklog {
     bytes: AtomicUsize,
     next_id: AtomicU64,
     /// Connections that wait until `bytes` falls below the limit.
@@ -21,7 +21,7 @@ impl TotalBacklog {
 }
 
 /// The unsent responses of one connection.
-pub struct Backlog {
+pub(crate) struct Backlog {
     total: Arc<TotalBacklog>,
     total_max: usize,
     id: u64,
@@ -30,7 +30,7 @@ pub struct Backlog {
 
 impl Backlog {
     /// All connections of `total` must have the same `total_max`.
-    pub fn new(total: Arc<TotalBacklog>, total_max: usize) -> Backlog {
+    pub(crate) fn new(total: Arc<TotalBacklog>, total_max: usize) -> Backlog {
         Backlog {
             id: total.next_id.fetch_add(1, Ordering::Relaxed),
             total,
@@ -41,7 +41,7 @@ impl Backlog {
 
     /// Returns whether the connection may add more. If not, `waker` is woken when the total falls.
     /// A connection whose client keeps up touches no shared memory.
-    pub fn set(&mut self, bytes: usize, waker: &Waker) -> bool {
+    pub(crate) fn set(&mut self, bytes: usize, waker: &Waker) -> bool {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes > before {
             self.total

@@ -2,11 +2,13 @@
 
 use std::cell::{Cell, OnceCell};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
 use crate::Protocols;
+use crate::idle::{Activity, Busy};
 use crate::listen::Remote;
 
 /// The origin of a connection, the same for all of its requests.
@@ -31,6 +33,8 @@ pub struct Caller {
     pub(crate) must_run: Cell<bool>,
     /// Set for the present request of HTTP/1, see [`Caller::cancel_on_half_close`].
     pub(crate) cancel_on_half_close: Cell<bool>,
+    /// `None`: the listener closes no idle connections.
+    pub(crate) activity: Option<Rc<Activity>>,
 }
 
 impl Caller {
@@ -47,7 +51,13 @@ impl Caller {
             stalled_since: Cell::new(None),
             must_run: Cell::new(false),
             cancel_on_half_close: Cell::new(false),
+            activity: None,
         }
+    }
+
+    /// Keeps the connection from being closed as idle, until the result is dropped.
+    pub fn busy(&self) -> Option<Busy> {
+        self.activity.as_ref().map(Activity::busy)
     }
 
     /// Whether the client has left so many answers unread that its calls are paused. A paused call

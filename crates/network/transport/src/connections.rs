@@ -1,4 +1,5 @@
-//! Bounds the open client connections. Further ones wait until one closes, as in etcd.
+//! Bounds the open client connections. Further ones wait until one closes, as in etcd, unless the
+//! handler lets them replace idle ones.
 //!
 //! Connections get the files that the member's store leaves. If it grows, the newest ones are closed.
 //! While memory is tight, so are those of clients that read nothing.
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+use crate::idle::IdleQueue;
 use crate::{Caller, Handler, Protocols};
 
 /// Further connections for the listeners of metrics, so that a full member still answers probes.
@@ -28,17 +30,21 @@ const WARNING_GAP: Duration = Duration::from_secs(10);
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// The same while memory is tight.
 const REVIEW_EVERY_TIGHT: Duration = Duration::from_millis(250);
+/// Time between two searches for an idle connection, while all are busy.
+const IDLE_RETRY: Duration = Duration::from_millis(50);
 /// A client has stalled if it reads nothing for this long.
 const STALL: Duration = Duration::from_secs(5);
 /// The same while memory is short.
 const STALL_SHORT: Duration = Duration::from_secs(1);
 
 /// Counts the connections of all threads.
-pub struct ConnectionLimit {
+pub(crate) struct ConnectionLimit {
     /// The limit while the store is small.
     connections_max: usize,
     state: Mutex<State>,
     freed: Notify,
+    /// Notified when a connection waits.
+    wanted: Notify,
 }
 
 #[derive(Default)]
@@ -49,16 +55,18 @@ struct State {
     /// The limit beside the store as it is now.
     limit: usize,
     last_warning: Option<Instant>,
+    /// Whether [`ConnectionLimit::make_room`] runs.
+    closes_idle: bool,
 }
 
 /// Held by each open connection.
-pub struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     limit: Arc<ConnectionLimit>,
     is_spare: bool,
 }
 
 impl ConnectionLimit {
-    pub fn new(connections_max: usize) -> Arc<Self> {
+    pub(crate) fn new(connections_max: usize) -> Arc<Self> {
         let state = State {
             limit: connections_max,
             ..State::default()
@@ -67,25 +75,45 @@ impl ConnectionLimit {
             connections_max,
             state: Mutex::new(state),
             freed: Notify::new(),
+            wanted: Notify::new(),
         })
     }
 
     /// Waits until one more connection may be open.
-    pub async fn admit(self: &Arc<Self>, protocols: Protocols) -> ConnectionPermit {
+    pub(crate) async fn admit(self: &Arc<Self>, protocols: Protocols) -> ConnectionPermit {
         loop {
             let freed = self.freed.notified();
             if let Some(permit) = self.try_admit(protocols) {
                 return permit;
             }
+            self.wanted.notify_one();
             freed.await;
+        }
+    }
+
+    /// Closes an idle connection for each one that waits. Never returns.
+    pub(crate) async fn make_room(&self, idle: &IdleQueue) {
+        self.state().closes_idle = true;
+        loop {
+            self.wanted.notified().await;
+            while self.state().is_full() && !idle.close_oldest() {
+                let message =
+                    "new connections wait, because all open ones have requests in progress";
+                self.state().warn(message);
+                tokio::time::sleep(IDLE_RETRY).await;
+            }
         }
     }
 
     fn try_admit(self: &Arc<Self>, protocols: Protocols) -> Option<ConnectionPermit> {
         let mut state = self.state();
-        let is_spare = state.open - state.spare >= state.limit;
+        let is_spare = state.is_full();
         if is_spare {
-            state.warn();
+            if !state.closes_idle {
+                state.warn(
+                    "new connections wait until others close; raise the hard limit on open files",
+                );
+            }
             if protocols != Protocols::Metrics || state.spare == SPARE {
                 return None;
             }
@@ -97,7 +125,7 @@ impl ConnectionLimit {
     }
 
     /// Number of open connections.
-    pub fn open(&self) -> usize {
+    pub(crate) fn open(&self) -> usize {
         self.state().open
     }
 
@@ -119,16 +147,17 @@ impl ConnectionLimit {
 }
 
 impl State {
-    fn warn(&mut self) {
+    fn is_full(&self) -> bool {
+        self.open - self.spare >= self.limit
+    }
+
+    fn warn(&mut self, message: &str) {
         if self
             .last_warning
             .is_none_or(|last| last.elapsed() > WARNING_GAP)
         {
             self.last_warning = Some(Instant::now());
-            tracing::warn!(
-                open = self.limit,
-                "new connections wait until others close; raise the hard limit on open files"
-            );
+            tracing::warn!(open = self.limit, "{message}");
         }
     }
 }
@@ -144,22 +173,36 @@ impl Drop for ConnectionPermit {
 
 /// The connections of one thread, oldest first.
 #[derive(Default)]
-pub struct Callers(RefCell<BTreeMap<u64, Rc<Caller>>>);
+pub(crate) struct Callers(RefCell<BTreeMap<u64, Rc<Caller>>>);
+
+/// Removes a connection from [`Callers`], also if its task is aborted.
+struct Listed<'a>(&'a Callers, u64);
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.0.0.borrow_mut().remove(&self.1);
+    }
+}
 
 impl Callers {
     /// Runs a connection until it ends or is disconnected. `number` grows with each one.
-    pub async fn run(&self, number: u64, caller: Rc<Caller>, serving: impl Future + Unpin) {
+    pub(crate) async fn run(&self, number: u64, caller: Rc<Caller>, serving: impl Future + Unpin) {
         self.0.borrow_mut().insert(number, caller.clone());
+        let _listed = Listed(self, number);
         tokio::select! {
             biased;
             _ = serving => {}
             () = caller.disconnected() => {}
         }
-        self.0.borrow_mut().remove(&number);
     }
 
     /// Runs beside the connections of one of `threads` threads, and never returns.
-    pub async fn review(&self, limit: &ConnectionLimit, threads: usize, handler: &impl Handler) {
+    pub(crate) async fn review(
+        &self,
+        limit: &ConnectionLimit,
+        threads: usize,
+        handler: &impl Handler,
+    ) {
         let mut due = Instant::now();
         loop {
             let excess = limit.reserve(handler.store_files()).div_ceil(threads);

@@ -187,7 +187,8 @@ pub fn connect_any(addresses: &[SocketAddr]) -> BoxFuture<'_, io::Result<TcpStre
         let mut first_error = None;
         loop {
             if let Some(&address) = untried.next() {
-                attempts.push(async move { TcpStream::connect(&[address][..]).await });
+                attempts
+                    .push(async move { unless_self(TcpStream::connect(&[address][..]).await?) });
             }
             match tokio::time::timeout(HEAD_START, attempts.next()).await {
                 Ok(Some(Ok(stream))) => return Ok(stream),
@@ -214,12 +215,25 @@ async fn connect_from(local: IpAddr, addresses: &[SocketAddr]) -> io::Result<Tcp
             SocketAddr::V6(_) => TcpSocket::new_v6()?,
         };
         socket.bind((local, 0).into())?;
-        outcome = socket.connect(*address).await;
+        outcome = socket.connect(*address).await.and_then(unless_self);
         if outcome.is_ok() {
             break;
         }
     }
     outcome
+}
+
+/// If nothing listens at a local port, the kernel may choose that port as the source, and connect the
+/// socket to itself. Source: Go's `selfConnect` in `net/tcpsock_posix.go`.
+fn unless_self(stream: TcpStream) -> io::Result<TcpStream> {
+    match (stream.local_addr(), stream.peer_addr()) {
+        (Ok(local), Ok(peer)) if local == peer => {
+            // A reset avoids TIME_WAIT, which would keep the server from binding its port.
+            sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
+            Err(rustix::io::Errno::CONNREFUSED.into())
+        }
+        _ => Ok(stream),
+    }
 }
 
 /// An error with the text that Go gives it.
@@ -292,6 +306,19 @@ mod tests {
         let stream = tokio::time::timeout(Duration::from_secs(20), connect_any(&addresses)).await;
         let stream = stream.expect("in time").expect("connected");
         assert_eq!(stream.peer_addr().expect("an address"), addresses[2]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_to_itself_is_a_refusal_and_leaves_the_port_free() {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 77], 0).into()).expect("a port");
+        let address = socket.local_addr().expect("an address");
+        let stream = socket.connect(address).await.expect("a simultaneous open");
+
+        let why = unless_self(stream).expect_err("refused");
+        assert_eq!(why.kind(), io::ErrorKind::ConnectionRefused);
+        let server = TcpSocket::new_v4().expect("a socket");
+        server.bind(address).expect("no TIME_WAIT");
     }
 
     #[tokio::test]

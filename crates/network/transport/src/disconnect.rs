@@ -23,7 +23,7 @@ const AHEAD_MAX: usize = 1 << 10;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// A connection whose flush fails when the client has left.
-pub struct DisconnectDetector<S> {
+pub(crate) struct DisconnectDetector<S> {
     stream: S,
     caller: Rc<Caller>,
     ahead: Vec<u8>,
@@ -32,7 +32,7 @@ pub struct DisconnectDetector<S> {
 }
 
 impl<S: AsyncRead + Unpin> DisconnectDetector<S> {
-    pub fn new(stream: S, caller: Rc<Caller>) -> Self {
+    pub(crate) fn new(stream: S, caller: Rc<Caller>) -> Self {
         DisconnectDetector {
             stream,
             caller,

@@ -26,7 +26,7 @@ use super::{Caller, Handler, Options};
 /// Bytes of a connection that the library buffers in each direction.
 const BUFFER_MAX: usize = 64 << 10;
 
-pub async fn serve<H: Handler>(
+pub(crate) async fn serve<H: Handler>(
     mut stream: SniffedStream<Stream>,
     caller: Rc<Caller>,
     options: &Options,

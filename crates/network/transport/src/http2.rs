@@ -165,7 +165,7 @@ impl StreamingBody {
 }
 
 /// Serves a connection until it ends.
-pub async fn serve<S: Socket, H: Handler>(
+pub(crate) async fn serve<S: Socket, H: Handler>(
     stream: S,
     caller: Rc<Caller>,
     options: &Options,
@@ -240,7 +240,7 @@ fn limits(options: &Options) -> Limits {
 }
 
 /// Closes our direction, and waits a while until the client has closed its own.
-pub async fn linger(stream: &mut impl Socket) {
+pub(crate) async fn linger(stream: &mut impl Socket) {
     let read = async {
         stream.shutdown().await?;
         while stream.read(&mut [0; 1024]).await? > 0 {}

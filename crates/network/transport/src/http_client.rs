@@ -33,6 +33,8 @@ use crate::url::Url;
 const IDLE_MAX: usize = 16;
 /// Interval at which a request that waits for a new connection looks for an idle one.
 const IDLE_POLL: Duration = Duration::from_millis(200);
+/// Most headers in a response to [`Connection::lenient`]. Go limits only their size.
+const LENIENT_HEADERS_MAX: usize = 4_096;
 
 /// The reason why a request has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -200,9 +202,33 @@ impl Connection {
     /// # Errors
     /// No header can carry `host`.
     pub fn new(stream: Stream, host: &str) -> BoxFuture<'_, Result<Self, Error>> {
+        Connection::with_rules(stream, host, http1::Builder::new())
+    }
+
+    /// For health checks of any server: it capitalizes the names of headers, and accepts the
+    /// malformed ones that Go's client does. Never forward its responses.
+    ///
+    /// # Errors
+    /// As [`Connection::new`].
+    pub fn lenient(stream: Stream, host: &str) -> BoxFuture<'_, Result<Self, Error>> {
+        let mut rules = http1::Builder::new();
+        rules
+            .title_case_headers(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .max_headers(LENIENT_HEADERS_MAX);
+        Connection::with_rules(stream, host, rules)
+    }
+
+    fn with_rules(
+        stream: Stream,
+        host: &str,
+        rules: http1::Builder,
+    ) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
             let host = HeaderValue::from_str(host)?;
-            let (requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            let (requests, connection) = rules.handshake(TokioIo::new(stream)).await?;
             // The request in flight returns the connection's error.
             let driver = tokio::spawn(async { _ = connection.await });
             Ok(Connection {
@@ -414,6 +440,29 @@ mod tests {
         for _ in 0..2 {
             let outcome = client().fetch(&url, get("/"), LIMITS).await;
             assert!(matches!(outcome, Err(Error::TooLarge(2))), "{outcome:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_lenient_connection_accepts_malformed_headers() {
+        let many = "A: b\r\n".repeat(120);
+        for headers in ["A: b\r\n c\r\n", "A : b\r\n", "A b: c\r\n", &many] {
+            for is_lenient in [false, true] {
+                let (ours, mut theirs) = tokio::io::duplex(4096);
+                let connection = if is_lenient {
+                    Connection::lenient(Box::new(ours), "a")
+                } else {
+                    Connection::new(Box::new(ours), "a")
+                };
+                let mut connection = connection.await.expect("a host");
+                let serve = async {
+                    read_until(&mut theirs, "\r\n\r\n").await;
+                    let response = format!("HTTP/1.1 204 OK\r\n{headers}\r\n");
+                    theirs.write_all(response.as_bytes()).await.expect("sent");
+                };
+                let (outcome, ()) = tokio::join!(connection.fetch(get("/"), 0), serve);
+                assert_eq!(outcome.is_ok(), is_lenient, "{headers}");
+            }
         }
     }
 

@@ -24,6 +24,7 @@ pub mod http_client;
 pub mod http_message;
 pub mod http_proxy;
 pub mod http_stream;
+mod idle;
 mod incoming;
 pub mod json;
 pub mod listen;
@@ -64,6 +65,8 @@ use backlog::TotalBacklog;
 pub use caller::Caller;
 use connections::{Callers, ConnectionLimit, ConnectionPermit};
 use grpc::body::Body;
+pub use idle::Busy;
+use idle::{Activity, IdleQueue};
 pub use incoming::{Aborted, Incoming};
 use listen::{Accepted, Listener, Remote, Stream};
 use sniff::{Protocol, SniffedStream};
@@ -144,6 +147,12 @@ pub trait Handler: 'static {
     /// Serves a connection with [`tls::AGENT_PROTOCOL`]. The default closes it.
     fn serve_agent(self: Rc<Self>, _: Stream, _: Remote) -> Pin<Box<dyn Future<Output = ()>>> {
         Box::pin(std::future::ready(()))
+    }
+
+    /// Whether a connection beyond the limit closes the oldest idle one, instead of waiting. The
+    /// handler must then hold [`Caller::busy`] during each request.
+    fn closes_idle(&self) -> bool {
+        false
     }
 
     /// Number of files that the store keeps open. Connections get the rest.
@@ -290,6 +299,12 @@ async fn accept_all<H: Handler>(
         callers: Callers::default(),
         backlog,
     });
+    let idle = thread.handler.closes_idle().then(Rc::<IdleQueue>::default);
+    if let Some(idle) = idle.clone() {
+        let limit = limit.clone();
+        tokio::task::spawn_local(async move { limit.make_room(&idle).await });
+    }
+
     let reviewed = thread.clone();
     tokio::task::spawn_local(async move {
         let Thread {
@@ -304,7 +319,17 @@ async fn accept_all<H: Handler>(
         let Some(connection) = connections.recv().await else {
             return;
         };
-        tokio::task::spawn_local(serve(thread.clone(), number, connection, stopped.clone()));
+        let activity = idle.clone().map(Activity::new);
+        let task = tokio::task::spawn_local(serve(
+            thread.clone(),
+            number,
+            connection,
+            activity.clone(),
+            stopped.clone(),
+        ));
+        if let Some(activity) = activity {
+            activity.begin(task.abort_handle());
+        }
     }
 }
 
@@ -321,6 +346,7 @@ async fn serve<H: Handler>(
     thread: Rc<Thread<H>>,
     number: u64,
     connection: Connection,
+    activity: Option<Rc<Activity>>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let (options, handler, _open) = (&thread.options, thread.handler.clone(), connection.open);
@@ -346,7 +372,9 @@ async fn serve<H: Handler>(
         return;
     }
     let _connected = handler.connected(&remote);
-    let caller = Rc::new(Caller::new(connection.protocols, remote));
+    let mut caller = Caller::new(connection.protocols, remote);
+    caller.activity = activity;
+    let caller = Rc::new(caller);
     let reviewing = caller.remote.review.as_ref().map(|review| {
         let (drain, draining) = watch::channel(false);
         let stopped = std::mem::replace(&mut stopped, draining);

@@ -15,14 +15,14 @@ use super::targets::RequestLineState;
 
 /// Protocol that a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Http1,
     Http2,
 }
 
 /// A connection that replays the bytes consumed by protocol detection.
 #[derive(Debug)]
-pub struct SniffedStream<S> {
+pub(crate) struct SniffedStream<S> {
     stream: S,
     /// Empty when all of it has been read again.
     begin: Vec<u8>,
@@ -34,7 +34,7 @@ pub struct SniffedStream<S> {
 
 impl<S: AsyncRead + Unpin> SniffedStream<S> {
     /// Reads until the protocol is clear.
-    pub async fn read(stream: S) -> io::Result<Self> {
+    pub(crate) async fn read(stream: S) -> io::Result<Self> {
         let mut opening = SniffedStream {
             stream,
             begin: Vec::with_capacity(PREFACE.len()),
@@ -54,7 +54,7 @@ impl<S: AsyncRead + Unpin> SniffedStream<S> {
 
 impl<S> SniffedStream<S> {
     /// Puts a layer between this and the connection.
-    pub fn wrap<T>(self, layer: impl FnOnce(S) -> T) -> SniffedStream<T> {
+    pub(crate) fn wrap<T>(self, layer: impl FnOnce(S) -> T) -> SniffedStream<T> {
         SniffedStream {
             stream: layer(self.stream),
             begin: self.begin,
@@ -64,7 +64,7 @@ impl<S> SniffedStream<S> {
     }
 
     /// Takes the first bytes for the beginning of a request line.
-    pub fn begin_http1(&mut self) {
+    pub(crate) fn begin_http1(&mut self) {
         let mut state = RequestLineState::Method;
         if let Some(escaped) = state.escape(&self.begin) {
             self.begin = escaped;
@@ -73,7 +73,7 @@ impl<S> SniffedStream<S> {
     }
 
     /// `None`: neither. etcd closes such a connection without an answer.
-    pub fn protocol(&self) -> Option<Protocol> {
+    pub(crate) fn protocol(&self) -> Option<Protocol> {
         if self.begin == PREFACE {
             return Some(Protocol::Http2);
         }

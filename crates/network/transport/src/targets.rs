@@ -18,7 +18,7 @@ const ESCAPED: &AsciiSet = &AsciiSet::EMPTY
 
 /// What the next byte from a client belongs to. The first line may arrive in any number of parts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RequestLineState {
+pub(crate) enum RequestLineState {
     /// The first line up to the URL.
     Method,
     /// Behind the blank that ends the method.
@@ -31,7 +31,7 @@ pub enum RequestLineState {
 impl RequestLineState {
     /// The same bytes with escapes in the URL of the first line. `None`: they need none. Then stands
     /// behind them.
-    pub fn escape(&mut self, data: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn escape(&mut self, data: &[u8]) -> Option<Vec<u8>> {
         let begin = match self {
             RequestLineState::Method => self.pass_method(data)?,
             RequestLineState::BeforeUrl => self.begin_url(data, 0)?,

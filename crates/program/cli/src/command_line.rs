@@ -229,7 +229,7 @@ impl CommandLine {
             let names: Vec<&str> = names.filter(|name| name.starts_with(word)).collect();
             Some(names).filter(|names| !names.is_empty() && self.syntax == Syntax::Cobra)
         };
-        // Hidden commands are those of older releases. They make no short form ambiguous.
+        // Hidden commands are those of older etcd releases. They make no short form ambiguous.
         match begin_so(false).or_else(|| begin_so(true))?[..] {
             [name] => Some(name),
             _ => None,

@@ -45,7 +45,7 @@ pub struct CommandError {
 
 /// Exit codes other than 1. Source: upstream `pkg/cobrautl/error.go`.
 pub const EXIT_BAD_CONNECTION: u8 = 2;
-pub const EXIT_BAD_INPUT: u8 = 3;
+pub(crate) const EXIT_BAD_INPUT: u8 = 3;
 pub const EXIT_BAD_FEATURE: u8 = 4;
 pub const EXIT_INTERRUPTED: u8 = 5;
 pub const EXIT_BAD_ARGS: u8 = 128;

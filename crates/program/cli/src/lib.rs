@@ -1,8 +1,6 @@
 //! Building blocks of all command-line tools: [`flags`], the parser ([`command_line`]), help in the
 //! format of etcd's tools ([`usage`]), [`output`] and [`CommandError`]. It defines no command.
 
-#![forbid(unsafe_code)]
-
 pub mod command_line;
 pub mod completion;
 mod error;

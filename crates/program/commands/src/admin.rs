@@ -1,16 +1,13 @@
-//! Root's session and the requests of `quorate token`, `cert` and `witness`.
+//! The administrative requests of commands such as `quorate token`, and their arguments and output.
 
-use std::path::Path;
 use std::time::Duration;
 
 use ca::protocol::{ADMIN_PATH, Command};
-use clap::{Arg, ArgMatches};
-use cli::command_line::{CommandLine, Syntax};
-use cli::flags::{self, Given as _};
+use clap::ArgMatches;
+use cli::flags::Given as _;
 use cli::{CommandError, harmless, say};
+use client::Credentials;
 use client::http1::Http;
-use client::{Credentials, Endpoint, TlsOptions};
-use config::{Config, Env};
 use ctl::Format;
 use ctl::session::Session;
 use http::{Request, StatusCode, header};
@@ -33,7 +30,7 @@ const PKI: Target = Target {
     timeout: Duration::from_secs(30),
     not_found: NOT_MANAGED,
 };
-const NOT_MANAGED: &str =
+pub(crate) const NOT_MANAGED: &str =
     "this cluster does not manage its certificates; only a cluster created by `quorate init` does";
 
 pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
@@ -43,86 +40,12 @@ pub(crate) const EXIT_STATUSES: &[(u8, &str)] = &[
     (128, "Invalid or conflicting arguments"),
 ];
 
-pub(crate) fn dir_flag() -> Arg {
-    flags::text(
-        "dir",
-        "connect as root to the member that runs from this directory",
-    )
-}
-
-/// A connection flag on the command line that [`dir_flag`] overrides. Variables do not count.
-pub(crate) fn flag_overridden_by_dir(call: &Invocation<'_>) -> Option<&'static str> {
-    let is_typed = |flag: &str| !call.line.typed_values(flag).is_empty();
-    ["endpoints", "discovery-srv", "user", "cert"]
-        .into_iter()
-        .find(|flag| is_typed("dir") && is_typed(flag))
-}
-
-/// The session of the connection flags, or of [`dir_flag`].
-pub(crate) fn session(call: &Invocation<'_>) -> Result<Session, CommandError> {
-    let session = Session::new(call.given)?;
-    let Some(dir) = call.given.get_one::<String>("dir") else {
-        return Ok(session);
-    };
-    if let Some(flag) = flag_overridden_by_dir(call) {
-        eprintln!(
-            "warning: --{flag} is ignored, because --dir connects as root to its own member."
-        );
-    }
-
-    let conf = Path::new(dir).join("etcd.conf");
-    as_root(
-        session,
-        &crate::setup::read_config(&conf, &Env::without_variables())?,
-    )
-}
-
-/// Root's session with a managed member of this machine, whatever the environment says.
-pub(crate) fn local_session(config: &Config) -> Result<Session, CommandError> {
-    let mut line = CommandLine::read(ctl::etcdctl::table(), Syntax::Cobra, &["version".into()]);
-    as_root(Session::new(&line.matches()?)?, config)
-}
-
-fn as_root(mut session: Session, config: &Config) -> Result<Session, CommandError> {
-    let local = Endpoint::in_list(&crate::setup::local_url(config));
-    session.options = session.options.with_endpoints(vec![local]);
-    session.options.tls = Some(root_tls(config).ok_or(NOT_MANAGED.to_owned())?);
-    session.options.credentials = Credentials::None;
-    Ok(session)
-}
-
-/// Root's files, if the member is managed.
-pub(crate) fn root_tls(config: &Config) -> Option<TlsOptions> {
-    let files = ca::Dir(config.managed_dir.clone()?).admin();
-    Some(TlsOptions {
-        certificate: Some((files.certificate, files.key)),
-        authorities: Some(files.ca),
-        ..TlsOptions::default()
-    })
-}
-
 /// Sends a command about tokens or certificates.
 pub(crate) async fn send<T: DeserializeOwned>(
     session: &Session,
     command: &Command,
 ) -> Result<T, CommandError> {
     post(session, &PKI, command).await
-}
-
-/// The same for a command that earlier releases lack.
-pub(crate) async fn send_for_agents<T: DeserializeOwned>(
-    session: &Session,
-    command: &Command,
-) -> Result<T, CommandError> {
-    send(session, command).await.map_err(|why| {
-        // The protocol reports a refusal only as text.
-        match why.text.starts_with("unknown variant") {
-            true => "this member runs a release without agents' tokens; upgrade all members"
-                .to_owned()
-                .into(),
-            false => why,
-        }
-    })
 }
 
 /// Sends a command to the first endpoint that can serve it.
@@ -229,4 +152,13 @@ pub(crate) fn print<T: serde::Serialize, const N: usize>(
             .map(|row| cells(row).map(|cell| harmless(&cell))),
     );
     say!("{}", cli::output::columns(&table).join("\n"));
+}
+
+pub(crate) fn warn_about_wildcards(flag: &str, prefix: &str) {
+    if prefix.contains(['*', '?', ',', '"', '\'']) || prefix.contains(char::is_whitespace) {
+        eprintln!(
+            "warning: --{flag} allows only the keys that begin with exactly {prefix:?}. A prefix has \
+             no wildcards; for several prefixes, repeat the flag"
+        );
+    }
 }

@@ -1,32 +1,27 @@
 //! `quorate agent`: DNS, the service catalog, health checks and the TCP gateway.
 
-pub(crate) mod enrollment;
+mod gateway;
 mod renewal;
-pub(crate) mod report;
+mod status_socket;
+mod tls_files;
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
-use cli::command_line::{CommandLine, Syntax};
 use cli::flags::{Given as _, duration, list, switch, text};
 use ctl::Signals;
 use ctl::session::Session;
 use proxy::gateway::Gateway;
-use services::Settings;
-use services::agent::{Agent, Options};
+use services::agent::{Agent, HostAddress, Options};
+use services::problems::Problems;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::local::agent::{ADDRESS_VARIABLE, CATALOG, DNS, GATEWAY, settings};
 use crate::table::{Action, Connection, Invocation, Row};
-use crate::{runtime, service};
-use enrollment::Enrollment;
-
-/// The default addresses.
-pub(crate) const DNS: &str = "127.0.0.1:8600";
-pub(crate) const CATALOG: &str = "127.0.0.1:8500";
-pub(crate) const GATEWAY: &str = "127.0.0.1:23790";
+use crate::{runtime, shared_flags};
+use renewal::Renewal;
 
 pub(crate) const ROW: Row = Row {
     name: "agent",
@@ -41,8 +36,10 @@ Each file in `--services-dir` is either a Consul JSON service definition, or YAM
 of `quorate service register` as keys:
 
   name: web
-  address: 10.0.0.7:8080
-  check: http://10.0.0.7:8080/health",
+  port: 8080
+  check: /health
+
+`quorate check-config` validates these files.",
     flags,
     connection: Connection::Used(&[]),
     examples: &[(
@@ -61,16 +58,19 @@ of `quorate service register` as keys:
 
 fn flags() -> Vec<Arg> {
     vec![
-        text("data-dir", "directory for the local copy of the services")
-            .default_value("agent.quorate"),
+        text(
+            "data-dir",
+            "directory for the local copy of the services and service files",
+        )
+        .default_value("agent.quorate"),
         text(
             "services-dir",
             "directory of service definitions to register and check",
         ),
         text(
             "advertise-address",
-            "address for Consul service definitions without one (default: that of the default \
-             route)",
+            "address of services without one; auto: the one that reaches the cluster (default: \
+             $QUORATE_ADVERTISE_ADDRESS, or that of the default route)",
         ),
         list("listen-dns", "addresses for DNS over UDP and TCP").default_value(DNS),
         text("listen-catalog", "address for the HTTP catalog")
@@ -102,38 +102,13 @@ fn flags() -> Vec<Arg> {
         )
         .default_value("dc1")
         .value_name("NAME"),
-        service::prefix_flag(),
+        shared_flags::services_prefix_flag(),
     ]
 }
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     (call.allocator.use_small_pages)();
     runtime::with_log(serve(call.given))
-}
-
-/// Checks flags without starting anything.
-pub(crate) fn check_options(words: &[&str]) -> Result<(), String> {
-    let table = ROW.command().args(ROW.connection_flags());
-    let words = Vec::from_iter(words.iter().map(OsString::from));
-    let given = CommandLine::read(table, Syntax::Cobra, &words).matches()?;
-    settings(&given).map(drop)
-}
-
-fn settings(given: &ArgMatches) -> Result<Settings, String> {
-    let text = |name| given.text(name).to_owned();
-    let list = |name| given.list(name).into_iter().map(str::to_owned).collect();
-    let settings = Settings::new(&services::Given {
-        listen_dns: list("listen-dns"),
-        listen_catalog: text("listen-catalog"),
-        dns_domain: text("dns-domain"),
-        dns_ttl: given.duration("dns-ttl"),
-        dns_recursor: list("dns-recursor"),
-        dns_skydns_zone: list("dns-skydns-zone"),
-        enable_consul_catalog: given.is_on("enable-consul-catalog"),
-        datacenter: text("services-datacenter"),
-        prefix: given.list("services-prefix").join(","),
-    });
-    settings.map_err(|why| why.to_string())
 }
 
 async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
@@ -149,12 +124,8 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
              init`, run `quorate token create --agent GROUP` on a member, and `quorate join` here"
         );
     }
-    // The certificate may still be valid, so the agent starts anyway.
-    let enrollment = Enrollment::of(&cluster).unwrap_or_else(|error| {
-        tracing::warn!(error, "the certificate will not be renewed");
-        None
-    });
-    let enrollment = enrollment.filter(|own| own.is_in(given.text("data-dir").as_ref()));
+    let problems = Problems::default();
+    let renewal = Renewal::new(&cluster, given.text("data-dir").as_ref(), &problems);
     let follows_members = cluster.endpoints_file.is_some();
     let mut signals = Signals::catch()?;
     // People send it after they have changed a file, which the agent notices by itself.
@@ -171,7 +142,10 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             Some(gateway.map_err(|why| format!("--listen-gateway: {why}"))?)
         }
     };
-    let advertised = text("advertise-address");
+    let address = match given.text("advertise-address") {
+        "" => std::env::var(ADDRESS_VARIABLE).unwrap_or_default(),
+        address => address.to_owned(),
+    };
     let agent = Agent::start(Options {
         cluster,
         settings,
@@ -179,21 +153,17 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         services_dir: Some(text("services-dir"))
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
-        read_documents: config::read_documents,
-        own_host: Box::new(move || match advertised.trim() {
-            "" => (config::Env::without_variables().default_host)(),
-            host => Some(host.to_owned()),
-        }),
+        address: HostAddress::new(&address),
+        problems: problems.clone(),
+        lockout: renewal.lockout(),
     });
     let agent = agent.await?;
-    let renew = async {
-        let gateway = gateway.as_ref().filter(|_| follows_members);
-        Some(renewal::run(enrollment.as_ref()?, gateway).await)
-    };
     tokio::select! {
-        Some(never) = renew => match never {},
+        never = renewal.run(gateway.as_ref().filter(|_| follows_members)) => match never {},
         () = signals.next() => Ok(()),
         Err(why) = agent.run() => Err(why.into()),
-        Some(never) = async { Some(gateway.as_ref()?.serve().await) } => match never {},
+        Some(never) = async { Some(gateway::serve(gateway.as_ref()?, &problems).await) } => match never {},
+        never = status_socket::serve(given.text("data-dir").as_ref(), &problems),
+            if given.text("listen-catalog").is_empty() => match never {},
     }
 }

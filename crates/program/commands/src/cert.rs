@@ -6,9 +6,9 @@ use ca::protocol::{Command, Target};
 use ca::registry::{CertRow, CertState};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say};
-pub(crate) use issue::warn_about_wildcards;
 
-use crate::admin::{self, dir_flag, send, show_time};
+use crate::admin::{self, send, show_time};
+use crate::local::connection::{self, dir_flag};
 use crate::runtime::block_on;
 use crate::table::{Action, Connection, Invocation, Row};
 
@@ -102,7 +102,7 @@ repeated. If a member is removed in between, begin again, because it has the new
 };
 
 async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let session = admin::session(call)?;
+    let session = connection::session(call)?;
     let rows: Vec<CertRow> = send(&session, &Command::CertList).await?;
     admin::print(
         &session,
@@ -151,7 +151,7 @@ async fn revoke(call: &Invocation<'_>) -> Result<(), CommandError> {
     }
     let target = admin::argument(call, "name or serial number")?;
     let serials: Vec<String> =
-        send(&admin::session(call)?, &Command::CertRevoke { target }).await?;
+        send(&connection::session(call)?, &Command::CertRevoke { target }).await?;
     serials
         .iter()
         .for_each(|serial| say!("Revoked certificate {serial}."));
@@ -164,7 +164,7 @@ async fn revoke_agents(call: &Invocation<'_>, target: Target) -> Result<(), Comm
         Target::Group(name) => format!("the agents and tokens of the group {name}"),
     };
     let command = Command::AgentRevoke { target };
-    let warnings: Vec<String> = admin::send_for_agents(&admin::session(call)?, &command).await?;
+    let warnings: Vec<String> = send(&connection::session(call)?, &command).await?;
     say!("Revoked {what}.");
     for warning in warnings {
         eprintln!("warning: {}", cli::harmless(&warning));
@@ -177,7 +177,7 @@ async fn rotate(call: &Invocation<'_>) -> Result<(), CommandError> {
     if force && !finish {
         return Err(CommandError::bad_args("--force requires --finish"));
     }
-    let session = admin::session(call)?;
+    let session = connection::session(call)?;
     if finish {
         let () = send(&session, &Command::FinishRotation { force }).await?;
         say!("All members trust only the current CAs. All join tokens are revoked.");
@@ -187,11 +187,10 @@ async fn rotate(call: &Invocation<'_>) -> Result<(), CommandError> {
         );
         return Ok(());
     }
-    // Earlier releases do not know this command.
-    let name = async || send::<String>(&session, &Command::CaName).await.ok();
-    let before = name().await;
+    let name = async || send::<String>(&session, &Command::CaName).await;
+    let before = name().await?;
     let () = send(&session, &Command::RotateCa).await?;
-    if before.is_some() && before == name().await {
+    if name().await.is_ok_and(|after| after == before) {
         say!(
             "A rotation was already in progress, so no CAs were created. If its keys may have \
              leaked, finish it and rotate again."

@@ -12,8 +12,8 @@ use lifecycle::data_dir;
 use lifecycle::pod::Hold;
 use storage::datadir::swap::ASIDE;
 
-use crate::rejoin::local::{LocalMember, dir_flag};
-use crate::rejoin::target;
+use crate::local::member::{LocalMember, dir_flag};
+use crate::local::surroundings;
 use crate::table::{Action, Invocation, Row, Syntax};
 
 const UNCONFIRMED: &str = "Nothing was changed. Add --yes to delete this.";
@@ -36,7 +36,7 @@ It reads the member's options as `quorate rejoin` does.",
         vec![
             dir_flag(),
             switch("yes", "delete, instead of only listing"),
-            target::discard_flag(),
+            surroundings::discard_flag(),
             switch("fence", "delete the fence instead of old data"),
         ]
     },
@@ -129,7 +129,7 @@ fn old_data(config: &Config, is_confirmed: bool, discards_writes: bool) -> Resul
     Ok(())
 }
 
-/// The writes in the directory `aside` that the history of `current` lacks.
+/// The writes in the directory `aside` that the lineage of `current` lacks.
 fn loss_of(config: &Config, aside: &Path, current: &Process) -> Option<Loss> {
     if !aside.join("member").exists() {
         return None;
@@ -146,18 +146,18 @@ fn loss_of(config: &Config, aside: &Path, current: &Process) -> Option<Loss> {
 
     let own = match data_dir::inspect(&old).map(|found| found.content(&old)) {
         Ok(Local::Member(stored) | Local::Fenced(stored, _)) => stored.process,
-        // The store may still name its history.
+        // The store may still name its lineage.
         _ => Process {
             cluster_id: current.cluster_id,
-            history: data_dir::history(&old),
+            lineage: data_dir::lineage(&old),
             ..Process::default()
         },
     };
-    target::loss(
+    surroundings::loss(
         &old,
         &own,
-        target::extent(&old),
-        target::has_diverged(&old),
+        surroundings::extent(&old),
+        surroundings::has_diverged(&old),
         current,
     )
 }

@@ -3,7 +3,6 @@
 use clap::Command;
 use cli::{CommandError, flags};
 
-use crate::server;
 use crate::table::{self, Action, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -38,7 +37,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 }
 
 pub(crate) fn table_of(program: &str) -> Result<Command, String> {
-    let server = |name| Command::new(name).args((server::ROW.flags)());
+    let server = |name| Command::new(name).args((crate::server::ROW.flags)());
     // clap adds a `help` command that completes the names of the others.
     let rows = table::rows().filter(|row| row.name != "help");
     match program {

@@ -3,6 +3,7 @@
 use cli::flags::{self, Given as _};
 use cli::{CommandError, say};
 
+use crate::local::connection;
 use crate::table::{Action, Connection, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -14,7 +15,7 @@ This process holds the client certificate and the password, so the browser needs
 until it is interrupted.",
     flags: || {
         vec![
-            crate::admin::dir_flag(),
+            connection::dir_flag(),
             flags::number("port", "port on 127.0.0.1 (default: any free port)"),
         ]
     },
@@ -40,6 +41,6 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let port = u16::try_from(given.number("port"));
     let port = port.map_err(|_| "--port must be a number from 0 to 65535".to_owned())?;
     let announce = |link: &str| say!("Open this link, which works once: {link}");
-    let Err(why) = console::standalone::run(crate::admin::session(call)?.options, port, announce);
+    let Err(why) = console::standalone::run(connection::session(call)?.options, port, announce);
     Err(why.into())
 }

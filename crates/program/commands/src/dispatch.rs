@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use cli::{CommandError, show};
 
-use crate::parse::{Parsed, Parser};
+use crate::parse::{Parsed, Parser, unknown_command};
 use crate::table::{self, Action, Connection, Invocation, Row};
-use crate::{Allocator, help, server, version};
+use crate::{Allocator, daemon, help, server, version};
 
 /// A link with one of these names runs that command. Under any other name, such as `gateway`, the
 /// program is `quorate`: a new command must not change what a renamed server does.
@@ -28,7 +28,7 @@ pub fn run(program: &OsStr, args: &[OsString], allocator: Allocator) -> ExitCode
     if let Some(row) = table::find(&program).filter(|row| PROGRAM_NAMES.contains(&row.name)) {
         return run_row(row, args, false, allocator);
     }
-    if let Some(code) = server::image::run_link(&program, args) {
+    if let Some(code) = daemon::image::run_link(&program, args) {
         return code;
     }
     let is_etcd = program.starts_with("etcd");
@@ -122,29 +122,4 @@ fn misplaced_flag(args: &[String]) -> Option<CommandError> {
     config::command_of_a_client(before)
         .is_none()
         .then(|| CommandError::from(text).with_code(server::ROW.usage_status))
-}
-
-/// The error for a first word that names no row.
-pub(crate) fn unknown_command(args: &[String]) -> CommandError {
-    let hint = config::command_of_a_client;
-    if let Some(hint) = hint(&args[..1]).and(hint(args)) {
-        return CommandError::bare(hint, 1);
-    }
-    let word = args[0].to_lowercase();
-    let distance = |name: &str| match word.len() >= 3 && name.starts_with(&word) {
-        true => usize::from(name != word),
-        false => strsim::osa_distance(&word, name),
-    };
-    let mut near = table::all();
-    near.retain(|(_, row)| distance(row.name) <= (row.name.len() / 3).min(2));
-    let nearest = near.iter().map(|(_, row)| distance(row.name)).min();
-    near.retain(|(_, row)| Some(distance(row.name)) == nearest);
-    let names: Vec<_> = near.iter().map(|(name, _)| format!("'{name}'")).collect();
-    let mut text = format!("unknown command {:?} for \"quorate\"\n", args[0]);
-    if matches!(&*word, "start" | "run") {
-        text += "To start a member, run 'quorate server'.\n";
-    } else if !names.is_empty() {
-        text += &format!("Did you mean {}?\n", names.join(" or "));
-    }
-    (text + "Run 'quorate help' for a list of commands.").into()
 }

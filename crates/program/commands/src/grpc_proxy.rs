@@ -298,7 +298,7 @@ impl Values<'_> {
             certificate,
             authorities: self.path("cacert"),
             skips_verification: self.0.is_on("insecure-skip-tls-verify"),
-            protocols: Vec::new(),
+            ..ToolOptions::default()
         };
         let is_used =
             tls.certificate.is_some() || tls.authorities.is_some() || tls.skips_verification;

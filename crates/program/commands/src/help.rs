@@ -1,18 +1,11 @@
 //! `quorate help`: the list of commands, or the [`Page`] of one.
 
-mod page;
-#[cfg(test)]
-pub(crate) mod reference;
-mod render;
-
 use std::ffi::OsString;
 
 use cli::{CommandError, flags, show};
 
-pub(crate) use self::page::Page;
-pub(crate) use self::render::wrap_within;
-use crate::dispatch::unknown_command;
-use crate::parse::{Parsed, Parser};
+use crate::page::{Page, TAGLINE};
+use crate::parse::{Parsed, Parser, unknown_command};
 use crate::table::{self, Action, GROUPS, OTHERS, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -29,8 +22,6 @@ pub(crate) const ROW: Row = Row {
     action: Action::Run(|call| print(&call.args())),
     ..Row::DEFAULT
 };
-
-const TAGLINE: &str = "a distributed key-value store that is compatible with etcd";
 
 pub(crate) fn print(path: &[String]) -> Result<(), CommandError> {
     let Some((name, below)) = path.split_first() else {

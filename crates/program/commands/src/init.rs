@@ -13,7 +13,8 @@ use state::bootstrap::BOOTSTRAP_TERM;
 use state::membership;
 use storage::disk::{Disk, OsDisk};
 
-use crate::setup::{self, Installation, Stage, State};
+use crate::local::installation::{Installation, Stage, State};
+use crate::local::{agent, new_data, setup};
 use crate::table::{Action, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -61,7 +62,7 @@ edited configuration.",
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let given = call.given;
-    crate::join::refuse_application_host(given)?;
+    agent::refuse_application_host(given)?;
     let installation = Installation::open(given.get_one("dir"))?;
     let has_joined = installation
         .state()?
@@ -105,7 +106,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 /// Gives a restored snapshot a cluster ID of its own. Every restore with the default flags has the same.
 fn adopt(config: &Config) -> Result<(), String> {
     if data_dir::is_prepared(config) {
-        crate::recover::finish(&data_dir::lock(config)?)?;
+        new_data::finish(&data_dir::lock(config)?)?;
     }
     let Stored {
         process,
@@ -124,7 +125,7 @@ fn adopt(config: &Config) -> Result<(), String> {
         members,
         member_id: process.member_id,
         bump: None,
-        nonce: crate::recover::random(),
+        nonce: new_data::random(),
     };
     data_dir::migrate_from_etcd(config)?;
     let swap = data_dir::lock(config)?;
@@ -139,7 +140,7 @@ fn adopt(config: &Config) -> Result<(), String> {
         };
         migrate::create_member(new, data, &origin, &request)
     })?;
-    crate::recover::finish(&swap)
+    new_data::finish(&swap)
 }
 
 /// Other members would not trust the new CAs.

@@ -9,7 +9,6 @@
 //! still needs, so a second run completes an interrupted one.
 
 mod conflicts;
-pub(crate) mod contents;
 mod dpkg;
 mod plan;
 mod step;
@@ -22,8 +21,8 @@ use cli::flags::{Given as _, switch};
 use cli::{CommandError, path_error, say};
 use machine::executable::Executable;
 
-use self::contents::{BINARY, LINKS, MEMBER_UNIT};
 use self::step::Step;
+use crate::local::contents::{self, BINARY, LINKS, MEMBER_UNIT};
 use crate::table::{Action, Invocation, Row, Syntax};
 
 const LOCK: &str = "/run/quorate-install.lock";

@@ -1,7 +1,6 @@
 //! `quorate join`: adds this machine to a cluster that `quorate init` has created.
 
 mod agent;
-pub(crate) mod contact;
 
 use std::io::{IsTerminal as _, Read as _};
 use std::time::{Duration, Instant};
@@ -15,11 +14,13 @@ use machine::text_file;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
+use crate::local::agent::is_application_host;
+use crate::local::contact::{self, Contact, Failure};
+use crate::local::installation::{Installation, Stage, State};
+use crate::local::setup;
+use crate::local::surroundings;
 use crate::runtime::block_on;
-use crate::setup::{self, Installation, Stage, State};
 use crate::table::{Action, Invocation, Row};
-pub(crate) use agent::refuse_application_host;
-use contact::{Contact, Failure};
 
 /// Longest wait for an election, or for another machine that is joining.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +43,8 @@ With a new token, `--set-aside` also replaces keys that the cluster no longer ac
 
 With a token from `quorate token create --agent`, this machine becomes no member. It gets a
 certificate that renews itself, and runs `quorate agent`. `--name` is then the name by which the host
-can be revoked, by default its host name, and `--set` takes the agent's flags.",
+can be revoked, by default its host name, and `--set` takes the agent's flags. `--address` is the
+address of its services, by default the one from which it reaches the cluster.",
     flags: || {
         let own = vec![
             flags::rest(),
@@ -55,7 +57,7 @@ can be revoked, by default its host name, and `--set` takes the agent's flags.",
                 "set-aside",
                 "move the existing member's data to aside.N, and copy the cluster's",
             ),
-            crate::rejoin::target::discard_flag(),
+            surroundings::discard_flag(),
         ];
         [setup::flags(), own].concat()
     },
@@ -84,7 +86,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         Some(token) if token.kind == TokenKind::Agent => {
             return Ok(agent::run(call.given, Some(token))?);
         }
-        None if agent::is_meant(call.given) => return Ok(agent::run(call.given, None)?),
+        None if is_application_host(call.given) => return Ok(agent::run(call.given, None)?),
         _ => {}
     }
     let is_change = call.given.is_on("move") || call.given.is_on("set-aside");
@@ -278,7 +280,7 @@ async fn enroll(
     installation.store(&state)?;
     let config = setup::commit(installation, &draft, &authority)?;
 
-    // An earlier release sends no options.
+    // The URL may be withheld as a secret, or overridden with --set.
     if admitted.has_backups && is_voter && config.backups.url.is_empty() {
         eprintln!(
             "warning: the cluster's backups pause whenever this member leads. Copy the \
@@ -323,24 +325,6 @@ async fn negotiate(
     };
 
     let listed = ask(contact, &contact.url, &check).await?;
-    if let Some(name) = &check.replace
-        && let Some(old) = listed.members.iter().find(|member| member.is_called(name))
-    {
-        return Err(format!(
-            "the cluster runs an earlier release; run `etcdctl member remove {:x}`, and omit --replace",
-            old.id
-        ));
-    }
-
-    let voters = listed.members.iter().filter(|member| !member.is_learner);
-    // An earlier release leaves this check to the joining machine.
-    if check.will_vote && listed.has_witness && voters.count() > 1 {
-        return Err(format!(
-            "{}. To replace a lost member, run `etcdctl member remove ID` instead",
-            state::membership::WITNESS_FORBIDS_THIRD.text
-        ));
-    }
-
     check_all(&listed).await?;
     contact::check_client_ports(&listed.members).await?;
 
@@ -365,7 +349,7 @@ async fn ask(contact: &Contact, url: &str, request: &JoinRequest) -> Result<Join
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            Err(Failure::Busy(why) | Failure::Refused(why)) => {
+            Err(Failure::Busy(why) | Failure::Refused(why) | Failure::Ended(why)) => {
                 format!("the member at {url} refused: {why}")
             }
             Err(Failure::Unreachable(why)) => format!(

@@ -8,22 +8,20 @@
 
 use std::time::{Duration, Instant};
 
-use ::cluster::identity::Process;
-use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
 use client::{Vantage, dialable};
+use cluster::identity::Process;
+use cluster::{Survey, Voters};
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
 use member::intent::Intent;
 use member::peer::client::survey::urls_of;
 
-use crate::rejoin::cluster::{self, Arguments};
-use crate::rejoin::error::{Content, Error};
-use crate::rejoin::local::LocalMember;
-use crate::rejoin::plan::own_member;
-use crate::rejoin::steps::Peers;
-use crate::rejoin::{connect_to, texts};
-use crate::setup;
+use crate::local::error::{Content, Error};
+use crate::local::member::LocalMember;
+use crate::local::membership::{self, Arguments, connect_to, own_member};
+use crate::local::peers::Peers;
+use crate::local::{installation, texts};
 use crate::table::{Action, Invocation, Row, Syntax};
 
 /// Time for a removed member to exit by itself.
@@ -42,7 +40,7 @@ If the command is interrupted, run it again.
 
 It reads the member's options as `quorate rejoin` does.",
     flags: || {
-        let flags = cluster::flags().into_iter();
+        let flags = membership::flags().into_iter();
         flags
             .filter(|flag| !["set-aside", "discard-writes"].contains(&flag.get_id().as_str()))
             .collect()
@@ -69,7 +67,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
     let arguments = Arguments::new(call.given).map_err(|why| why.with_code(ROW.usage_status))?;
     let local_member = LocalMember::of(call)?;
-    let remaining = if setup::has_left(&local_member.config) {
+    let remaining = if installation::has_left(&local_member.config) {
         None
     } else {
         remove(&arguments, &local_member)?
@@ -77,7 +75,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     retire(&local_member)?;
 
     if let Some(dir) = local_member.config.managed_dir.clone() {
-        local_member.as_user(|| setup::retire(&ca::Dir(dir)))?;
+        local_member.as_user(|| installation::retire(&ca::Dir(dir)))?;
         say!(
             "This member has left, and its keys are deleted. To add it again, run `quorate join` with a new token."
         );
@@ -102,12 +100,12 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
                 config,
                 own,
                 local.members(),
-                data_dir::history(config),
+                data_dir::lineage(config),
             ))
         })
     });
     let stored = stored.transpose()?.unwrap_or_default();
-    let positions = positions.within_history(&stored);
+    let positions = positions.within_lineage(&stored);
     let has_left = !found.has_data && data_dir::aside_count(config) > 0;
 
     let mut endpoints = arguments.endpoints.clone();
@@ -163,12 +161,10 @@ fn remove(arguments: &Arguments, local_member: &LocalMember) -> Result<Option<Re
             // it responds. After an error, ask the peers whether the removal took effect.
             if let Err(why) = cluster.remove(own) {
                 let survey = peers
-                    .ask(&urls_of(&cluster::members_of(&listing)))?
-                    .within_history(&stored);
+                    .ask(&urls_of(&membership::members_of(&listing)))?
+                    .within_lineage(&stored);
                 let is_removed = survey.members_of(listing.cluster_id).any(|other| {
-                    let is_current = other
-                        .log
-                        .is_none_or(|log| log.applied > Some(listing.committed));
+                    let is_current = other.log.is_none_or(|log| log.applied > listing.committed);
                     is_current && other.members.iter().all(|member| member.id != own)
                 });
                 if !is_removed {
@@ -282,9 +278,9 @@ impl Remaining {
         own: Option<u64>,
         stored: &Process,
     ) -> Result<Remaining, Error> {
-        let mut voters = cluster::members_of(listing);
+        let mut voters = membership::members_of(listing);
         voters.retain(|member| !member.is_learner && Some(member.id) != own);
-        let survey = peers.ask(&urls_of(&voters))?.within_history(stored);
+        let survey = peers.ask(&urls_of(&voters))?.within_lineage(stored);
         let running = voters
             .iter()
             .filter(|voter| survey.can_acknowledge(listing.cluster_id, voter));

@@ -2,8 +2,9 @@
 //!
 //! Start with `table.rs`. Dispatch, help, suggestions, completion, man pages and `docs/reference/cli.md` are
 //! all derived from its rows. Each command is a module that defines its row.
-
-#![warn(unreachable_pub)]
+//!
+//! A command names nothing of another command but its row. Code that several commands need has a
+//! module of its own: `local` administers this machine, and `repository` reads backups.
 
 mod admin;
 mod agent;
@@ -14,6 +15,7 @@ mod check_config;
 mod clean;
 mod completion;
 mod console;
+mod daemon;
 mod dispatch;
 mod etcd_tools;
 mod gateway;
@@ -24,26 +26,33 @@ mod install;
 mod join;
 mod keys;
 mod leave;
+mod local;
 mod man;
 mod migrate;
+mod page;
 mod parse;
 mod recover;
 mod rejoin;
+mod repository;
 mod runtime;
+mod scratch;
 mod server;
 mod service;
 mod settings;
-mod setup;
+mod shared_flags;
 mod signals;
+mod snapshot_file;
 mod status;
 mod table;
 mod template;
+mod terminal;
 #[cfg(test)]
 mod tests;
+mod times;
 mod token;
 mod top;
+mod top_tables;
 mod trial;
-mod unit;
 mod units;
 mod verify;
 mod version;

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use cli::{CommandError, EXIT_BAD_ARGS, flags, path_error};
 
-use crate::help::Page;
+use crate::page::Page;
 use crate::table::{self, Action, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {

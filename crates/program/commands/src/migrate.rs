@@ -18,6 +18,7 @@ use storage::datadir::{Layout, need_log};
 use storage::disk::{Disk, OsDisk};
 use storage::{etcd, human};
 
+use crate::local::installation::read_config;
 use crate::table::{Action, Row, Syntax};
 
 /// The cost of a migration per row and per byte, on a small machine with a slow disk.
@@ -127,7 +128,7 @@ fn locate(given: &ArgMatches) -> Result<(Layout, Option<StaticPod>), String> {
         if Path::new(file).is_dir() {
             return Err(format!("{file:?} is a directory; pass it as --data-dir"));
         }
-        let config = crate::setup::read_config(Path::new(file), &Env::without_variables())?;
+        let config = read_config(Path::new(file), &Env::without_variables())?;
         let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
         need_member(&layout)?;
         return Ok((layout, config.static_pod));

@@ -6,8 +6,8 @@ use clap::{ArgMatches, Command};
 use cli::command_line::{self, CommandLine, UsageError};
 use cli::{CommandError, flags, usage};
 
-use crate::help::Page;
-use crate::table::{Connection, Row, Syntax};
+use crate::page::Page;
+use crate::table::{self, Connection, Row, Syntax};
 
 /// Subcommands that users expect in a group, each with the way to do that task.
 const EXPECTED: [(&str, &[&str], &str); 3] = [
@@ -188,4 +188,29 @@ fn split(row: &Row, words: &[OsString]) -> (Vec<OsString>, Vec<String>) {
 fn is_misspelled(known: &[clap::Arg], name: &str) -> bool {
     let mut names = known.iter().filter_map(clap::Arg::get_long);
     names.any(|long| strsim::osa_distance(long, name) == 1)
+}
+
+/// The error for a first word that names no row.
+pub(crate) fn unknown_command(args: &[String]) -> CommandError {
+    let hint = config::command_of_a_client;
+    if let Some(hint) = hint(&args[..1]).and(hint(args)) {
+        return CommandError::bare(hint, 1);
+    }
+    let word = args[0].to_lowercase();
+    let distance = |name: &str| match word.len() >= 3 && name.starts_with(&word) {
+        true => usize::from(name != word),
+        false => strsim::osa_distance(&word, name),
+    };
+    let mut near = table::all();
+    near.retain(|(_, row)| distance(row.name) <= (row.name.len() / 3).min(2));
+    let nearest = near.iter().map(|(_, row)| distance(row.name)).min();
+    near.retain(|(_, row)| Some(distance(row.name)) == nearest);
+    let names: Vec<_> = near.iter().map(|(name, _)| format!("'{name}'")).collect();
+    let mut text = format!("unknown command {:?} for \"quorate\"\n", args[0]);
+    if matches!(&*word, "start" | "run") {
+        text += "To start a member, run 'quorate server'.\n";
+    } else if !names.is_empty() {
+        text += &format!("Did you mean {}?\n", names.join(" or "));
+    }
+    (text + "Run 'quorate help' for a list of commands.").into()
 }

@@ -35,17 +35,19 @@ use member::intent::Intent;
 use state::bootstrap::BOOTSTRAP_TERM;
 use state::membership::{Member, Witness};
 use storage::bolt::Reader;
-use storage::datadir::swap::Swap;
 
-use crate::backup::source::{self, is_given};
-use crate::rejoin::local::{LocalMember, dir_flag};
-use crate::rejoin::steps::{self, Peers};
-use crate::rejoin::texts;
-use crate::setup::{Installation, is_local_address};
+use crate::local::address::is_local_address;
+use crate::local::installation::Installation;
+use crate::local::member::{LocalMember, dir_flag};
+use crate::local::new_data::{finish, obstacles};
+use crate::local::peers::Peers;
+use crate::local::surroundings::{self, has_diverged};
+use crate::local::texts;
+use crate::repository::source;
+use crate::shared_flags::is_given;
 use crate::table::{Action, Invocation, Row, Syntax};
 use backups::{Backups, Repository};
 use build::Former;
-pub(crate) use build::random;
 use report::CommandLine;
 
 /// Election timeouts within which a leader without a quorum steps down, and its followers notice.
@@ -111,7 +113,7 @@ fn flags() -> Vec<Arg> {
         switch("skip-backups", "do not read the backup repository"),
         switch("skip-witness", "do not read or retire the witness, for a drill on a copy"),
         switch("moved", "this is no drill, despite a new address: take over witness and backups"),
-        unsigned("timeline", "backup timeline, as shown by `quorate backup list`").alias("line"),
+        unsigned("timeline", "backup timeline, as shown by `quorate backup list`"),
         repeated("identity", "age secret key for encrypted backups; repeatable").value_name("FILE"),
         unsigned(
             "bump-revision",
@@ -119,7 +121,7 @@ fn flags() -> Vec<Arg> {
         )
         .default_value("1000000000"),
     ];
-    [own, crate::backup::point_flags()].concat()
+    [own, crate::repository::point_flags()].concat()
 }
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
@@ -128,7 +130,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let identities = read_flags(call.given);
     let identities =
         identities.map_err(|why| CommandError::from(why).with_code(ROW.usage_status))?;
-    let point = crate::backup::check_repeated_flags(call.line)
+    let point = crate::repository::check_repeated_flags(call.line)
         .and_then(|()| source::restore_target(call.given));
     let point = point.map_err(|why| why.with_code(ROW.usage_status))?;
     let has_snapshot = is_given(call.given, "snapshot-file");
@@ -300,14 +302,14 @@ impl Recovery<'_> {
 
         // A new installation has no writes to lose, and is the usual target of another cluster's
         // snapshot.
-        let extent = crate::rejoin::target::extent(&self.local_member.config);
+        let extent = surroundings::extent(&self.local_member.config);
         let has_writes = extent.is_none_or(|own| own.revision > 1 || own.has_v2_keys)
             || facts
                 .survivors()
                 .any(|(_, reply)| reply.log.is_none_or(|log| log.revision != Some(1)));
 
         if has_writes
-            && facts.is_foreign_snapshot(&contents.members, contents.history.as_ref())
+            && facts.is_foreign_snapshot(&contents.members, contents.lineage.as_ref())
             && !self.given.is_on("allow-other-cluster")
         {
             return Err(
@@ -370,9 +372,7 @@ impl Recovery<'_> {
         let found = data_dir::inspect(config)?;
         let local = match found.content(config) {
             // This fence protects writes that only this member has, and a recovery keeps them.
-            Local::Fenced(stored, _) if crate::rejoin::target::has_diverged(config) => {
-                Local::Member(stored)
-            }
+            Local::Fenced(stored, _) if has_diverged(config) => Local::Member(stored),
             local => local,
         };
         let members = match local.members() {
@@ -428,7 +428,7 @@ impl Recovery<'_> {
         let diverged_at = facts
             .local
             .stored()
-            .filter(|_| !names_source && crate::rejoin::target::has_diverged(config))
+            .filter(|_| !names_source && has_diverged(config))
             .map(|stored| stored.last);
 
         let list =
@@ -637,13 +637,6 @@ fn has_address(config: &Config) -> bool {
     })
 }
 
-pub(crate) fn finish(swap: &Swap) -> Result<(), String> {
-    for dir in swap.finish()? {
-        say!("Moved the old data to {}.", dir.display());
-    }
-    Ok(())
-}
-
 /// The value for `--if-state`: name, cluster ID and last log index. A recovery or a new leader
 /// changes it, so an init container that all pods share recovers one member at most once.
 /// An empty member has none, because it would match again after the next lost volume.
@@ -692,7 +685,7 @@ fn check_start(config: &Config) -> Result<(), String> {
     alone.bootstrap.discovery = None;
     alone.bootstrap.auto = Config::default().bootstrap.auto;
 
-    match &steps::obstacles(&alone)[..] {
+    match &obstacles(&alone)[..] {
         [] => Ok(()),
         found => Err(format!("the member would not start: {}", found.join("; "))),
     }

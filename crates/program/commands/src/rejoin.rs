@@ -17,36 +17,33 @@
 //! if the others would have no majority when this process stops the member; it then follows the
 //! start of the member's service.
 
-pub(crate) mod cluster;
-pub(crate) mod error;
-pub(crate) mod local;
-pub(crate) mod plan;
+mod learner;
+mod plan;
 mod pod;
-pub(crate) mod steps;
-pub(crate) mod target;
 
 use std::collections::BTreeMap;
 
 use std::time::{Duration, Instant};
 
-use ::cluster::admission::{self, Candidate, Capacity};
-use ::cluster::identity::{Process, Relation, relate};
-use ::cluster::{Survey, Voters};
 use cli::{CommandError, say};
-use client::{TlsOptions, Url, Vantage, dialable};
+use client::{Url, Vantage, dialable};
+use cluster::admission::{self, Candidate, Capacity};
+use cluster::identity::{Process, Relation, relate};
+use cluster::{LogReport, Survey, Voters};
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::data_dir::{self, Found};
 use member::intent::Intent;
 use proto::etcdserverpb::Member;
 
+use crate::local::error::{Content, Error};
+use crate::local::member::LocalMember;
+use crate::local::membership::{self, Arguments, Cluster, connect_to, members_of, own_member};
+use crate::local::peers::Peers;
+use crate::local::surroundings::Surroundings;
+use crate::local::{new_data, texts, user};
 use crate::table::{Action, Invocation, Row, Syntax};
-use cluster::{Arguments, Cluster, members_of};
-use error::{Content, Error};
-use local::LocalMember;
 use plan::Step;
-use steps::Peers;
-use target::Surroundings;
 
 /// The member has caught up, and is still a learner.
 const EXIT_LEARNER: u8 = 3;
@@ -69,7 +66,7 @@ from that data, it gives them up only with `--discard-writes`, or its alias `--d
 
 The member's options come from server flags and `ETCD_*` variables. If there are none, they are
 read from FILE or from the configuration file of `etcd.service`.",
-    flags: cluster::flags,
+    flags: membership::flags,
     usage_status: 2,
     syntax: Syntax::WithServerOptions,
     examples: &[
@@ -132,20 +129,20 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
     let target = identify(&survey, listing.cluster_id)?;
     surroundings.check(&target, arguments.discards_writes)?;
 
-    // Member IDs repeat in every history that has the same options.
-    let is_other_history = surroundings.own.as_ref().is_some_and(|own| {
-        own.cluster_id == target.cluster_id && !own.shares_history_with(&target)
+    // Member IDs repeat in every lineage that has the same options.
+    let is_other_lineage = surroundings.own.as_ref().is_some_and(|own| {
+        own.cluster_id == target.cluster_id && !own.shares_lineage_with(&target)
     });
-    if is_other_history && found.has_data && !arguments.sets_aside {
+    if is_other_lineage && found.has_data && !arguments.sets_aside {
         return Err(Error::Directory(
             config.data_dir.clone(),
-            Content::OtherHistory,
+            Content::OtherLineage,
         ));
     }
 
     // The second run, after exit status 3: the learner was started, and has had itself promoted.
     if let Some(own) = found.identity.and_then(|own| listing.member(own.member_id))
-        && !is_other_history
+        && !is_other_lineage
         && found.is_in_use
         && !own.is_learner
         && Intent::Join.is_stored(&config.data_dir)
@@ -161,7 +158,7 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
         return Ok(0);
     }
 
-    // Without history IDs, only the options show that this directory is not the listed member's.
+    // Without lineage IDs, only the options show that this directory is not the listed member's.
     let is_separate =
         arguments.sets_aside && local_member.as_user(|| Ok(data_dir::is_separate(config)))?;
     // A copy of another member's directory has overwritten the listed member's. The original must
@@ -169,11 +166,11 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
     let is_overwritten = arguments.sets_aside
         && !found.is_in_use
         && surroundings.original().is_some()
-        && plan::own_member(config, &listing)?.is_some();
+        && own_member(config, &listing)?.is_some();
     let directory = Found {
         identity: found
             .identity
-            .filter(|_| !is_separate && !is_other_history && !is_overwritten),
+            .filter(|_| !is_separate && !is_other_lineage && !is_overwritten),
         ..found
     };
     let step = plan::choose(config, &directory, answers, &listing, arguments.sets_aside)?;
@@ -218,14 +215,14 @@ fn rejoin(arguments: &Arguments, local_member: &LocalMember) -> Result<u8, Error
     work.catch_up(id, &listing)
 }
 
-/// The identity of the cluster whose members were surveyed. Its client API reports no history.
+/// The identity of the cluster whose members were surveyed. Its client API reports no lineage.
 fn identify(survey: &Survey, cluster_id: u64) -> Result<Process, Error> {
     let mut members = survey
         .clusters()
         .filter(|(_, member)| member.id == cluster_id);
     let known = members
         .clone()
-        .max_by_key(|(_, member)| member.process().history_id().is_some());
+        .max_by_key(|(_, member)| member.process().lineage_id().is_some());
     let Some((url, member)) = known else {
         return Ok(Process {
             cluster_id,
@@ -234,8 +231,8 @@ fn identify(survey: &Survey, cluster_id: u64) -> Result<Process, Error> {
     };
 
     let process = member.process();
-    match members.find(|(_, other)| !process.shares_history_with(&other.process())) {
-        Some((other_url, _)) => Err(Error::TwoHistories(url.clone(), other_url.clone())),
+    match members.find(|(_, other)| !process.shares_lineage_with(&other.process())) {
+        Some((other_url, _)) => Err(Error::TwoLineages(url.clone(), other_url.clone())),
         None => Ok(process),
     }
 }
@@ -244,19 +241,16 @@ fn identify(survey: &Survey, cluster_id: u64) -> Result<Process, Error> {
 /// so that number is added to each limit.
 fn learners_max(config: &Config, voters: &Survey, cluster_id: u64) -> usize {
     let configured = config.raft.learners_max.max(0).unsigned_abs();
-    let limits = voters
-        .members_of(cluster_id)
-        .map(|voter| voter.log.unwrap_or_default())
-        .map(|log| {
-            log.learners_max
-                .unwrap_or(configured)
-                .saturating_add(log.exempt_learners)
-        });
+    let limits = voters.members_of(cluster_id).map(|voter| {
+        // etcd reports no limit.
+        let limit = |log: LogReport| log.learners_max.saturating_add(log.exempt_learners);
+        voter.log.map_or(configured, limit)
+    });
     usize::try_from(limits.min().unwrap_or(configured)).unwrap_or(usize::MAX)
 }
 
 /// Finds the other members, and checks that they have a quorum.
-pub(crate) fn connect(
+fn connect(
     arguments: &Arguments,
     config: &Config,
     surroundings: &Surroundings,
@@ -264,7 +258,7 @@ pub(crate) fn connect(
     let own = &config.urls.advertise_peer;
     let mut known = surroundings.targets(&texts(own));
 
-    // If a cluster may have a leader, ignore leftover members of other histories.
+    // If a cluster may have a leader, ignore leftover members of other lineages.
     let working: Vec<_> = known
         .iter()
         .filter(|one| one.may_have_leader())
@@ -274,7 +268,7 @@ pub(crate) fn connect(
         known.retain(|one| {
             working
                 .iter()
-                .any(|other| other.shares_history_with(&one.process()))
+                .any(|other| other.shares_lineage_with(&one.process()))
         });
     }
 
@@ -297,13 +291,13 @@ pub(crate) fn connect(
     if endpoints.is_empty() {
         // Calls must not alternate between separate clusters, which may have the same ID.
         let first = known[0];
-        let is_separate = |other: &&::cluster::RemoteCluster| {
+        let is_separate = |other: &&cluster::RemoteCluster| {
             let is_shared = other
                 .members
                 .iter()
                 .any(|it| first.member_at(it.peer_urls()).is_some());
             let is_disjoint = !is_shared && !other.members.is_empty() && !first.members.is_empty();
-            is_disjoint || !first.process().shares_history_with(&other.process())
+            is_disjoint || !first.process().shares_lineage_with(&other.process())
         };
         if known.iter().any(is_separate) {
             return Err(Error::SeparateClusters);
@@ -339,41 +333,10 @@ pub(crate) fn connect(
     }
 }
 
-/// Connects to client URLs, and checks that their cluster has a quorum.
-pub(crate) fn connect_to(
-    arguments: &Arguments,
-    config: &Config,
-    endpoints: &[String],
-) -> Result<(Cluster, Listing), Error> {
-    let is_tls = |url: &String| Url::parse(url).is_ok_and(|url| url.is_tls());
-    let tls = endpoints.iter().any(is_tls).then(|| own_tls(config));
-    let mut cluster = Cluster::new(arguments, endpoints, tls)?;
-    cluster.quorum.local_url = Some(crate::setup::local_url(config));
-    let listing = cluster.list()?;
-    Ok((cluster, listing))
-}
-
-/// The TLS files with which this member acts as a client. The other members usually trust the same
-/// CA.
-pub(crate) fn own_tls(config: &Config) -> TlsOptions {
-    if let Some(root) = crate::admin::root_tls(config) {
-        return root;
-    }
-    let own = config.client_tls.clone();
-    let is_asked = own.client_cert_auth || own.trusted_ca_file.is_some();
-    let pair = own.client_cert_file.zip(own.client_key_file);
-    let pair = pair.or(own.cert_file.zip(own.key_file));
-    TlsOptions {
-        certificate: pair.filter(|_| is_asked),
-        authorities: own.trusted_ca_file,
-        ..TlsOptions::default()
-    }
-}
-
-pub(crate) struct Work<'a> {
-    pub(crate) local_member: &'a LocalMember,
-    pub(crate) peers: Peers,
-    pub(crate) cluster: Cluster,
+struct Work<'a> {
+    local_member: &'a LocalMember,
+    peers: Peers,
+    cluster: Cluster,
 }
 
 impl Work<'_> {
@@ -446,7 +409,7 @@ impl Work<'_> {
                     self.cluster
                         .add_learner(&texts(&config.urls.advertise_peer))?;
                     listing = self.cluster.list_after_change()?;
-                    let added = plan::own_member(config, &listing)?;
+                    let added = own_member(config, &listing)?;
                     id = Some(
                         added
                             .ok_or_else(|| Error::NotAdded("it was removed again".into()))?
@@ -479,7 +442,7 @@ impl Work<'_> {
         let joining = joining(&self.local_member.config, old, listing)?;
         let obstacles = self
             .local_member
-            .as_user(|| Ok(steps::obstacles(&joining)))?;
+            .as_user(|| Ok(new_data::obstacles(&joining)))?;
         if obstacles.is_empty() {
             Ok(())
         } else {
@@ -508,9 +471,13 @@ impl Work<'_> {
     }
 
     /// Runs the learner until it has caught up, promotes it, and stops it.
-    pub(crate) fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, Error> {
+    fn catch_up(mut self, id: u64, listing: &Listing) -> Result<u8, Error> {
         let local_member = self.local_member;
-        let learner = local_member.start(joining(&local_member.config, Some(id), listing)?, id)?;
+        let learner = learner::start(
+            local_member,
+            joining(&local_member.config, Some(id), listing)?,
+            id,
+        )?;
         say!("Started it; waiting until it has caught up.");
 
         let votes = !local_member.config.raft.read_replica;
@@ -574,7 +541,7 @@ fn can_do_without(peers: &Peers, id: u64, listing: &Listing) -> bool {
             .filter(|m| !m.is_learner && m.id != id),
     );
     // Survey from another thread, because the caller runs an event loop on this one.
-    let survey = local::as_user(None, || peers.ask(&urls)).unwrap_or_default();
+    let survey = user::as_user(None, || peers.ask(&urls)).unwrap_or_default();
     let others = Voters::of(members_of(listing).iter().filter(|m| m.id != id), |voter| {
         survey.can_acknowledge(listing.cluster_id, voter)
     });
@@ -604,8 +571,4 @@ fn joining(config: &Config, own: Option<u64>, listing: &Listing) -> Result<Confi
 
 fn peer_urls<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
     members.flat_map(|m| m.peer_ur_ls.clone()).collect()
-}
-
-pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
-    urls.iter().map(ToString::to_string).collect()
 }

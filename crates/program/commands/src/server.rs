@@ -1,16 +1,12 @@
 //! `quorate server`, the default command: runs a member or the v2 proxy.
 
-mod daemon;
-pub(crate) mod image;
-mod v2_proxy;
-
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction};
 use config::{Env, Outcome};
 
-use crate::Allocator;
 use crate::table::{Action, Row};
+use crate::{Allocator, daemon};
 
 pub(crate) const ROW: Row = Row {
     name: "server",
@@ -62,48 +58,6 @@ pub(crate) fn run(args: &[String], allocator: Allocator) -> ExitCode {
     (allocator.use_small_pages)();
     match config::read(args, &Env::of_this_process()) {
         Outcome::Exit(exit) => exit.act(),
-        Outcome::Run(config, notes) => serve(allocator, *config, &notes),
+        Outcome::Run(config, notes) => daemon::serve(allocator, *config, &notes),
     }
-}
-
-/// Opens the log, logs the notes about the configuration, and runs the member or the v2 proxy.
-pub(crate) fn serve(
-    allocator: Allocator,
-    mut config: config::Config,
-    notes: &[config::LogRecord],
-) -> ExitCode {
-    let image_notes = match image::prepare(&mut config) {
-        Ok(notes) => notes,
-        Err(why) => {
-            eprintln!("{why}");
-            return ExitCode::FAILURE;
-        }
-    };
-    (allocator.return_memory_at_rest)(config.memory_limit);
-    let log = match logging::Logger::open(&config.log) {
-        Ok(log) => log,
-        Err(why) => {
-            eprintln!("cannot open the log: {why}");
-            return ExitCode::FAILURE;
-        }
-    };
-    log.install();
-    for note in notes.iter().chain(&image_notes) {
-        log.note(note);
-    }
-    for line in config.not_yet() {
-        log.note(&config::LogRecord::new(config::Level::Warn, line));
-    }
-    match lifecycle::is_proxy(&config) {
-        Ok(false) => daemon::run(&config),
-        Ok(true) => v2_proxy::run(&config),
-        Err(why) => fatal(why),
-    }
-}
-
-/// Logs the reason for the end of the process.
-#[track_caller]
-fn fatal(why: String) -> ExitCode {
-    logging::note(&config::LogRecord::new(config::Level::Fatal, why));
-    ExitCode::FAILURE
 }

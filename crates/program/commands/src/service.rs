@@ -6,14 +6,15 @@ mod register;
 
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches};
+use clap::ArgMatches;
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use ctl::Format;
 use ctl::session::Session;
-use services::{Listing, Prefixes, Source, Staleness};
+use services::{Listing, Source, Staleness, Unknown};
 
 use crate::runtime::with_log;
+use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -38,7 +39,7 @@ registrations. With `-w json`, each listing is one line of JSON.",
     flags: || {
         vec![
             flags::rest(),
-            prefix_flag(),
+            services_prefix_flag(),
             flags::switch("watch", "print the list again after each change"),
         ]
     },
@@ -61,21 +62,12 @@ registrations. With `-w json`, each listing is one line of JSON.",
     ..Row::DEFAULT
 };
 
-pub(super) fn prefix_flag() -> Arg {
-    flags::list(
-        "services-prefix",
-        "key prefixes of services; registration uses the first",
-    )
-    .default_value(services::PREFIX)
-}
-
-pub(super) fn prefix(given: &ArgMatches) -> Result<Prefixes, CommandError> {
-    let prefixes = Prefixes::parse(&given.list("services-prefix").join(","));
-    prefixes.map_err(|why| CommandError::bad_args(format!("--services-prefix: {why}")))
-}
-
 async fn list(given: &ArgMatches) -> Result<(), CommandError> {
-    let (session, prefixes, args) = (Session::new(given)?, prefix(given)?, given.args());
+    let (session, prefixes, args) = (
+        Session::new(given)?,
+        services_prefixes(given)?,
+        given.args(),
+    );
     let name = match &args[..] {
         [] => None,
         [name] => Some(String::from_utf8_lossy(name)),
@@ -94,30 +86,40 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
             ));
         }
     };
-    let text_of = |mut listing: Listing| {
-        name.iter().for_each(|name| listing.keep(&prefixes, name));
-        if is_json {
+    let name = name.as_deref();
+    let text_of = |listing: Listing| {
+        let unknown = |why| format!("the instances are unknown: {why}");
+        let listing = listing.known().map_err(unknown)?;
+        Ok::<_, String>(if is_json {
             listing.to_json()
         } else {
             table(&listing)
-        }
+        })
     };
     let source = Source::new(session.options.clone())?;
-    let mut shown = text_of(source.list(&prefixes).await?);
-    say!("{shown}");
+    let listing = source.list(&prefixes, name).await?;
     if !given.is_on("watch") {
-        return Ok(());
+        // A user's permissions may be limited on purpose.
+        let failure = listing.incomplete.filter(|why| *why != Unknown::Denied);
+        say!("{}", text_of(listing)?);
+        return failure.map_or(Ok(()), |_| Err("the list is incomplete".to_owned().into()));
     }
+
+    let mut shown: Option<Result<String, String>> = None;
+    let mut show = |listing| {
+        let text = text_of(listing);
+        match &text {
+            _ if shown.as_ref() == Some(&text) => {}
+            Ok(text) if is_json || shown.is_none() => say!("{text}"),
+            Ok(text) => say!("\n{text}"),
+            Err(why) => tracing::warn!("{why}"),
+        }
+        shown = Some(text);
+    };
+    show(listing);
     drop(source);
     let source = Source::lasting(session.options)?;
-    let show = |listing| {
-        let text = text_of(listing);
-        if text != shown {
-            say!("{}{text}", if is_json { "" } else { "\n" });
-            shown = text;
-        }
-    };
-    match services::watch_listing(&source, prefixes.clone(), show).await {}
+    match services::watch_listing(&source, prefixes, name, show).await {}
 }
 
 fn table(listing: &Listing) -> String {
@@ -167,7 +169,12 @@ fn table(listing: &Listing) -> String {
             harmless(&left_out.reason)
         )
     });
-    let lines = lines.chain(left_out).chain(listing.stale.map(stale_line));
+    let incomplete = (listing.incomplete)
+        .map(|why| format!("incomplete: instances may be missing, because {why}"));
+    let lines = lines
+        .chain(left_out)
+        .chain(incomplete)
+        .chain(listing.stale.map(stale_line));
     lines.collect::<Vec<_>>().join("\n")
 }
 

@@ -17,14 +17,15 @@ use cli::{CommandError, say, show};
 use ctl::Format;
 use health::{Finding, Health, Probe, Read, Tool, shell_quote};
 
-use crate::backup::source::is_given;
+use crate::local::connection;
+use crate::shared_flags::is_given;
 use crate::table::{Action, Connection, Invocation, Row};
+use crate::terminal::CLEAR_SCREEN;
 use probe::Prober;
 
 /// Time limit for all requests of one report. It leaves time to start and exit within 3 seconds.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-pub(crate) const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 /// The packages install the manual here.
 const MANUAL: &str = "/usr/share/doc/quorate/docs";
 const EXIT_DEGRADED: u8 = 1;
@@ -45,7 +46,7 @@ supplies the default certificates.
 On a host with an agent but no member, it reports on that agent.",
     flags: || {
         vec![
-            crate::admin::dir_flag(),
+            connection::dir_flag(),
             flags::switch("watch", "repeat every 2 seconds until interrupted"),
             flags::rest(),
         ]
@@ -85,7 +86,7 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
     if let Some(conf) = agent::in_use(call)? {
         return agent::report(call, &conf);
     }
-    let mut session = crate::admin::session(call)?;
+    let mut session = connection::session(call)?;
     let mut flags = connection_flags(call);
     let conf = match (&call.args()[..], call.given.get_one::<String>("dir")) {
         ([], None) => {

@@ -20,7 +20,7 @@ use services::{Prefixes, Source};
 use template::{Definition, SETTINGS, Template};
 
 use crate::table::{Action, Connection, Invocation, Row};
-use crate::{runtime, service};
+use crate::{runtime, shared_flags};
 
 /// Makes the command a worker process of another one.
 const WORKER: &str = "QUORATE_TEMPLATE_WORKER";
@@ -85,7 +85,7 @@ fn flags() -> Vec<Arg> {
             "templates-dir",
             "directory of definitions to run instead of SOURCE and DEST",
         ),
-        service::prefix_flag().help("key prefixes of services"),
+        shared_flags::services_prefix_flag().help("key prefixes of services"),
         flags::rest(),
     ];
     settings.chain(others).collect()
@@ -108,7 +108,7 @@ fn worker() -> std::io::Result<Command> {
 
 async fn run_all(given: &ArgMatches) -> Result<(), CommandError> {
     let definitions = definitions(given)?;
-    let prefixes = service::prefix(given)?;
+    let prefixes = shared_flags::services_prefixes(given)?;
     let session = Session::new(given)?;
     let mut signals = Signals::catch()?;
 
@@ -152,7 +152,7 @@ fn definitions(given: &ArgMatches) -> Result<Vec<Result<Definition, String>>, Co
                 )));
             }
 
-            let definitions = Definition::in_directory(dir.as_ref(), config::read_documents)
+            let definitions = Definition::in_directory(dir.as_ref())
                 .map_err(|why| cli::path_error("cannot list", dir.as_ref(), &why))?;
             if definitions.is_empty() {
                 tracing::warn!(dir, "there are no definitions; add a .yaml file");

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use cli::command_line::{CommandLine, Syntax};
 
-use crate::dispatch::unknown_command;
-use crate::help::{Page, overview, reference};
-use crate::parse::{Parsed, Parser};
+use crate::help::overview;
+use crate::page::{Page, reference};
+use crate::parse::{Parsed, Parser, unknown_command};
 use crate::table::{self, Action};
 
 /// Splits an example as a shell does, up to a redirection.
@@ -173,7 +173,7 @@ fn a_usage_error_has_its_cause_and_the_status_of_its_command() {
         ("quorate migrate back --data-dir x etcd.yaml", 2, "cannot be used with"),
         ("quorate verify x --waldir y", 2, "Did you mean --wal-dir?"),
         ("quorate rejoin --setaside", 2, "Did you mean --set-aside?"),
-        ("quorate check-config a b", 2, "quorate check-config --help"),
+        ("quorate check-config --as a", 2, "quorate check-config --help"),
         ("quorate grpc-proxy start --endpoint x", 1, "Did you mean --endpoints?"),
     ];
     for (line, status, part) in cases {
@@ -198,7 +198,7 @@ fn the_reference_is_current() {
 }
 
 #[test]
-fn line_is_a_hidden_alias_of_timeline() {
+fn commands_that_read_backups_take_a_timeline() {
     for command in [
         "backup list",
         "backup verify",
@@ -206,20 +206,10 @@ fn line_is_a_hidden_alias_of_timeline() {
         "backup undo",
         "recover",
     ] {
-        for name in ["timeline", "line"] {
-            let mut parser = parser(&format!("quorate {command} --{name} 7"));
-            let Ok(Parsed::Run(given)) = parser.parse() else {
-                panic!("{command} rejects --{name}");
-            };
-            assert_eq!(given.get_one::<u64>("timeline"), Some(&7));
-        }
-        let mixed = parser(&format!("quorate {command} --line=1 --timeline=2"));
-        assert_eq!(mixed.line.values("timeline"), ["1", "2"]);
-
-        let help = Page::of(&mixed.line.name(), mixed.selected()).text();
-        assert!(
-            help.contains("--timeline") && !help.contains("--line"),
-            "{help}"
-        );
+        let mut parser = parser(&format!("quorate {command} --timeline 7"));
+        let Ok(Parsed::Run(given)) = parser.parse() else {
+            panic!("{command} rejects --timeline");
+        };
+        assert_eq!(given.get_one::<u64>("timeline"), Some(&7));
     }
 }

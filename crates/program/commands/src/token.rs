@@ -6,12 +6,10 @@ use ca::registry::{TokenRow, token_id};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 
-use crate::admin::{self, dir_flag, send, show_time};
+use crate::admin::{self, send, show_time};
+use crate::local::connection::{self, dir_flag};
 use crate::runtime::block_on;
 use crate::table::{Action, Connection, Invocation, Row};
-
-/// Default validity, in seconds.
-pub(crate) const TTL: u64 = 3600;
 
 const BASE: Row = Row {
     connection: Connection::Used(&[]),
@@ -121,7 +119,7 @@ async fn create(call: &Invocation<'_>) -> Result<(), CommandError> {
         ));
     }
 
-    let token: String = send(&admin::session(call)?, &Command::TokenCreate { ttl }).await?;
+    let token: String = send(&connection::session(call)?, &Command::TokenCreate { ttl }).await?;
     say!("{token}");
     eprintln!(
         "Pass this token to `quorate join`. It works once, until {}.",
@@ -139,14 +137,14 @@ async fn create_for_agents(
     let checked = ca::protocol::check_name(&group);
     checked.map_err(|why| CommandError::bad_args(format!("--agent: {why}")))?;
     for prefix in &scope.reads {
-        crate::cert::warn_about_wildcards("read", prefix);
+        admin::warn_about_wildcards("read", prefix);
     }
     let command = Command::AgentTokenCreate {
         ttl,
         group: group.clone(),
         scope,
     };
-    let created: AgentToken = admin::send_for_agents(&admin::session(call)?, &command).await?;
+    let created: AgentToken = send(&connection::session(call)?, &command).await?;
     say!("{}", created.token);
     eprintln!(
         "Pass this token to `quorate join`. It works on any number of hosts, until {}.",
@@ -167,7 +165,7 @@ async fn create_for_agents(
 }
 
 async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let session = admin::session(call)?;
+    let session = connection::session(call)?;
     let rows: Vec<TokenRow> = send(&session, &Command::TokenList).await?;
     admin::print(&session, &rows, ["ID", "EXPIRES", "STATE"], |row| {
         let state = match (&row.used_by, &row.agent) {
@@ -190,7 +188,7 @@ async fn revoke(call: &Invocation<'_>) -> Result<(), CommandError> {
         Err(why) => return Err(why.to_string().into()),
     };
     let () = send(
-        &admin::session(call)?,
+        &connection::session(call)?,
         &Command::TokenRevoke { id: id.clone() },
     )
     .await?;

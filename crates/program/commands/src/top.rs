@@ -1,8 +1,6 @@
 //! `quorate top`: the busiest clients and prefixes, and space by prefix. One member collects the
-//! report, and [`render`] formats it.
+//! report, and [`top_tables`] formats it.
 
-mod layout;
-pub(crate) mod render;
 mod screen;
 
 use std::cmp::Reverse;
@@ -19,10 +17,11 @@ use proto::routes::Route;
 use top::{Counts, Query, Report};
 
 use crate::admin::{self, Target};
+use crate::local::connection;
 use crate::runtime::block_on;
-use crate::status::CLEAR_SCREEN;
 use crate::table::{Action, Connection, Invocation, Row};
-use layout::Layout;
+use crate::terminal::{self, CLEAR_SCREEN};
+use crate::top_tables::{self, Layout};
 use screen::Screen;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +55,7 @@ prefix, including history and deleted keys. One endpoint is enough. At a termina
 needs the root role.",
     flags: || {
         vec![
-            admin::dir_flag(),
+            connection::dir_flag(),
             flags::text("last", "how far to look back, at most 5m").default_value("5m"),
             flags::text(
                 "sort",
@@ -119,7 +118,7 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     } else {
         show!(
             "{}",
-            render::text(&report, limit.unwrap_or(ROWS_DEFAULT), layout(sort))
+            top_tables::text(&report, limit.unwrap_or(ROWS_DEFAULT), layout(sort))
         );
     }
     Ok(())
@@ -127,13 +126,8 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 /// Output to a pipe or a file has every column and full names.
 fn layout(sort: &str) -> Layout<'_> {
-    let width = terminal_width();
+    let width = terminal::width();
     Layout { width, sort }
-}
-
-/// The columns of standard output, which are unlimited in a pipe or a file.
-pub(crate) fn terminal_width() -> usize {
-    screen::size().map_or(usize::MAX, |(_, width)| width)
 }
 
 /// Redraws until the user quits. After a failure, the last report stays on the screen.
@@ -153,7 +147,9 @@ async fn refresh(
         let fetched = loop {
             let layout = layout(sort);
             let page = |rows| {
-                layout.wrap(&warning) + &render::text(&report, rows, layout) + "Press q to quit."
+                layout.wrap(&warning)
+                    + &top_tables::text(&report, rows, layout)
+                    + "Press q to quit."
             };
             let rows = limit.unwrap_or_else(|| fitting_rows(page));
             show!("{CLEAR_SCREEN}{}", page(rows));
@@ -175,7 +171,7 @@ async fn refresh(
 
 /// The most rows with which the page fits the terminal, counting wrapped lines.
 fn fitting_rows(page: impl Fn(usize) -> String) -> usize {
-    let Some((height, width)) = screen::size() else {
+    let Some((height, width)) = terminal::size() else {
         return ROWS_DEFAULT;
     };
     let wrapped = |line: &str| line.chars().count().div_ceil(width).max(1);
@@ -210,7 +206,7 @@ impl Source {
                 format!("invalid --last {last:?}: expected a duration from 1s to 5m").into(),
             );
         };
-        let session = admin::session(call)?;
+        let session = connection::session(call)?;
         Ok(Source {
             login: session.options.credentials.clone(),
             is_logged_in: false,
@@ -218,10 +214,10 @@ impl Source {
             target: Target {
                 path: Route::Top.path().text(),
                 timeout: call.given.duration("command-timeout"),
-                not_found: "this endpoint does not attribute load: it runs etcd, a proxy or an \
-                            earlier Quorate. For etcd, `quorate trial --once --dir NEW-DIR` with \
-                            the same connection flags shows the space used by each prefix. \
-                            Otherwise, pass a current Quorate member in --endpoints",
+                not_found: "this endpoint does not attribute load: it runs etcd or a proxy. For \
+                            etcd, `quorate trial --once --dir NEW-DIR` with the same connection \
+                            flags shows the space used by each prefix. Otherwise, pass a Quorate \
+                            member in --endpoints",
             },
             query: Query { seconds },
             sort_key: *sort_key,

@@ -5,15 +5,16 @@ use std::time::Duration;
 use cli::{CommandError, flags, harmless, say};
 use witness::{Command, Location};
 
-use crate::admin::{self, Target, dir_flag};
+use crate::admin::{self, Target};
+use crate::local::connection::{self, dir_flag};
 use crate::runtime::block_on;
 use crate::table::{Action, Connection, Invocation, Row};
 
 const TARGET: Target = Target {
     path: "/quorate/witness",
     timeout: Duration::from_secs(60),
-    not_found: "this endpoint does not support witnesses; upgrade every member to this release of \
-                Quorate, and connect to one directly",
+    not_found: "this endpoint does not support witnesses; migrate every member to Quorate, \
+                and connect to one directly",
 };
 
 const BASE: Row = Row {
@@ -80,7 +81,7 @@ fn add(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 fn send(call: &Invocation<'_>, command: &Command) -> Result<(), CommandError> {
     let response: serde_json::Value =
-        block_on(async { admin::post(&admin::session(call)?, &TARGET, command).await })?;
+        block_on(async { admin::post(&connection::session(call)?, &TARGET, command).await })?;
     say!(
         "{}",
         harmless(response["message"].as_str().unwrap_or_default())

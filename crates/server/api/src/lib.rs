@@ -7,8 +7,6 @@
 //! for the handler of each method, `http::routes` for plain HTTP, and `admission` for all limits on
 //! clients.
 
-#![warn(unreachable_pub)]
-
 mod access;
 mod admission;
 mod call;

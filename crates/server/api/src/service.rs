@@ -10,7 +10,7 @@ use ::http::request::Parts;
 use member::Member;
 use member::calls::hubs::Hubs;
 use member::calls::{self, watching};
-use member::peer::joining::Agents;
+use member::certificates::enrollment::Agents;
 use transport::grpc::refusals::is_grpc;
 use transport::listen::{Remote, Stream};
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport};

@@ -7,8 +7,6 @@
 //! write, calls continue unlogged: their lines are counted, and the log itself says how many are
 //! missing and where.
 
-#![warn(unreachable_pub)]
-
 mod buffer;
 mod entry;
 mod file;

@@ -5,8 +5,6 @@
 //! member that starts again reads the recent ones from its log; clients whose token is unknown log
 //! in again. Source: upstream `server/auth/`.
 
-#![warn(unreachable_pub)]
-
 mod es512;
 mod jwt;
 mod key_files;

@@ -9,7 +9,6 @@
 //! one place. Those of different addresses run one after another, so a right password costs one hash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use limits::fair_budget::{FairBudget, Reservation};
@@ -291,13 +290,8 @@ impl Passwords {
     }
 }
 
-/// Drawn from the system's randomness, as hash maps draw theirs.
 fn random_key() -> [u8; 32] {
-    let mut key = [0; 32];
-    for part in key.chunks_exact_mut(8) {
-        part.copy_from_slice(&RandomState::new().build_hasher().finish().to_be_bytes());
-    }
-    key
+    machine::host::random()
 }
 
 #[cfg(test)]

@@ -186,8 +186,7 @@ pub(crate) fn index_of(token: &str) -> Option<u64> {
 pub(crate) fn draw_prefix() -> String {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
-        let bytes: [u8; 2 * PREFIX_LETTERS] =
-            machine::host::random().expect("the kernel gives up to 256 random bytes at any time");
+        let bytes: [u8; 2 * PREFIX_LETTERS] = machine::host::random();
         // 208 is four times 52: larger bytes would make some letters more likely.
         let fair = bytes.iter().filter(|byte| **byte < 208);
         let letters = fair.map(|byte| char::from(LETTERS[usize::from(*byte) % 52]));

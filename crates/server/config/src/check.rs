@@ -121,6 +121,38 @@ pub fn variables_of(path: &str) -> Vec<(String, String)> {
     comments::strip(&[], &env, &file).map_or(env.env, |stripped| stripped.file.environment())
 }
 
+/// The environment file of a service other than a member, as systemd reads it.
+#[derive(Debug)]
+pub struct ServiceVariables {
+    pub variables: Vec<(String, String)>,
+    /// One message for each line that does not have its intended effect.
+    pub mistakes: Vec<String>,
+}
+
+impl ServiceVariables {
+    /// A value for which `is_plain` does not hold may have any characters, like a password.
+    pub fn read(path: &str, bytes: &[u8], is_plain: &dyn Fn(&str) -> bool) -> ServiceVariables {
+        let file = EnvFile::new(path, bytes);
+        let lints = file.variables.iter().filter_map(|variable| {
+            let (place, cause) = variable.source.lint.as_ref()?;
+            let is_certain = variable.takes_lines || variable.without_comment.is_some();
+            (is_certain || is_plain(&variable.source.name))
+                .then(|| format!("{}: {cause}", place.in_file(path)))
+        });
+        let lost = file.lost.iter().map(|line| line.message.clone());
+        ServiceVariables {
+            variables: file.environment(),
+            mistakes: file
+                .refusal
+                .iter()
+                .cloned()
+                .chain(lost)
+                .chain(lints)
+                .collect(),
+        }
+    }
+}
+
 impl Service {
     fn reads(&self, path: &str) -> bool {
         self.files.iter().any(|file| file == path)

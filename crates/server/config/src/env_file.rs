@@ -9,7 +9,7 @@
 use super::env_file_lints::{self, Lint};
 use super::finding::{Position, Source};
 use super::systemd::{self, Statement};
-use super::{Env, hints, table, value_diagnostics};
+use super::{Env, hints, table};
 
 /// The variable that names the file, for units that read one outside [`PLACES`].
 pub(super) const PATH: &str = "QUORATE_ENV_FILE";
@@ -183,7 +183,7 @@ impl<'a> Text<'a> {
     fn lost(&self, statement: &Statement) -> Option<IgnoredLine> {
         let line = String::from_utf8_lossy(&self.bytes[statement.span.clone()]);
         let is_blank =
-            |letter: char| letter.is_whitespace() || value_diagnostics::is_invisible(letter);
+            |letter: char| letter.is_whitespace() || machine::text_file::is_invisible(letter);
         let line = line.trim_matches(is_blank);
         let of_unit = line
             .strip_prefix("Environment=")

@@ -4,7 +4,7 @@
 //! Start with [`of_value`] and [`of_name`]. Each returns an offset in the file.
 
 use super::systemd::{Quoting, Statement, ValueByte, is_break};
-use super::value_diagnostics::{self, name_of};
+use super::value_diagnostics::name_of;
 
 /// A likely typo that changes a variable's name or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) enum Lint {
     Expansion,
     /// `{{`, which a template engine should have replaced.
     Template,
-    /// A character that [`value_diagnostics::strange_character`] describes.
+    /// A character that [`machine::text_file::strange_character`] describes.
     Strange(String),
     /// A character that no name may have.
     Name(char),
@@ -131,7 +131,7 @@ pub(super) fn without_comment(
     }
 
     // Text from a web page may have full-width or no-break spaces.
-    let is_space = |c: char| c.is_whitespace() || value_diagnostics::is_invisible(c);
+    let is_space = |c: char| c.is_whitespace() || machine::text_file::is_invisible(c);
     let plain = found.value.iter().find(|it| it.quoting == Quoting::Plain)?;
     let start = if is_quoted {
         plain.offset
@@ -248,7 +248,7 @@ fn in_letters(value: &[ValueByte], bytes: &[u8]) -> Option<(usize, Lint)> {
         Some((letter.offset, lint))
     });
     of_ascii.or_else(|| {
-        let (at, text) = value_diagnostics::strange_character(std::str::from_utf8(bytes).ok()?)?;
+        let (at, text) = machine::text_file::strange_character(std::str::from_utf8(bytes).ok()?)?;
         Some((value[at].offset, Lint::Strange(text)))
     })
 }

@@ -3,7 +3,7 @@
 //! A rule creates a [`Finding`] about an option. The option's [`Source`] adds the line and the
 //! character. A [`Report`] collects the results, for the startup log and for `check-config`.
 
-pub(super) use yaml_events::Position;
+pub(super) use yaml::Position;
 
 use super::{Level, LogRecord};
 

@@ -7,8 +7,6 @@
 //!
 //! Start with [`read`], then `table`, from which everything else is derived.
 
-#![warn(unreachable_pub)]
-
 mod access_options;
 mod addresses;
 mod auto;
@@ -49,7 +47,9 @@ mod tests;
 pub use auto::Auto;
 pub use backups::Backups;
 pub use bitnami::{Bitnami, IMAGE_USER_VARIABLE};
-pub use check::{Service, check, read_for_tool, variables_of, warning_text, warnings_of};
+pub use check::{
+    Service, ServiceVariables, check, read_for_tool, variables_of, warning_text, warnings_of,
+};
 pub use cluster::{initial_cluster, same_urls};
 pub use discovery::{Discovery, Proxy, ProxyMode, V3};
 pub use effective::{
@@ -70,7 +70,8 @@ pub use threads::ClientThreads;
 pub use tls::MANAGED_CERT_LIFETIMES;
 pub use waits::Waits;
 pub use witness::Witness;
-pub use yaml::read_documents;
+
+pub use self::yaml::is_member_key;
 
 use std::io;
 use std::net::UdpSocket;

@@ -6,7 +6,6 @@
 
 use super::env_file_lints::{self, Lint};
 use super::systemd::{self, Quoting, Statement, ValueByte, is_break};
-use super::value_diagnostics;
 
 /// `NAME=value` in a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -93,7 +92,7 @@ fn read(
     let is_literal = letters
         .first()
         .is_some_and(|first| first.quoting == Quoting::Single);
-    match value_diagnostics::strange_character(&value).filter(|_| !is_literal) {
+    match machine::text_file::strange_character(&value).filter(|_| !is_literal) {
         Some((_, cause)) => Err(cause),
         None => Ok((name.to_owned(), format!("{home}{value}"))),
     }

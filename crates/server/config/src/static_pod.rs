@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 use super::env_file::EnvFile;
 use super::given::Given;
 use super::value::Value;
-use super::{Config, Env, Report, check, complete, gather, read_documents, table};
+use super::{Config, Env, Report, check, complete, gather, table};
 
 /// Linux's limit for one argument or variable. It bounds nested `$(NAME)` references.
 const WORD_BYTES_MAX: usize = 128 << 10;
@@ -57,7 +57,7 @@ pub(super) fn read(
     process: &Env<'_>,
     report: &mut Report,
 ) -> Result<Option<Config>, String> {
-    let documents = read_documents(path, bytes)?;
+    let documents = yaml::read_documents(path, bytes)?;
     let pod = documents.iter().find(|document| !document.is_null());
     let pod = pod.filter(|pod| pod["kind"] == "Pod");
     let spec = &pod.ok_or("expected a static pod manifest, with `kind: Pod`")?["spec"];

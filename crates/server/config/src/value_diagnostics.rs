@@ -5,6 +5,7 @@
 //! [`of_refusal`].
 
 use go::quote;
+use machine::text_file::{name_of_strange, strange_character};
 use transport::url::Url;
 
 use super::finding::Cause;
@@ -135,49 +136,7 @@ fn of_gates(text: &str) -> Option<Cause> {
     Some((at, cause))
 }
 
-/// The first character that is invisible, or that only resembles an ASCII character.
-pub(super) fn strange_character(text: &str) -> Option<Cause> {
-    text.char_indices().find_map(|(at, letter)| {
-        let name = name_of_strange(letter)?;
-        let remedy = match letter {
-            '“' | '”' | '„' | '‘' | '’' => "use straight quotes: \"",
-            _ if is_invisible(letter) => "remove it",
-            _ => "use the ASCII equivalent",
-        };
-        Some((at, format!("{name} is read literally; {remedy}")))
-    })
-}
-
-/// Whether a character is rendered as nothing or as a space, but is not ASCII whitespace.
-pub(super) fn is_invisible(letter: char) -> bool {
-    let has_no_width = matches!(
-        letter,
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}'
-    );
-    let is_blank = letter.is_whitespace() || letter.is_control();
-    has_no_width || (is_blank && !matches!(letter, ' ' | '\t' | '\n' | '\r'))
-}
-
 /// A character as a message names it.
 pub(super) fn name_of(letter: char) -> String {
     name_of_strange(letter).unwrap_or_else(|| quote(letter.to_string()))
-}
-
-fn name_of_strange(letter: char) -> Option<String> {
-    let name = match letter {
-        '\u{a0}' | '\u{202f}' => "a no-break space",
-        '\u{3000}' => "a full-width space",
-        '\u{feff}' => "a byte order mark",
-        '“' | '”' | '„' | '‘' | '’' => "a typographic quote",
-        '\u{2010}'..='\u{2015}' | '\u{2212}' => "a typographic dash",
-        '，' => "a full-width comma",
-        '、' => "an ideographic comma",
-        '：' => "a full-width colon",
-        '；' => "a full-width semicolon",
-        '＝' => "a full-width equals sign",
-        '\u{ff01}'..='\u{ff5e}' | '。' => "a full-width character",
-        _ if is_invisible(letter) => "an invisible character",
-        _ => return None,
-    };
-    Some(format!("{name} (U+{:04X})", u32::from(letter)))
 }

@@ -11,26 +11,21 @@
 //!
 //! Start with [`read`]. Source: upstream `server/embed/config.go`, `configFromFile`.
 
-mod document;
 mod keys;
-mod plain;
 mod values;
-
-pub use plain::read_documents;
 
 use std::collections::BTreeMap;
 
 use go::quote;
 use transport::url::Url;
+use yaml::{Content, Entry, Node, ScalarType, not_yaml, strange_in_line};
 
 use super::finding::{Position, Report};
 use super::given::{Given, Origin};
 use super::misplaced;
 use super::table::{self, Row};
-use super::{Level, LogRecord, access_options, env_file_lints, value_diagnostics};
-use document::{Content, Entry, Node, ScalarType};
+use super::{Level, LogRecord, access_options, env_file_lints};
 use keys::Key;
-use yaml_events::Invalid;
 
 const VARIABLES: &str = "the file contains environment variables (ETCD_NAME=...), but --config-file expects \
      YAML (`name: ...`); load variables with EnvironmentFile= in systemd, or with `set -a; . FILE` in a shell";
@@ -47,7 +42,7 @@ pub(super) fn read(path: &str, bytes: &[u8], report: &mut Report) -> Given {
         idle: Vec::new(),
         mistakes: Vec::new(),
     };
-    let documents = document::parse(&text);
+    let documents = yaml::parse(&text);
     match documents.as_deref() {
         Ok([]) => {}
         Ok([root, later @ ..]) if root.is_null() || matches!(root.content, Content::Mapping(_)) => {
@@ -78,42 +73,19 @@ pub(super) fn has_variables(text: &str) -> bool {
         .any(|line| env_file_lints::is_assignment(line.as_bytes()))
 }
 
+/// Whether `key` is an outermost key of a member's configuration file.
+#[must_use]
+pub fn is_member_key(key: &str) -> bool {
+    !matches!(keys::find(key), Key::Unknown)
+}
+
 /// Whether a line of `text` begins with a key of the configuration file.
 pub(super) fn has_keys(text: &str) -> bool {
     let mut keys = text.lines().filter_map(|line| line.split_once(':'));
     keys.any(|(key, _)| {
         let key = key.trim_matches([' ', '\t', '{', '"', '\'']);
-        !matches!(keys::find(key), Key::Unknown)
+        is_member_key(key)
     })
-}
-
-fn not_yaml(path: &str, text: &str, invalid: &Invalid) -> String {
-    let begun = invalid.context.as_ref().map(|(_, place)| place.line);
-    // A key with a wrong colon or space is text, and the error comes with the next key.
-    let line = invalid.place.line;
-    let mut lines = begun.into_iter().chain([line, (line - 1).max(1)]);
-    let strange = lines.find_map(|line| strange_in_line(text, line));
-    let origin = match (strange, &invalid.context) {
-        (Some((place, cause)), _) => format!("{}: {cause}", place.in_file(path)),
-        (None, Some((context, begun))) => {
-            let origin = invalid.place.in_file(path);
-            format!("{origin}: {context} that begins on line {}", begun.line)
-        }
-        (None, None) => invalid.place.in_file(path),
-    };
-    let problem = &invalid.problem;
-    format!("error converting YAML to JSON: yaml: {problem} ({origin})")
-}
-
-/// Finds a character before a line's remark that YAML does not take for what it looks like.
-fn strange_in_line(text: &str, line: usize) -> Option<(Position, String)> {
-    let letters = text.lines().nth(line - 1)?.split('#').next()?;
-    let indent = &letters[..letters.len() - letters.trim_start().len()];
-    let tab = indent.find('\t');
-    let tab = tab.map(|at| (at, "indent with spaces, not with tabs".to_owned()));
-    let (at, cause) = tab.or_else(|| value_diagnostics::strange_character(letters))?;
-    let character = letters[..at].chars().count() + 1;
-    Some((Position { line, character }, cause))
 }
 
 /// Why a key has no effect.
@@ -306,7 +278,7 @@ impl Reader<'_> {
         let access_option = access_option.filter(|_| !keys::is_of_another_program(name));
         let origin = entry.place.in_file(self.path);
         let cause = match why {
-            Why::Unknown => match value_diagnostics::strange_character(&entry.key) {
+            Why::Unknown => match machine::text_file::strange_character(&entry.key) {
                 Some((_, cause)) => Some(cause),
                 None => {
                     let row = access_option.or(meant.first().copied());

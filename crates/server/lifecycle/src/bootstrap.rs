@@ -299,9 +299,9 @@ pub(crate) async fn answer_prior_membership(member: Arc<member::Member>, remotes
             &applied
         };
 
-        // A member that has missed a restore lists this one as started in the old history.
+        // A member that has missed a restore lists this one as started in the old lineage.
         let survey = survey_others(&member.peer_client, member.member_id, members).await;
-        let survey = survey.within_history(&own_status(&member).process());
+        let survey = survey.within_lineage(&own_status(&member).process());
         let may_confirm = may_confirm_as_new(identity, members, &survey);
         let is_confirmed = may_confirm && confirmation.take();
         member.set_confirmation_file((may_confirm && !is_confirmed).then(|| confirmation.file()));

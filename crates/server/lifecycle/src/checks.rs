@@ -20,7 +20,7 @@ pub(super) struct Checked {
     pub backups: Option<member::backups::Settings>,
     pub roster: Option<Roster>,
     pub traces: Option<Traces>,
-    pub managed: Option<std::sync::Arc<member::managed::Managed>>,
+    pub managed: Option<std::sync::Arc<member::certificates::managed::Managed>>,
 }
 
 pub(super) struct Failure {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::Position;
-use cluster::identity::{Ancestry, History, Process};
+use cluster::identity::{Ancestry, Lineage, Process};
 use cluster::recover::{Local, Stored};
 use cluster::startup::Mark;
 use cluster::state::{Cause, Reason};
@@ -200,27 +200,27 @@ pub fn process(
     config: &Config,
     own: Identity,
     members: &[Member],
-    history: Option<History>,
+    lineage: Option<Lineage>,
 ) -> Process {
     Process {
         cluster_id: own.cluster_id,
         member_id: own.member_id,
         incarnation: 0,
         member_ids: members.iter().map(|member| member.id).collect(),
-        ancestry: Ancestry::read(&OsDisk, &crate::member_dir(config)).or_of(history.as_ref()),
-        history,
+        ancestry: Ancestry::read(&OsDisk, &crate::member_dir(config)).or_of(lineage.as_ref()),
+        lineage,
     }
 }
 
-/// The stored member's history, as far as its files are readable.
-pub fn history(config: &Config) -> Option<History> {
+/// The stored member's lineage, as far as its files are readable.
+pub fn lineage(config: &Config) -> Option<Lineage> {
     let layout = layout(config);
     let store = Catalog::inspect(&OsDisk, &layout.store_dir()).ok()?;
 
-    // A forced start after the last checkpoint has begun a history that only the log names.
+    // A forced start after the last checkpoint has begun a lineage that only the log names.
     match wal::read(&OsDisk, &layout.wal_dir()) {
-        Ok(log) if log.last_index > 0 => state::history::stored(store.as_ref(), &log.entries),
-        _ => state::history::stored(store.as_ref(), &[]).filter(|history| !history.is_pending()),
+        Ok(log) if log.last_index > 0 => state::lineage::stored(store.as_ref(), &log.entries),
+        _ => state::lineage::stored(store.as_ref(), &[]).filter(|lineage| !lineage.is_pending()),
     }
 }
 
@@ -253,7 +253,7 @@ fn read(config: &Config) -> Result<Option<Stored>, Fault> {
     need_log(&OsDisk, layout)?;
     let store = Catalog::inspect(&OsDisk, &layout.store_dir())?;
     let log = wal::read(&OsDisk, &layout.wal_dir())?;
-    let history = state::history::stored(store.as_ref(), &log.entries);
+    let lineage = state::lineage::stored(store.as_ref(), &log.entries);
     let (applied, membership) = match store {
         Some(store) => (store.applied, state::members_in(&store.tables)?),
         None => Default::default(),
@@ -277,7 +277,7 @@ fn read(config: &Config) -> Result<Option<Stored>, Fault> {
     let (term, index) = logged.unwrap_or_default().max((applied.1, applied.0));
     let members: Vec<_> = members.into_values().collect();
     Ok(Some(Stored {
-        process: process(config, log.identity, &members, history),
+        process: process(config, log.identity, &members, lineage),
         members,
         has_removed_members: has_removals(&membership, applied.0, &log.entries),
         witness: witness(&log.entries[..]).or_else(|| witness(&log.entries[..count])),

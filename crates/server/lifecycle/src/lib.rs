@@ -8,8 +8,6 @@
 //! interrupt the first two through a [`Control`]. This crate neither handles signals nor exits the
 //! process, and members in one process share no state.
 
-#![warn(unreachable_pub)]
-
 mod backups;
 mod bootstrap;
 mod certificates;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ca::{Binding, Dir};
 use config::Config;
-use member::managed::Managed;
+use member::certificates::managed::Managed;
 use services::OptionError;
 use storage::datadir::Layout;
 use storage::disk::OsDisk;

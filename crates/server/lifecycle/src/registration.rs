@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Registration {
     version: u64,
-    /// `None` if the member has last run an earlier release, or if the file is corrupt.
+    /// `None` if the file is missing or corrupt, or its writer did not record the member.
     pub member: Option<Process>,
     /// The peer URLs of the other members.
     pub peer_urls: Vec<String>,

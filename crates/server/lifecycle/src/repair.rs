@@ -104,8 +104,8 @@ impl Opener<'_> {
     pub(super) fn copy_store(&self, corruption: &Fault) -> Result<bool, StartError> {
         let donors = self.donors();
         let me = self.params.identity;
-        let history = donors.history;
-        let client = self.peer_client.clone().of_history(move || history);
+        let lineage = donors.lineage;
+        let client = self.peer_client.clone().of_lineage(move || lineage);
 
         tracing::error!(
             damage = corruption.finding(),

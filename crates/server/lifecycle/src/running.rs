@@ -121,13 +121,13 @@ impl Admission {
     async fn until_passed(&self, member: &Arc<Member>, config: &Config) {
         let state = member.state();
         let client_urls = urls(&config.urls.advertise_client);
-        let history_checked = async {
+        let lineage_checked = async {
             member.gate.until_open().await;
             state.enter(Step::CatchingUp);
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            () = history_checked => {}
+            () = lineage_checked => {}
             () = until_published(member, &config.name, &client_urls) => {}
         }
 
@@ -146,7 +146,7 @@ impl Admission {
             state.enter(Step::ComparingData);
             comparison::before_serving(member).await;
         }
-        member::cluster::managed::before_serving(member);
+        member::certificates::service::before_serving(member);
         if let Some(password) = &self.root_password {
             state.enter(Step::EnablingAuth);
             root_password::enable_authentication(member, password).await;

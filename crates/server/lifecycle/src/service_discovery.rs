@@ -9,7 +9,8 @@ use cluster::state::Consumer;
 use config::Config;
 use member::Member;
 use member::notices::Topic;
-use services::{Host, Limits, OptionError, Ports, Server, Settings, Source};
+use services::problems::Problems;
+use services::{Environment, Limits, OptionError, Ports, Server, Settings, Source};
 use tokio::sync::{Mutex, mpsc};
 use transport::{Protocols, Transport};
 
@@ -93,16 +94,18 @@ impl ServiceDiscovery {
             None => {}
         };
         let memory = member.settings().memory.clone();
-        let host = Host {
+        let environment = Environment {
             limits: Limits::within(memory.limit()),
             current_limits: Box::new(move || Some(Limits::within(memory.limit()))),
             boundary: member.metrics.services.clone(),
             is_wrong: Box::new(is_wrong),
             on_refusal: Box::new(on_refusal),
+            lockout: Box::new(|| None),
+            problems: Problems::default(),
         };
 
         Ok(ServiceDiscovery {
-            server: Server::start(settings, ports, source, host)?,
+            server: Server::start(settings, ports, source, environment)?,
             connections: connections.into(),
             // The server only reads, and only the prefixes of services.
             user: (config.auth.services_publish && config.auth.services_user.is_empty())

@@ -1,6 +1,5 @@
 //! Derives the settings of the member's components from the configuration.
 
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,9 +146,9 @@ fn log_torn_tail(segment: &str, offset: u64, last_index: u64) {
     );
 }
 
-/// A random number from the operating system, obtained through the keys of `RandomState`.
+/// A random number from the operating system.
 pub(super) fn draw() -> u64 {
-    RandomState::new().build_hasher().finish()
+    u64::from_le_bytes(machine::host::random())
 }
 
 pub(super) fn auto_compaction(config: &Config) -> AutoCompaction {
@@ -166,7 +165,7 @@ pub(super) fn settings(
     config: &Config,
     tokens: TokenKind,
     memory: Arc<Memory>,
-    managed: Option<Arc<member::managed::Managed>>,
+    managed: Option<Arc<member::certificates::managed::Managed>>,
     roster: Option<Arc<member::roster::Roster>>,
     notices: Arc<member::notices::Notices>,
     state: Arc<member::PublishedState>,

@@ -191,7 +191,7 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
         cluster_id: beginning.identity.cluster_id,
         member_id: beginning.identity.member_id,
         ids: booted.ids.clone(),
-        history: booted.history.clone(),
+        lineage: booted.lineage.clone(),
         limits: Limits {
             request_bytes_max: config.limits.request_bytes_max,
             txn_ops_max: config.limits.txn_ops_max,
@@ -435,7 +435,10 @@ fn spawn_tasks(
         "leader placement",
         member::cluster::placement::run(member.clone()),
     );
-    tasks.spawn("certificate", member::cluster::managed::run(member.clone()));
+    tasks.spawn(
+        "certificate",
+        member::certificates::service::run(member.clone()),
+    );
     tasks.spawn("corruption check", corruption::run(member.clone(), checks));
     tasks.spawn(
         "prior membership",

@@ -3,8 +3,6 @@
 //! Start with [`Overload`], which lists every limit. `api::admission` applies them to requests.
 //! [`Share`] lists every part of the memory limit, and [`decision`] has the rules that use them.
 
-#![warn(unreachable_pub)]
-
 pub mod decision;
 mod error;
 pub mod fair_budget;

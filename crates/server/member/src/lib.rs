@@ -1,21 +1,19 @@
 //! What one member does: its threads, its peers, and the state it publishes.
 //!
 //! It makes no decision that the cluster must agree on, knows no format on disk, and knows no
-//! protocol of clients. It carries out what `replica` decides.
+//! protocol of clients except the enrollment of agents. It carries out what `replica` decides.
 //!
 //! Start with [`Member`] for what the connection threads see, and with [`threads`] for the work of
 //! each thread.
 
-#![warn(unreachable_pub)]
-
 pub mod backend_file;
 pub mod backups;
 pub mod calls;
+pub mod certificates;
 pub mod cluster;
 pub mod defragment;
 mod events;
 pub mod intent;
-pub mod managed;
 mod member;
 mod neighbors;
 pub mod notices;

@@ -107,7 +107,7 @@ pub struct Settings {
     /// Passwords and tokens.
     pub auth: auth::Options,
     /// `None`: the operator provides the certificates.
-    pub managed: Option<Arc<crate::managed::Managed>>,
+    pub managed: Option<Arc<crate::certificates::managed::Managed>>,
     /// Random at each start.
     pub incarnation: u64,
     /// See [`cluster::identity::token_hash`].
@@ -206,7 +206,7 @@ pub struct Parts {
     pub limits: Limits,
     pub settings: Settings,
     pub view: ReadView,
-    pub history: state::history::Own,
+    pub lineage: state::lineage::Own,
     pub core: Arc<dyn ReplicaPort>,
     pub peer_client: PeerClient,
     pub tls: Arc<TlsIdentities>,
@@ -257,7 +257,7 @@ pub struct Member {
     pub gate: RaftGate,
     pub(crate) wal_activity: WalActivity,
     pub(crate) neighbors: Neighbors,
-    pub(crate) own_history: state::history::Own,
+    pub(crate) own_lineage: state::lineage::Own,
     /// Sends requests to other members.
     pub peer_client: PeerClient,
     /// Requests to the replica that do not come from a connection thread.
@@ -312,13 +312,13 @@ impl Member {
             gate: RaftGate::default(),
             wal_activity: WalActivity::new(),
             neighbors: Neighbors::load(&parts.settings.member_dir),
-            own_history: parts.history,
-            peer_client: parts.peer_client.of_history({
+            own_lineage: parts.lineage,
+            peer_client: parts.peer_client.of_lineage({
                 let member = member.clone();
                 move || {
                     member
                         .upgrade()
-                        .map(|member| member.history_tag())
+                        .map(|member| member.lineage_tag())
                         .unwrap_or_default()
                 }
             }),

@@ -27,6 +27,7 @@ impl Topic {
     pub const FOUNDERS: Topic = Topic::wait("missing-members").advice();
     pub const SEPARATE: Topic = Topic::lasting(health::Notice::SEPARATE);
     pub const ADDED_AS_NEW: Topic = Topic::lasting(health::Notice::ADDED_AS_NEW);
+    pub const OLD_RELEASE: Topic = Topic::lasting(health::Notice::OLD_RELEASE);
     pub const IGNORED_OPTIONS: Topic = Topic::lasting("ignored-options").advice();
     pub const BACKUP_KEY: Topic = Topic::lasting("backup-key");
     pub const FORMING: Topic = Topic::wait("forming");

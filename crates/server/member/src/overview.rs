@@ -103,8 +103,8 @@ pub fn report(member: &Member) -> Report {
 
     Report {
         program: concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
-        history: member
-            .history()
+        lineage: member
+            .lineage()
             .filter(|it| !it.is_pending())
             .map(|it| Id(it.id)),
         last_entry: last.map(|last| (last.term, last.index)),
@@ -264,7 +264,7 @@ pub async fn overview(member: &Member) -> Assessed {
         collector: Some(Id(member.member_id)),
         cluster: Some(Id(member.cluster_id)),
         ancestry: (!ancestry.is_empty()).then(|| ancestry.encode()),
-        history: member.history().map(|history| history.encode()),
+        lineage: member.lineage().map(|lineage| lineage.encode()),
         neighbors: neighbors.into_iter().flatten().chain(untrusted).collect(),
         members,
         alarms: alarms.collect(),
@@ -329,7 +329,7 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
     let mut stranger = None;
     for (url, found) in survey().await.0 {
         match &found {
-            PeerStatus::Member(found) if !own.shares_history_with(&found.process()) => {
+            PeerStatus::Member(found) if !own.shares_lineage_with(&found.process()) => {
                 let relation = relate(&own, &found.process());
                 stranger = Some(neighbor(member, &url, found, relation, Some(other.id)));
             }
@@ -343,7 +343,7 @@ async fn row(member: &Member, other: &ClusterMember) -> (health::Member, Option<
         }
     }
 
-    // etcd and earlier releases of Quorate have no report, but they serve their version.
+    // etcd has no report, but it serves its version.
     if status == 404
         && row.serves_peers == Some(true)
         && let Ok(versions) = client.version(urls, PEER_TIMEOUT).await
@@ -411,7 +411,7 @@ fn neighbor(
     Neighbor {
         url: url.to_owned(),
         cluster: Id(found.id),
-        history: found.process().history_id().map(Id),
+        lineage: found.process().lineage_id().map(Id),
         revision: found.log.and_then(|log| Some(log.revision?.to_string())),
         revision_max: None,
         endpoints: responder

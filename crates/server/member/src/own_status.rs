@@ -4,26 +4,26 @@ use std::sync::Arc;
 
 use cluster::{LogReport, Position, RemoteCluster};
 use proto::etcdserverpb::AlarmType;
-use state::history::{Ancestry, History, Tag};
+use state::lineage::{Ancestry, Lineage, Tag};
 
 use crate::Member;
 use crate::read_replicas;
 
 impl Member {
-    /// `None` while the member is joining, or its cluster has no history ID yet.
-    pub fn history(&self) -> Option<Arc<History>> {
-        self.own_history.history(&self.view.load())
+    /// `None` while the member is joining, or its cluster has no lineage ID yet.
+    pub fn lineage(&self) -> Option<Arc<Lineage>> {
+        self.own_lineage.lineage(&self.view.load())
     }
 
-    pub(crate) fn history_tag(&self) -> Tag {
-        self.own_history.tag(&self.view.load())
+    pub(crate) fn lineage_tag(&self) -> Tag {
+        self.own_lineage.tag(&self.view.load())
     }
 
     pub(crate) fn ancestry(&self) -> Ancestry {
         self.neighbors
             .ancestry
             .clone()
-            .or_of(self.history().as_deref())
+            .or_of(self.lineage().as_deref())
     }
 }
 
@@ -39,7 +39,7 @@ pub fn own_status(member: &Member) -> RemoteCluster {
         last: Position { term, index },
         has_leader: raft.leader != 0 && !raft.is_learner,
         exempt_learners: read_replicas::exempt(member).len() as u64,
-        learners_max: Some(read_replicas::limit(member) as u64),
+        learners_max: read_replicas::limit(member) as u64,
         witness: view
             .members()
             .witness()
@@ -47,11 +47,11 @@ pub fn own_status(member: &Member) -> RemoteCluster {
         is_corrupt: view.alarms().is_quarantined(member.member_id)
             || view.alarms().has(member.member_id, AlarmType::Corrupt),
         is_log_blocked: member.is_log_blocked(),
-        is_replaying: member.own_history.is_replaying(&view),
+        is_replaying: member.own_lineage.is_replaying(&view),
         incarnation: settings.incarnation,
         token_hash: settings.token_hash,
         repository: settings.repository,
-        applied: Some(view.applied().0),
+        applied: view.applied().0,
         revision: Some(view.revision()),
     };
 
@@ -60,7 +60,7 @@ pub fn own_status(member: &Member) -> RemoteCluster {
         members: view.members().list(),
         log: Some(report),
         ancestry: member.ancestry(),
-        history: member.history().as_deref().cloned(),
+        lineage: member.lineage().as_deref().cloned(),
         has_removed: false,
     }
 }

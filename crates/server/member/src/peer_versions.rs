@@ -14,7 +14,7 @@ use state::version::Version;
 use storage::datadir::marker_files::MarkerFile;
 use storage::disk::OsDisk;
 
-/// Advice for a peer that runs a release before 3.4.
+/// Advice for a peer that runs etcd before 3.4.
 pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries differently, so Quorate \
     cannot run in a cluster with them; stop that member, and start Quorate on its data directory";
 
@@ -22,26 +22,18 @@ pub(crate) const OLD_ETCD: &str = "etcd 3.2 and 3.3 apply some entries different
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerVersion {
     Quorate,
-    /// A release that skips entries which renumber the v2 store.
-    EarlyQuorate,
     /// etcd up to 3.5.
     EtcdWithV2,
     EtcdWithoutV2,
 }
 
 impl PeerVersion {
-    const ALL: [PeerVersion; 4] = [
-        Self::Quorate,
-        Self::EtcdWithV2,
-        Self::EtcdWithoutV2,
-        Self::EarlyQuorate,
-    ];
+    const ALL: [PeerVersion; 3] = [Self::Quorate, Self::EtcdWithV2, Self::EtcdWithoutV2];
 
     /// The name in the marker file.
     fn name(self) -> &'static str {
         match self {
             PeerVersion::Quorate => "quorate-2",
-            PeerVersion::EarlyQuorate => "quorate",
             PeerVersion::EtcdWithV2 => "etcd-with-v2",
             PeerVersion::EtcdWithoutV2 => "etcd-without-v2",
         }
@@ -59,7 +51,8 @@ pub(crate) struct PeerVersions {
 }
 
 impl PeerVersions {
-    /// Reads the stored versions: one line for each member, with its id and program.
+    /// Reads the stored versions: one line for each member, with its id and program. A peer
+    /// with an unknown program counts as one that has never connected.
     pub(crate) fn load(member_dir: PathBuf) -> PeerVersions {
         let saved = MarkerFile::Peers
             .read(&OsDisk, &member_dir)
@@ -122,10 +115,7 @@ impl PeerVersions {
     /// Whether this peer runs Quorate. `None`: it has never connected.
     pub(crate) fn is_quorate(&self, id: u64) -> Option<bool> {
         let program = *self.known.load().get(&id)?;
-        Some(matches!(
-            program,
-            PeerVersion::Quorate | PeerVersion::EarlyQuorate
-        ))
+        Some(program == PeerVersion::Quorate)
     }
 
     /// Whether this peer is known to run etcd up to 3.5.
@@ -145,7 +135,7 @@ impl PeerVersions {
     /// The reason why this peer forbids writes of v2 keys, in a cluster of this minor version.
     pub(crate) fn objection(&self, id: u64, cluster: Option<Version>) -> Option<String> {
         let runs = match self.known.load().get(&id) {
-            Some(PeerVersion::Quorate | PeerVersion::EarlyQuorate) => return None,
+            Some(PeerVersion::Quorate) => return None,
             Some(PeerVersion::EtcdWithoutV2) => "runs etcd 3.6 or newer",
             _ if cluster == Some(Version::new(3, 6, 0)) => {
                 "has not connected yet and may run etcd 3.6"
@@ -177,9 +167,8 @@ mod tests {
                     .is_some()
             })
         };
-        let renumbers = [1, 2, 3, 4, 5].map(|id| next.renumbers(id));
-        assert_eq!(renumbers, [true, false, false, false, true]);
-        assert_eq!(next.objection(4, Some(Version::new(3, 6, 0))), None);
+        let renumbers = [1, 2, 3, 5].map(|id| next.renumbers(id));
+        assert_eq!(renumbers, [true, false, false, true]);
         assert_eq!(objects(5), [false, false, true, false]);
         assert_eq!(objects(6), [false, true, true, true]);
         assert!(next.note(2, PeerVersion::EtcdWithoutV2, |id| id != 3));

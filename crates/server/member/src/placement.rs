@@ -27,7 +27,7 @@ impl Preferences {
         headers.insert(HEADER, HeaderValue::from_str(&text).expect("ASCII"));
     }
 
-    /// Ignores unknown fields. `None` for etcd and earlier releases.
+    /// Ignores unknown fields. `None` for etcd.
     fn from_headers(headers: &HeaderMap) -> Option<Preferences> {
         let text = headers.get(HEADER)?.to_str().ok()?;
         let field = |name: &str| text.split(' ').find_map(|word| word.strip_prefix(name));

@@ -41,7 +41,7 @@ pub fn parts() -> Parts {
         cluster_id: 77,
         member_id: 1,
         ids: booted.ids.clone(),
-        history: booted.history.clone(),
+        lineage: booted.lineage.clone(),
         limits,
         settings: Settings::default(),
         view,

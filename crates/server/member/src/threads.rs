@@ -690,9 +690,7 @@ fn run_store(
         let began = Instant::now();
         let done = loop {
             let outcome = store.run(job);
-            if let Ok(StoreDone::CheckpointPostponed { fault, .. })
-            | Err(StoreError::NoSpace(_, fault)) = &outcome
-            {
+            if let Some(fault) = StoreWorker::no_room_in(&outcome) {
                 if !is_full {
                     tracing::error!(error = %fault, "the disk is full: the checkpoint waits for free space");
                 }

@@ -33,7 +33,7 @@ pub async fn collect(member: &Member, query: Query) -> Result<Report, Error> {
             .as_ref()
             .map_or(0, |it| it.begun.elapsed().as_secs()),
         space: measured.map(|it| it.space),
-        active_leases: Some(member.view.load().leases().count()),
+        active_leases: member.view.load().leases().count(),
         quota_bytes: member.settings().quota_shown,
         ..merged.map_err(|_| &proto::error::STOPPED)?
     })

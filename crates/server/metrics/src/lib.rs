@@ -7,8 +7,6 @@
 //! Start with [`Metrics`]. Names and types are those of upstream's `/metrics`, even odd ones: some
 //! gauges are called `_total`.
 
-#![warn(unreachable_pub)]
-
 pub mod attribution;
 mod calls;
 mod heartbeats;

@@ -3,9 +3,6 @@
 //! Jitter keeps processes that failed together from retrying together. It shortens each pause by up
 //! to a fifth and never lengthens one, so a limit is an upper bound.
 
-#![forbid(unsafe_code)]
-
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 /// The pauses between the attempts of one operation. To start over, use a copy of the initial value.
@@ -69,7 +66,7 @@ impl Backoff {
 
     /// Returns the next pause.
     pub fn pause(&mut self) -> Duration {
-        let seed = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()));
+        let seed = self.seed.unwrap_or_else(|| fastrand::u64(..));
         self.seed = Some(seed.wrapping_add(1));
 
         let full = self.next.min(self.limit);

@@ -11,8 +11,6 @@
 //!
 //! After a panic the caller must discard or rebuild what the feature was changing. Code inside a
 //! boundary takes no lock of the core, except through [`core()`].
-#![forbid(unsafe_code)]
-#![warn(unreachable_pub)]
 
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,7 @@ pub(super) struct Style {
 
 impl Style {
     /// Follows `NO_COLOR` (<https://no-color.org>) and `TERM=dumb`.
-    pub fn of_environment() -> Style {
+    pub(crate) fn of_environment() -> Style {
         let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let is_dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         Style {

@@ -25,7 +25,14 @@ pub fn boot_id() -> Option<String> {
 }
 
 /// Up to 256 bytes from the kernel's secure generator. Blocks until the generator is seeded.
-pub fn random<const N: usize>() -> io::Result<[u8; N]> {
+///
+/// # Panics
+/// The kernel has no generator, which [`crate::kernel::check`] reports at a member's start.
+pub fn random<const N: usize>() -> [u8; N] {
+    try_random().expect("the kernel provides random bytes at any time")
+}
+
+pub(crate) fn try_random<const N: usize>() -> io::Result<[u8; N]> {
     const { assert!(N <= 256) };
     let mut bytes = [0; N];
     os::fill_random(&mut bytes)?;

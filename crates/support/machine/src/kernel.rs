@@ -24,7 +24,7 @@ pub fn enable_fallbacks() -> Result<(), String> {
 pub fn check() -> Result<(), String> {
     #[cfg(target_os = "linux")]
     crate::os::seccomp::check()?;
-    crate::host::random::<1>().map(drop).map_err(|why| {
+    crate::host::try_random::<1>().map(drop).map_err(|why| {
         format!(
             "cannot read random bytes ({why}); Quorate requires the system call getrandom \
              (Linux 3.17), or /dev/random and /dev/urandom"

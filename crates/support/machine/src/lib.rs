@@ -2,7 +2,6 @@
 //!
 //! The public functions exist on every platform. Their platform-specific parts are in `os`;
 //! `docs/deploy/platforms.md` lists the differences that users see.
-#![deny(unsafe_code)]
 
 pub mod allocator_trim;
 pub mod atomic_file;

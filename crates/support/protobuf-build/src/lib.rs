@@ -2,7 +2,6 @@
 //!
 //! The published crate bundles no `protoc` for Apple Silicon, and rejects current releases of it.
 //! The workspace substitutes this crate with `[patch.crates-io]`; see decision 0001.
-#![forbid(unsafe_code)]
 
 use std::path::PathBuf;
 use std::{env, fs};

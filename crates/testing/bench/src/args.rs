@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The parser: the suite's commands, and one for each [`Workload`] with the [`Common`] options.
-pub fn command() -> Command {
+pub(crate) fn command() -> Command {
     let workloads =
         Workload::augment_subcommands(Command::new("quorate-bench")).mut_subcommands(|command| {
             let about = command.get_about().cloned().unwrap_or_default();
@@ -25,7 +25,7 @@ pub fn command() -> Command {
 
 /// Options of every workload.
 #[derive(Debug, Clone, Args)]
-pub struct Common {
+pub(crate) struct Common {
     /// Server addresses, host:port, http://host:port or https://host:port, separated by commas.
     /// A server's certificate is not checked
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379", value_parser = endpoint)]
@@ -83,7 +83,7 @@ pub struct Common {
 
 impl Common {
     /// The options of a run. The token is missing, because authenticating is a request.
-    pub fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         Options {
             target: Target {
                 endpoints: self.endpoints.clone(),
@@ -110,7 +110,7 @@ impl Common {
 }
 
 /// Parses a number of seconds.
-pub fn seconds(text: &str) -> Result<Duration, String> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text
         .parse::<f64>()
         .ok()

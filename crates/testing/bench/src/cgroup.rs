@@ -16,7 +16,7 @@ static GROUPS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// A cgroup with a memory limit. Dropping it removes the cgroup, so its processes must exit first.
 #[derive(Debug)]
-pub struct MemoryCgroup {
+pub(crate) struct MemoryCgroup {
     dir: PathBuf,
     is_v2: bool,
 }
@@ -30,7 +30,7 @@ struct Controller<'a> {
 
 impl MemoryCgroup {
     /// Makes a group whose processes together may use `limit` bytes.
-    pub fn create(limit: u64) -> Result<MemoryCgroup> {
+    pub(crate) fn create(limit: u64) -> Result<MemoryCgroup> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let mounts = fs::read_to_string("/proc/self/mounts")?;
         let Some(controller) = controller(&mounts) else {
@@ -51,7 +51,7 @@ impl MemoryCgroup {
     }
 
     /// Raises or lowers the limit, in bytes.
-    pub fn set_limit(&self, limit: u64) -> Result<()> {
+    pub(crate) fn set_limit(&self, limit: u64) -> Result<()> {
         let (memory, swap, swap_limit) = if self.is_v2 {
             ("memory.max", "memory.swap.max", 0)
         } else {
@@ -72,7 +72,7 @@ impl MemoryCgroup {
     }
 
     /// The same server, started within the group.
-    pub fn contain(&self, spec: &Spec) -> Spec {
+    pub(crate) fn contain(&self, spec: &Spec) -> Spec {
         Spec {
             command: format!(
                 r#"sh -c 'echo $$ >"$0" && exec "$@"' {} {}"#,
@@ -108,7 +108,7 @@ fn remove(dir: &Path) {
 }
 
 /// Removes the groups that still exist. Their processes must have been ended.
-pub fn remove_all() {
+pub(crate) fn remove_all() {
     let left = std::mem::take(&mut *groups());
     for dir in left {
         remove(&dir);

@@ -7,7 +7,6 @@
 //! and compares them, and `page` writes the results into the documentation.
 
 #![cfg(target_os = "linux")]
-#![deny(unsafe_code)]
 
 mod args;
 mod cgroup;

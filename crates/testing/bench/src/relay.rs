@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 /// Closes its port and all connections when dropped.
-pub struct Relay {
+pub(crate) struct Relay {
     pub port: u16,
     /// A process ID, or 0.
     blocked: watch::Sender<u32>,
@@ -26,7 +26,7 @@ pub struct Relay {
 
 impl Relay {
     /// Forwards from `port`, or from any port for 0, to `target`. `delay` applies to each direction.
-    pub fn start(port: u16, target: String, delay: Duration) -> Result<Relay> {
+    pub(crate) fn start(port: u16, target: String, delay: Duration) -> Result<Relay> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", port)))?;
@@ -44,7 +44,7 @@ impl Relay {
     }
 
     /// Stops all traffic on this process's present and future connections, but leaves them open.
-    pub fn block(&self, pid: u32) {
+    pub(crate) fn block(&self, pid: u32) {
         self.blocked.send_replace(pid);
     }
 }

@@ -5,7 +5,7 @@ use crate::workload::Report;
 use std::fmt::Write;
 
 /// The report of one run as text.
-pub fn text(report: &Report) -> String {
+pub(crate) fn text(report: &Report) -> String {
     let mut out = String::new();
     let loop_ = match report.rate {
         Some(rate) => format!("open loop at {}/s", number(rate)),
@@ -125,7 +125,7 @@ fn quantiles(q: &Quantiles) -> String {
 }
 
 /// A time in a suitable unit.
-pub fn micros(us: f64) -> String {
+pub(crate) fn micros(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} us"),
         us if us < 100_000.0 => format!("{:.2} ms", us / 1e3),
@@ -135,7 +135,7 @@ pub fn micros(us: f64) -> String {
 }
 
 /// A number with separated thousands. Small numbers keep decimals.
-pub fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     if value < 100.0 && value.fract() != 0.0 {
         let decimals = match value.abs() {
             ..0.01 => 4,
@@ -156,7 +156,7 @@ pub fn number(value: f64) -> String {
 }
 
 /// A size in a suitable unit.
-pub fn bytes(count: u64) -> String {
+pub(crate) fn bytes(count: u64) -> String {
     match count as f64 {
         b if b < 1024.0 => format!("{b:.0} B"),
         b if b < 1_048_576.0 => format!("{:.1} KiB", b / 1024.0),

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The name of etcd's `benchmark` in [`Setup::programs`].
-pub const TOOL: &str = "benchmark";
+pub(crate) const TOOL: &str = "benchmark";
 
 /// The conditions that all sections of one file share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Setup {
+pub(crate) struct Setup {
     pub machine: String,
     /// Distinguishes machines with the same hardware, without naming them.
     pub host: String,
@@ -24,7 +24,7 @@ pub struct Setup {
 
 /// The result of one section. A failed section has an error and no rows.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Measured {
+pub(crate) struct Measured {
     pub rows: Vec<Row>,
     pub error: Option<String>,
     pub seconds: u64,
@@ -34,13 +34,13 @@ pub struct Measured {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Results {
+pub(crate) struct Results {
     pub setup: Setup,
     pub sections: BTreeMap<String, Measured>,
 }
 
 /// The first twelve digits of the SHA-256.
-pub fn digest(bytes: &[u8]) -> String {
+pub(crate) fn digest(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))[..12].to_owned()
 }
 
@@ -68,7 +68,7 @@ impl Setup {
 }
 
 impl Measured {
-    pub fn table(&self, format: fn(&[Row]) -> String) -> String {
+    pub(crate) fn table(&self, format: fn(&[Row]) -> String) -> String {
         let table = format(&self.rows);
         match (&self.error, &self.other_build) {
             (Some(_), _) => "The measurement failed.\n".into(),
@@ -81,14 +81,14 @@ impl Measured {
 }
 
 impl Results {
-    pub fn read(path: &Path) -> Result<Results> {
+    pub(crate) fn read(path: &Path) -> Result<Results> {
         serde_json::from_str(&crate::read(path)?)
             .with_context(|| format!("{} is not a complete results file", path.display()))
     }
 
     /// Continues the results in `path` if it exists, provided that they have the same setup.
     /// `allows_other_build` exempts Quorate's binary from that.
-    pub fn resume(
+    pub(crate) fn resume(
         path: Option<&Path>,
         mut setup: Setup,
         allows_other_build: bool,
@@ -120,14 +120,14 @@ impl Results {
     }
 
     /// Replaces the file atomically, so that an interruption loses nothing.
-    pub fn save(&self, path: &Path) -> Result<()> {
+    pub(crate) fn save(&self, path: &Path) -> Result<()> {
         let partial = path.with_extension(format!("{}.partial", std::process::id()));
         crate::write(&partial, &(serde_json::to_string(self)? + "\n"))?;
         Ok(std::fs::rename(partial, path)?)
     }
 
     /// Finds a row by its section, the beginning of its workload, and its metric.
-    pub fn row(&self, section: &str, workload: &str, metric: &str) -> Option<&Row> {
+    pub(crate) fn row(&self, section: &str, workload: &str, metric: &str) -> Option<&Row> {
         let mut rows = self.sections.get(section)?.rows.iter();
         rows.find(|row| row.workload.starts_with(workload) && row.metric == metric)
     }

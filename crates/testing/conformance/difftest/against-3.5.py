@@ -30,6 +30,8 @@ Against all releases, for differences that docs/migrate/compat.md explains:
   closed before such a change.
 - With authentication, a client without a user is refused before its request is read. A transaction that names no key, which etcd lets pass, gets a
   comparison. Raw requests are sent by root with a new token, so that what the decoders say is compared.
+- Quorate rejects a stale token before it reads the request. If that hides a mistake in a gateway request, and etcd confirms that the token
+  is stale, the request is sent again with a new token.
 - With authentication, etcd cannot remove the key of a client that stops waiting for a lock, because the removal has no user. One user makes all requests
   about a lock or an election, so that nobody waits.
 
@@ -40,7 +42,7 @@ from collections.abc import Iterator
 
 REFERENCE = sys.argv.pop(1)
 IS_3_5_1 = REFERENCE == "etcd-3.5.1"
-import difftest, gen
+import difftest, gen, grpc
 
 
 def has_other_wire_type(data, message):
@@ -216,6 +218,22 @@ class Tester(difftest.Tester):
             for side in self.sides:
                 side.tokens.pop(tuple(op["as"]), None)
         return answers
+
+    def run_op(self, op: dict) -> tuple:
+        a, b, compared = super().run_op(op)
+        if op["op"] == "gw" and (a.get("status"), b.get("status")) == (400, 401) and self.has_stale_token(op):
+            for side in self.sides:
+                side.tokens.pop(tuple(op["as"]), None)
+            return super().run_op(op)
+        return a, b, compared
+
+    def has_stale_token(self, op: dict) -> bool:
+        """Whether the reference rejects the operation's token in a valid request."""
+        try:
+            self.A.call("range", {"key": b"k"}, self.md(self.A, op))
+        except grpc.RpcError as error:
+            return error.code() == grpc.StatusCode.UNAUTHENTICATED
+        return False
 
 
 gen.Gen = Gen

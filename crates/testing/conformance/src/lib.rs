@@ -4,6 +4,7 @@
 //! This library is the harness:
 //!
 //! - [`programs`]: finds the programs
+//! - [`releases`]: lists the releases
 //! - [`server`]: a server in a new folder on free ports
 //! - [`proxies`]: the v2 proxy in front of a server
 //! - [`grpc`]: a small gRPC client that can send invalid requests
@@ -34,8 +35,6 @@
 //! | `QUORATE_UNDER_TEST` | the folder of a real etcd for `blackbox` or `v2_programs`, not ours |
 //! | `QUORATE_REFERENCE` | the folder of the real etcd to compare with, for instance `etcd-3.5.1` |
 
-#![forbid(unsafe_code)]
-
 pub mod api_server;
 pub mod certs;
 #[cfg(target_os = "linux")]
@@ -51,6 +50,7 @@ pub mod identity;
 pub mod process;
 pub mod programs;
 pub mod proxies;
+pub mod releases;
 pub mod seaweedfs;
 pub mod server;
 pub mod snapshots;

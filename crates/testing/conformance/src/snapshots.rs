@@ -243,7 +243,7 @@ pub fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// Two snapshots in `folder` with one history ID but different data, as after a volume rollback.
+/// Two snapshots in `folder` with one lineage ID but different data, as after a volume rollback.
 /// `fill` gets the number of each, and must reach the same revision in both.
 pub fn diverged(
     program: &Program,

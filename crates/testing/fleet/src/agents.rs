@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The service of the agents' own instances.
-pub const SERVICE: &str = "whole";
+pub(crate) const SERVICE: &str = "whole";
 
-pub struct Agent {
+pub(crate) struct Agent {
     command: Command,
     child: Child,
     dns: UdpSocket,
@@ -23,7 +23,12 @@ pub struct Agent {
 }
 
 impl Agent {
-    pub fn start(program: &Path, dir: &Path, number: usize, members: &[String]) -> Result<Agent> {
+    pub(crate) fn start(
+        program: &Path,
+        dir: &Path,
+        number: usize,
+        members: &[String],
+    ) -> Result<Agent> {
         let dir = dir.join(format!("agent-{number}"));
         std::fs::create_dir_all(dir.join("services"))?;
         let service = |one| format!("- {{name: {SERVICE}, address: '10.0.{number}.{one}:80'}}\n");
@@ -55,16 +60,16 @@ impl Agent {
         })
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// The bytes that the members have sent to it.
-    pub fn received(&self) -> u64 {
+    pub(crate) fn received(&self) -> u64 {
         self.received.load(Relaxed)
     }
 
-    pub fn restart(&mut self) -> Result<()> {
+    pub(crate) fn restart(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         self.child = self.command.spawn()?;
@@ -72,7 +77,7 @@ impl Agent {
     }
 
     /// The number of a service's addresses in a DNS response. `None`: there was no response.
-    pub fn look_up(&self, service: &str) -> Option<u8> {
+    pub(crate) fn look_up(&self, service: &str) -> Option<u8> {
         let mut message = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1];
         for label in [service, "service", "quorate"] {
             message.push(label.len() as u8);

@@ -3,6 +3,7 @@
 
 use anyhow::{Error, Result};
 use client::{Endpoint, Options};
+use services::problems::Problems;
 use services::register::{Instances, Publisher, Registration};
 use services::{Counters, Follower, Position, Prefixes, Source, Subscriber, Update};
 use std::collections::HashMap;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-pub const PER_HOST: usize = 10;
+pub(crate) const PER_HOST: usize = 10;
 /// Each service has an instance on this many hosts.
 const PER_SERVICE: usize = 50;
 /// Pause between the starts of two hosts, and between those of their watches.
@@ -21,7 +22,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The hosts' observations.
 #[derive(Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// As a follower of its own sees them, which is there from the start.
     pub instances: AtomicUsize,
     pub deletions: AtomicUsize,
@@ -41,14 +42,14 @@ struct Delivery {
     latest: Duration,
 }
 
-pub struct Hosts {
+pub(crate) struct Hosts {
     pub tally: Arc<Tally>,
     instances: Vec<watch::Sender<Instances>>,
 }
 
 impl Hosts {
     /// The hosts run until the process ends. They watch once `total` instances are registered.
-    pub fn start(endpoints: &[String], count: usize, total: usize) -> Result<Hosts> {
+    pub(crate) fn start(endpoints: &[String], count: usize, total: usize) -> Result<Hosts> {
         let options = Options {
             spreads: true,
             ..Options::to(endpoints.iter().map(|one| Endpoint::in_list(one)).collect())
@@ -84,7 +85,7 @@ impl Hosts {
     }
 
     /// Lets the check of an instance fail. Each `serial` names another instance.
-    pub fn fail(&self, serial: usize) -> Result<()> {
+    pub(crate) fn fail(&self, serial: usize) -> Result<()> {
         let count = self.instances.len();
         let (key, registration) = instance(serial % count, serial / count)?;
         let delivery = Delivery {
@@ -99,7 +100,7 @@ impl Hosts {
     }
 
     /// The time that each failure took to reach the last host. `None`: one has not arrived everywhere.
-    pub fn delays(&self) -> Option<Vec<Duration>> {
+    pub(crate) fn delays(&self) -> Option<Vec<Duration>> {
         let delay = |one: &Delivery| (one.hosts >= self.instances.len()).then_some(one.latest);
         self.tally.changes().values().map(delay).collect()
     }
@@ -128,7 +129,7 @@ async fn run_host(
 ) {
     sleep(delay).await;
     let counters = Counters::default();
-    let publisher = Publisher::new(&source, &counters, instances);
+    let publisher = Publisher::new(&source, &counters, &Problems::default(), instances);
     let probe = Probe {
         tally: &tally,
         is_watching: false.into(),

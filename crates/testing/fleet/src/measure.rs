@@ -24,7 +24,7 @@ const REBALANCE: Duration = Duration::from_secs(60);
 
 /// Measures service discovery with three members, three whole agents and many simulated hosts
 #[derive(clap::Parser)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Path of quorate, optionally followed by flags for the members
     #[arg(long)]
     quorate: String,
@@ -49,7 +49,7 @@ struct Fleet {
     rows: Vec<Row>,
 }
 
-pub fn run(settings: &Settings) -> Result<ExitCode> {
+pub(crate) fn run(settings: &Settings) -> Result<ExitCode> {
     bench::raise_open_files();
     servers::clean_up_on_signal()?;
     let dir = tempfile::TempDir::with_prefix_in("quorate-fleet-", &settings.dir)?;

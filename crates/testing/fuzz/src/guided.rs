@@ -1,5 +1,7 @@
 //! Runs a target under libFuzzer, inside of its test.
 
+#![allow(unsafe_code)]
+
 use std::cell::Cell;
 use std::ffi::{CString, c_char, c_int};
 use std::path::Path;
@@ -24,7 +26,7 @@ thread_local! {
 
 /// Fuzzes the target if `folder` has its name; libFuzzer then ends the process. New inputs go to
 /// `folder/new`.
-pub fn run(folder: &Path, name: &str, samples: &[&[u8]], mut decode: Decode<'_>) {
+pub(crate) fn run(folder: &Path, name: &str, samples: &[&[u8]], mut decode: Decode<'_>) {
     if !folder.ends_with(name) {
         return;
     }

@@ -4,7 +4,7 @@
 const MARKS: &[u8] = b"\0\x01\x7f\x80\xff\"\\{}[],:%&= \n0";
 
 /// A changed copy of one of the samples. The same seed gives the same bytes.
-pub fn changed(samples: &[&[u8]], seed: u64) -> Vec<u8> {
+pub(crate) fn changed(samples: &[&[u8]], seed: u64) -> Vec<u8> {
     let mut rng = SeededRng(seed);
     let mut bytes = rng.of(samples).to_vec();
     for _ in 0..=rng.below(4) {

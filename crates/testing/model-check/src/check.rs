@@ -19,11 +19,12 @@ mod store;
     unused_imports,
     reason = "the model uses no timers and no `Call`"
 )]
+#[allow(unreachable_pub, reason = "`replica` exports this module")]
 #[path = "../../../core/replica/src/witness/mod.rs"]
 mod witness;
 
 mod membership {
-    pub type Witness = ();
+    pub(crate) type Witness = ();
 }
 
 thread_local! {

@@ -7,7 +7,7 @@ use crate::witness::{Request, Response, Role};
 
 /// The undetected cases of decision 0023. Searches omit these and nothing else.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Exclusion {
+pub(crate) enum Exclusion {
     /// The holder's disk is rolled back to a copy that has the record's term and index.
     RecentHolderDisk,
     /// The holder's disk is rolled back, and predates the witness or its first read fails.
@@ -25,7 +25,7 @@ pub enum Exclusion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Restarts a member. Downtime is a period in which it takes no step.
     Crash(Id),
     CopyDisk(Id),
@@ -36,7 +36,7 @@ pub enum Fault {
 }
 
 impl Scenario {
-    pub fn faults(&self, state: &State) -> Vec<Fault> {
+    pub(crate) fn faults(&self, state: &State) -> Vec<Fault> {
         let (budget, mut all) = (state.budget, Vec::new());
         for &id in self.members() {
             all.extend((budget.crashes > 0).then_some(Fault::Crash(id)));
@@ -62,11 +62,11 @@ impl Scenario {
 }
 
 impl Step<'_> {
-    pub fn exclude(&self, case: Exclusion, applies: bool) -> Option<()> {
+    pub(crate) fn exclude(&self, case: Exclusion, applies: bool) -> Option<()> {
         require(!applies || self.scenario.admits == Some(case))
     }
 
-    pub fn inject(&mut self, fault: Fault) -> Option<()> {
+    pub(crate) fn inject(&mut self, fault: Fault) -> Option<()> {
         match fault {
             Fault::Crash(id) => {
                 spend(&mut self.state.budget.crashes)?;
@@ -93,7 +93,7 @@ impl Step<'_> {
         Some(())
     }
 
-    pub fn start(&mut self, id: Id, disk: Disk) {
+    pub(crate) fn start(&mut self, id: Id, disk: Disk) {
         self.abandon_request(id);
         let configuration = count(&disk.log[..disk.commit], Payload::Change);
         let voters = self.scenario.configurations[configuration];
@@ -170,7 +170,7 @@ impl Step<'_> {
 
     /// Updates a process's history. Returns whether a write that follows this response is a case
     /// of [`Exclusion::UnrecognizedCopy`].
-    pub fn track_response(
+    pub(crate) fn track_response(
         &mut self,
         id: Id,
         request: &Request,

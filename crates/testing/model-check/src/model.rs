@@ -14,7 +14,7 @@ use crate::witness::Role;
 
 /// The remaining number of each bounded action. Any number of requests may be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
-pub struct Budget {
+pub(crate) struct Budget {
     pub proposals: u8,
     pub reads: u8,
     pub crashes: u8,
@@ -27,17 +27,17 @@ pub struct Budget {
     pub restored_disks: u8,
 }
 
-pub fn spend(remaining: &mut u8) -> Option<()> {
+pub(crate) fn spend(remaining: &mut u8) -> Option<()> {
     *remaining = remaining.checked_sub(1)?;
     Some(())
 }
 
-pub fn require(condition: bool) -> Option<()> {
+pub(crate) fn require(condition: bool) -> Option<()> {
     condition.then_some(())
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub max_term: u64,
     pub budget: Budget,
     /// The voters at first, and after each membership change.
@@ -67,7 +67,7 @@ pub struct Scenario {
 macro_rules! events {
     (never: $($violation:ident),+; sometimes: $($goal:ident),+;) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Event { $($violation,)+ $($goal,)+ }
+        pub(crate) enum Event { $($violation,)+ $($goal,)+ }
 
         const VIOLATIONS: &[Event] = &[$(Event::$violation),+];
 
@@ -95,7 +95,7 @@ events! {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub struct State {
+pub(crate) struct State {
     pub nodes: Vec<Arc<Node>>,
     pub store: Arc<Store>,
     /// Each may arrive at any time, any number of times.
@@ -112,7 +112,7 @@ pub struct State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Clears the events, so that they do not multiply the states to expand.
     Continue,
     /// Starts a campaign. A leader steps down first.
@@ -137,25 +137,25 @@ pub enum Action {
 }
 
 /// A transition in progress.
-pub struct Step<'a> {
+pub(crate) struct Step<'a> {
     pub scenario: &'a Scenario,
     pub state: State,
 }
 
 impl Step<'_> {
-    pub fn node(&self, id: Id) -> &Node {
+    pub(crate) fn node(&self, id: Id) -> &Node {
         &self.state.nodes[id as usize]
     }
 
-    pub fn node_mut(&mut self, id: Id) -> &mut Node {
+    pub(crate) fn node_mut(&mut self, id: Id) -> &mut Node {
         Arc::make_mut(&mut self.state.nodes[id as usize])
     }
 
-    pub fn voters(&self, id: Id) -> &'static [Id] {
+    pub(crate) fn voters(&self, id: Id) -> &'static [Id] {
         self.scenario.configurations[self.node(id).configuration]
     }
 
-    pub fn note(&mut self, event: Event, happened: bool) {
+    pub(crate) fn note(&mut self, event: Event, happened: bool) {
         let matters = || VIOLATIONS.contains(&event) || self.scenario.goals.contains(&event);
         if happened && matters() && !self.state.events.contains(&event) {
             self.state.events.push(event);
@@ -230,7 +230,7 @@ impl Step<'_> {
 }
 
 impl Scenario {
-    pub fn members(&self) -> &'static [Id] {
+    pub(crate) fn members(&self) -> &'static [Id] {
         match self
             .configurations
             .iter()

@@ -5,7 +5,7 @@ use crate::store::Io;
 use crate::witness::{Context, Partner, Position, Protocol, Role};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Id {
+pub(crate) enum Id {
     A,
     B,
     C,
@@ -14,13 +14,13 @@ pub enum Id {
 }
 
 impl Id {
-    pub fn raw(self) -> u64 {
+    pub(crate) fn raw(self) -> u64 {
         self as u64 + 1
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Payload {
+pub(crate) enum Payload {
     /// The first entry of a leader.
     Empty,
     /// A client's write, which revokes the only lease.
@@ -30,26 +30,26 @@ pub enum Payload {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub term: u64,
     pub payload: Payload,
 }
 
 /// The index and term of the last entry.
-pub fn end(log: &[Entry]) -> (u64, u64) {
+pub(crate) fn end(log: &[Entry]) -> (u64, u64) {
     (log.len() as u64, log.last().map_or(0, |entry| entry.term))
 }
 
-pub fn count(log: &[Entry], payload: Payload) -> usize {
+pub(crate) fn count(log: &[Entry], payload: Payload) -> usize {
     log.iter().filter(|entry| entry.payload == payload).count()
 }
 
-pub fn common_prefix(a: &[Entry], b: &[Entry]) -> usize {
+pub(crate) fn common_prefix(a: &[Entry], b: &[Entry]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub struct Disk {
+pub(crate) struct Disk {
     pub term: u64,
     pub vote: Option<Id>,
     pub log: Vec<Entry>,
@@ -59,7 +59,7 @@ pub struct Disk {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub struct Node {
+pub(crate) struct Node {
     pub disk: Disk,
     pub role: Role,
     pub term: u64,
@@ -84,7 +84,7 @@ pub struct Node {
 
 /// Facts about a process that define the exclusions, tracked independently of the protocol.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub struct History {
+pub(crate) struct History {
     /// The newest record that it saw, and the stamp if it read one.
     pub seen: (Position, Option<String>),
     /// It led, passed its barrier, or read that it is the holder before any restore.
@@ -94,19 +94,19 @@ pub struct History {
 }
 
 impl Node {
-    pub fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.started_with_witness && self.protocol.as_ref().is_some_and(Protocol::is_fenced)
     }
 
-    pub fn durable(&self) -> usize {
+    pub(crate) fn durable(&self) -> usize {
         common_prefix(&self.log, &self.disk.log)
     }
 
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         (self.term, self.vote, &self.log) == (self.disk.term, self.disk.vote, &self.disk.log)
     }
 
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         (self.disk.term, self.disk.vote) = (self.term, self.vote);
         self.disk.log.clone_from(&self.log);
         let mut committed = self.log[..self.commit].iter();
@@ -114,31 +114,31 @@ impl Node {
         self.disk.commit = change.map_or(0, |position| position + 1);
     }
 
-    pub fn enter(&mut self, term: u64, role: Role) {
+    pub(crate) fn enter(&mut self, term: u64, role: Role) {
         self.vote = self.vote.filter(|_| term == self.term);
         (self.term, self.role, self.matched, self.read) = (term, role, [0; 4], None);
     }
 
-    pub fn append(&mut self, payload: Payload) {
+    pub(crate) fn append(&mut self, payload: Payload) {
         let term = self.term;
         self.log.push(Entry { term, payload });
     }
 
-    pub fn is_of_current_term(&self, index: usize) -> bool {
+    pub(crate) fn is_of_current_term(&self, index: usize) -> bool {
         self.log
             .get(..index)
             .is_some_and(|log| end(log).1 == self.term)
     }
 
-    pub fn serves_reads(&self) -> bool {
+    pub(crate) fn serves_reads(&self) -> bool {
         self.role == Role::Leader && self.is_of_current_term(self.commit)
     }
 
-    pub fn has_unapplied_change(&self) -> bool {
+    pub(crate) fn has_unapplied_change(&self) -> bool {
         count(&self.log[..self.commit], Payload::Change) > self.configuration
     }
 
-    pub fn context(&self, partner: Option<Id>, is_partner_late: bool) -> Context {
+    pub(crate) fn context(&self, partner: Option<Id>, is_partner_late: bool) -> Context {
         Context {
             role: self.role,
             term: self.term,

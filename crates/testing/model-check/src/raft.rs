@@ -9,14 +9,14 @@ use crate::witness::{Config, Protocol, Role, Startup};
 
 /// A read index round, shared by a linearizable read and a lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Read {
+pub(crate) struct Read {
     index: usize,
     /// The number of entries that any member had committed when the round began.
     required: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub(crate) enum Kind {
     PreVote,
     PreVoteGranted,
     Vote,
@@ -32,7 +32,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Message {
+pub(crate) struct Message {
     pub from: Id,
     pub to: Id,
     term: u64,
@@ -43,7 +43,7 @@ pub struct Message {
 
 /// The fate of a request and its response. A lost request is one that is never sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     Prompt,
     Delayed,
     /// The receiver handles the request, but neither syncs nor responds yet.
@@ -54,7 +54,7 @@ pub enum Delivery {
 
 impl Scenario {
     /// The requests that a member may send now.
-    pub fn requests(&self, node: &Node, to: Id) -> Vec<Kind> {
+    pub(crate) fn requests(&self, node: &Node, to: Id) -> Vec<Kind> {
         let is_voter = self.configurations[node.configuration].contains(&to);
         let is_joining = self.configurations[count(&node.log, Payload::Change)].contains(&to);
         match node.role {
@@ -79,18 +79,18 @@ impl Scenario {
 }
 
 impl Step<'_> {
-    pub fn timeout(&mut self, id: Id) -> Option<()> {
+    pub(crate) fn timeout(&mut self, id: Id) -> Option<()> {
         require(self.node(id).term < self.scenario.max_term)?;
         self.step_down(id);
         self.campaign(id, self.scenario.pre_vote)
     }
 
-    pub fn step_down(&mut self, id: Id) {
+    pub(crate) fn step_down(&mut self, id: Id) {
         let node = self.node_mut(id);
         node.enter(node.term, Role::Follower);
     }
 
-    pub fn campaign(&mut self, id: Id, is_pre_vote: bool) -> Option<()> {
+    pub(crate) fn campaign(&mut self, id: Id, is_pre_vote: bool) -> Option<()> {
         let node = self.node(id);
         require(node.term < self.scenario.max_term && self.voters(id).contains(&id))?;
         require(!node.is_fenced() && !node.has_unapplied_change())?;
@@ -112,7 +112,7 @@ impl Step<'_> {
         Some(())
     }
 
-    pub fn become_leader(&mut self, id: Id) {
+    pub(crate) fn become_leader(&mut self, id: Id) {
         let node = self.node_mut(id);
         assert_eq!(node.durable(), node.log.len(), "raft-rs asserts this");
         let term = node.term;
@@ -123,7 +123,7 @@ impl Step<'_> {
         self.note(Event::TwoLeaders, previous.is_some_and(|other| other != id));
     }
 
-    pub fn propose(&mut self, id: Id, payload: Payload) -> Option<()> {
+    pub(crate) fn propose(&mut self, id: Id, payload: Payload) -> Option<()> {
         // No later leader could lose an entry of the last term, but a renewal could miss it.
         require(self.node(id).term < self.scenario.max_term || self.scenario.budget.reads > 0)?;
         if payload == Payload::Change {
@@ -143,7 +143,7 @@ impl Step<'_> {
     }
 
     /// Switches to one of the scenario's configurations.
-    pub fn configure(&mut self, id: Id, configuration: usize) {
+    pub(crate) fn configure(&mut self, id: Id, configuration: usize) {
         let Scenario {
             configurations,
             cold_start,
@@ -181,7 +181,7 @@ impl Step<'_> {
         }
     }
 
-    pub fn advance_commit(&mut self, id: Id) {
+    pub(crate) fn advance_commit(&mut self, id: Id) {
         let node = self.node(id);
         let mut indexes = [0; 3];
         for (index, &voter) in indexes.iter_mut().zip(self.voters(id)) {
@@ -211,14 +211,14 @@ impl Step<'_> {
     }
 
     /// The round that a read would get if it arrived now.
-    pub fn new_read(&self, id: Id) -> Option<Read> {
+    pub(crate) fn new_read(&self, id: Id) -> Option<Read> {
         let (index, required) = (self.node(id).commit, self.state.committed.len());
         self.node(id)
             .serves_reads()
             .then_some(Read { index, required })
     }
 
-    pub fn begin_read(&mut self, id: Id) -> Option<()> {
+    pub(crate) fn begin_read(&mut self, id: Id) -> Option<()> {
         spend(&mut self.state.budget.reads)?;
         let read = self.new_read(id)?;
         self.note(Event::ReadOnDeposedLeader, read.index < read.required);
@@ -227,7 +227,7 @@ impl Step<'_> {
     }
 
     /// Checks the responses to a confirmed round. Returns whether the lease is renewed.
-    pub fn check_read(&mut self, id: Id, read: Read) -> bool {
+    pub(crate) fn check_read(&mut self, id: Id, read: Read) -> bool {
         let is_renewed = count(&self.node(id).log[..read.index], Payload::Revoke) == 0;
         let mut required = self.state.committed[..read.required].iter();
         let was_revoked = required.any(|(entry, _)| entry.payload == Payload::Revoke);
@@ -236,7 +236,7 @@ impl Step<'_> {
         is_renewed
     }
 
-    pub fn finish_read(&mut self, id: Id, event: Event) {
+    pub(crate) fn finish_read(&mut self, id: Id, event: Event) {
         if let Some(read) = self.node_mut(id).read.take() {
             let is_renewed = self.check_read(id, read);
             self.note(event, true);
@@ -246,7 +246,7 @@ impl Step<'_> {
     }
 
     /// Runs a follower's read index request, which its own heartbeat response confirms.
-    pub fn barrier(&mut self, id: Id, leader: Id) -> Option<()> {
+    pub(crate) fn barrier(&mut self, id: Id, leader: Id) -> Option<()> {
         let (node, read) = (self.node(id), self.new_read(leader)?);
         require(node.role == Role::Follower && node.disk.term == self.node(leader).term)?;
         require(node.term == node.disk.term && !node.is_fenced())?;
@@ -257,7 +257,7 @@ impl Step<'_> {
         Some(())
     }
 
-    pub fn send(&mut self, from: Id, to: Id, kind: Kind, delivery: Delivery) -> Option<()> {
+    pub(crate) fn send(&mut self, from: Id, to: Id, kind: Kind, delivery: Delivery) -> Option<()> {
         let node = self.node(from);
         let (length, commit) = match kind {
             Kind::PreVote | Kind::Vote => (node.log.len(), 0),
@@ -280,7 +280,7 @@ impl Step<'_> {
         )
     }
 
-    pub fn deliver(&mut self, message: Message, delivery: Delivery) -> Option<()> {
+    pub(crate) fn deliver(&mut self, message: Message, delivery: Delivery) -> Option<()> {
         if delivery == Delivery::Delayed {
             spend(&mut self.state.budget.delayed_messages)?;
             let position = self.state.delayed.binary_search(&message).err()?;

@@ -9,7 +9,7 @@ use crate::witness::{Context, Problem, Record, Request, Response, Role, Stored};
 
 /// A member's request in flight.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
-pub enum Io {
+pub(crate) enum Io {
     #[default]
     Idle,
     Sent(Request),
@@ -17,7 +17,7 @@ pub enum Io {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Latency {
+pub(crate) enum Latency {
     /// Completes the round.
     Prompt,
     /// Reads, and leaves the write in flight.
@@ -30,7 +30,7 @@ pub enum Latency {
 
 /// A fault injected into the witness's record.
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
-pub enum RecordFault {
+pub(crate) enum RecordFault {
     Deleted,
     /// Deleted while the members were out of contact with the store.
     DeletedUnnoticed,
@@ -40,7 +40,7 @@ pub enum RecordFault {
 }
 
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub struct Store {
+pub(crate) struct Store {
     pub record: Record,
     pub corruption: Option<RecordFault>,
     pub late_writes: Vec<Request>,
@@ -65,7 +65,7 @@ impl Default for Store {
 }
 
 /// Depends only on the contents, like an ETag of S3, so a restore brings an old version back.
-pub fn version(record: &Record) -> String {
+pub(crate) fn version(record: &Record) -> String {
     let numbers = [record.term, record.sequence, record.index];
     numbers
         .iter()
@@ -75,7 +75,7 @@ pub fn version(record: &Record) -> String {
 }
 
 impl Step<'_> {
-    pub fn store_mut(&mut self) -> &mut Store {
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
         Arc::make_mut(&mut self.state.store)
     }
 
@@ -88,7 +88,7 @@ impl Step<'_> {
     }
 
     /// Ends a member's step: gives Raft the responses of the witness, and commits.
-    pub fn settle(&mut self, id: Id, is_partner_late: bool) {
+    pub(crate) fn settle(&mut self, id: Id, is_partner_late: bool) {
         if !self.scenario.slow_disks {
             self.node_mut(id).sync();
         }
@@ -121,7 +121,12 @@ impl Step<'_> {
     }
 
     /// Begins or continues a member's round.
-    pub fn use_store(&mut self, id: Id, latency: Latency, is_partner_late: bool) -> Option<()> {
+    pub(crate) fn use_store(
+        &mut self,
+        id: Id,
+        latency: Latency,
+        is_partner_late: bool,
+    ) -> Option<()> {
         if self.node(id).io == Io::Idle {
             let protocol = self.node(id).protocol.as_ref()?;
             let is_needed = !protocol.is_confirmed()
@@ -238,7 +243,7 @@ impl Step<'_> {
         Some(())
     }
 
-    pub fn abandon_request(&mut self, id: Id) {
+    pub(crate) fn abandon_request(&mut self, id: Id) {
         if let Io::Sent(request) = std::mem::take(&mut self.node_mut(id).io) {
             self.postpone(request);
         }
@@ -251,7 +256,7 @@ impl Step<'_> {
         }
     }
 
-    pub fn apply_late_write(&mut self, index: usize) -> Option<()> {
+    pub(crate) fn apply_late_write(&mut self, index: usize) -> Option<()> {
         let write = self.store_mut().late_writes.remove(index);
         let response = self.execute(&write);
         self.note(Event::LateWriteApplied, response == Response::Written);

@@ -11,7 +11,6 @@
 //! Start with [`world::run`] for one world, [`plan`] for what a seed draws, [`checker::check`] for
 //! the rules of a history. [`auth`] and [`backups`] are separate: they simulate users and backups
 //! without a world.
-#![forbid(unsafe_code)]
 
 pub mod auth;
 pub mod backups;

@@ -7,7 +7,7 @@ use cluster::startup::{Observation, Options, Waits};
 use cluster::{LogReport, Position, RemoteCluster};
 use replica::Status;
 use state::ReadView;
-use state::history::{Own, Tag};
+use state::lineage::{Own, Tag};
 use storage::datadir::Layout;
 use storage::wal::Identity;
 
@@ -52,29 +52,29 @@ pub(crate) fn options(host: usize) -> Options {
 /// The identity of a running process.
 pub(crate) struct PeerPort {
     pub identity: Identity,
-    pub history: Own,
+    pub lineage: Own,
     ancestry: Ancestry,
     incarnation: u64,
 }
 
 impl PeerPort {
-    pub fn new(booted: &replica::boot::Booted, incarnation: u64) -> PeerPort {
+    pub(crate) fn new(booted: &replica::boot::Booted, incarnation: u64) -> PeerPort {
         let stored = booted.stored();
         PeerPort {
             identity: stored.identity(),
-            history: booted.history.clone(),
+            lineage: booted.lineage.clone(),
             ancestry: stored.process.ancestry,
             incarnation,
         }
     }
 
-    pub fn tag(&self, view: &ReadView) -> Tag {
-        self.history.tag(view)
+    pub(crate) fn tag(&self, view: &ReadView) -> Tag {
+        self.lineage.tag(view)
     }
 
     /// The response to a survey by the member `asker`.
-    pub fn describe(&self, view: &ReadView, status: &Status, asker: u64) -> RemoteCluster {
-        let history = self.history.history(view);
+    pub(crate) fn describe(&self, view: &ReadView, status: &Status, asker: u64) -> RemoteCluster {
+        let lineage = self.lineage.lineage(view);
         let (term, index) = status.last.max((view.applied().1, view.applied().0));
         RemoteCluster {
             id: self.identity.cluster_id,
@@ -83,20 +83,20 @@ impl PeerPort {
                 member_id: self.identity.member_id,
                 last: Position { term, index },
                 has_leader: status.leader != 0 && !status.is_learner,
-                is_replaying: self.history.is_replaying(view),
+                is_replaying: self.lineage.is_replaying(view),
                 incarnation: self.incarnation,
-                applied: Some(view.applied().0),
+                applied: view.applied().0,
                 revision: Some(view.revision()),
                 ..LogReport::default()
             }),
-            ancestry: self.ancestry.clone().or_of(history.as_deref()),
-            history: history.as_deref().cloned(),
+            ancestry: self.ancestry.clone().or_of(lineage.as_deref()),
+            lineage: lineage.as_deref().cloned(),
             has_removed: view.members().removed.contains(&asker),
         }
     }
 
     /// Everything that does not depend on the network.
-    pub fn observe(&self, view: &ReadView, status: &Status) -> Observation {
+    pub(crate) fn observe(&self, view: &ReadView, status: &Status) -> Observation {
         Observation {
             own: self.describe(view, status, 0),
             removed: view.members().removed.iter().copied().collect(),

@@ -4,6 +4,7 @@
 //! for Go programs and static binaries. It needs Linux 5.8, and no privileges.
 
 #![cfg(target_os = "linux")]
+#![allow(unsafe_code)]
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeSet;

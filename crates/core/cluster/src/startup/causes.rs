@@ -151,19 +151,19 @@ pub(super) fn removed_by_force(forced: &Neighbor) -> Cause {
     Cause::new(Reason::Removed, detail)
 }
 
-pub(super) fn other_history(
+pub(super) fn other_lineage(
     options: &Options,
     me: &Process,
     revision: Option<i64>,
     other: &Neighbor,
 ) -> Cause {
     let detail = format!(
-        "the member at {} has another history: it was founded anew, or restored from other data. It \
+        "the member at {} has another lineage: it was founded anew, or restored from other data. It \
          may lack {}, and too few members are left for a quorum",
         position(other),
         losses(me, revision, other)
     );
-    about(other, Reason::OtherHistory, detail, options.endpoints)
+    about(other, Reason::OtherLineage, detail, options.endpoints)
 }
 
 fn about(other: &Neighbor, reason: Reason, detail: String, endpoints: Endpoints) -> Cause {

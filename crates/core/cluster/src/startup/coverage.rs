@@ -21,11 +21,11 @@ pub enum Coverage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoverageReply {
     Known(Coverage),
-    /// It runs etcd or an earlier release, or cannot call this member back.
+    /// It runs etcd, or cannot call this member back.
     Declined,
     /// It does not list this member. It may be behind, so that is no evidence.
     UnknownSender(String),
-    /// It has another cluster ID or history, so its reply is no more evidence than silence.
+    /// It has another cluster ID or lineage, so its reply is no more evidence than silence.
     Foreign(String),
     Silent(String),
 }

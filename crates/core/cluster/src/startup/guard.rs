@@ -1,7 +1,7 @@
 //! The second half of a start, and the monitoring that continues for as long as the member runs.
 //!
 //! The threads run, so peers can query this member. It takes part in Raft only after they have seen
-//! its history. A cluster whose members are connected is surveyed only at its former addresses.
+//! its lineage. A cluster whose members are connected is surveyed only at its former addresses.
 
 mod comparing;
 mod neighbors;
@@ -83,7 +83,7 @@ pub struct Observation {
 
 impl Observation {
     fn applied(&self) -> u64 {
-        self.own.log.and_then(|log| log.applied).unwrap_or(0)
+        self.own.log.map_or(0, |log| log.applied)
     }
 
     fn revision(&self) -> Option<i64> {
@@ -375,11 +375,11 @@ impl Guard {
             _ => {
                 self.record_peers(me, seen);
 
-                let is_history_pending = me
-                    .history
+                let is_lineage_pending = me
+                    .lineage
                     .as_ref()
-                    .is_some_and(|history| history.is_pending());
-                if self.is_waiting || is_history_pending {
+                    .is_some_and(|lineage| lineage.is_pending());
+                if self.is_waiting || is_lineage_pending {
                     Probe::Pause(PAUSE)
                 } else if seen.is_sole_leader && self.stranger.is_empty() {
                     Probe::Listen(INTERVAL)
@@ -393,7 +393,7 @@ impl Guard {
     /// Updates the [`LastKnown`] marker, which a repair reads if the catalog is corrupt.
     fn record_peers(&mut self, me: &Process, seen: &Observation) {
         let current = LastKnown {
-            history_id: me.history_id(),
+            lineage_id: me.lineage_id(),
             peer_urls: other_urls(self.members(seen), me.member_id),
         };
         // A member that knows of no peers never attempts a repair.

@@ -138,7 +138,7 @@ pub struct Startup {
     survey: Survey,
     address: Address,
     partner: Option<Partner>,
-    /// The successor's addresses at which this member's own history has responded.
+    /// The successor's addresses at which this member's own lineage has responded.
     reclaimed: Vec<String>,
 }
 
@@ -290,7 +290,7 @@ impl Startup {
             return self.run(false, None);
         }
         if self.has_forced {
-            // Any fence applied to the history before the forced start.
+            // Any fence applied to the lineage before the forced start.
             self.effects.push(Effect::Mark(Mark::Unfence));
             return self.begin(Check::Neighbors);
         }
@@ -398,7 +398,7 @@ impl Startup {
             return Request::Stop(cause.clone());
         }
 
-        let survey = self.survey.within_history(&self.stored.process);
+        let survey = self.survey.within_lineage(&self.stored.process);
         let presence = Presence::best(&self.stored.members, self.identity(), &survey);
         let grace = force.grace(self.options.waits);
         let decision = force::decide(&force::Facts {

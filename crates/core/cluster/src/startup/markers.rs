@@ -13,7 +13,7 @@ use storage::disk::{Disk, Open};
 use super::force::Force;
 use crate::state::{Cause, Reason};
 
-/// Maximum number of restored histories that a member remembers.
+/// Maximum number of restored lineages that a member remembers.
 const ACCEPTED_MAX: usize = 32;
 
 /// The content of the marker files, which is available before the data is opened.
@@ -42,7 +42,7 @@ pub struct Fence {
     pub(super) successor_urls: Vec<String>,
 }
 
-/// The restored copies of this member's history that it has met, by history ID.
+/// The restored copies of this member's lineage that it has met, by lineage ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Restores {
@@ -56,7 +56,8 @@ pub struct Restores {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastKnown {
-    pub history_id: Option<u64>,
+    #[serde(rename = "history_id")]
+    pub lineage_id: Option<u64>,
     /// The peer URLs of the other members.
     pub peer_urls: Vec<String>,
 }
@@ -111,9 +112,9 @@ impl Markers {
     /// The changes by which an operator lets a fenced or waiting member start.
     pub fn overrides(&self) -> Vec<Mark> {
         let mut marks = Vec::from_iter(self.fence.as_ref().map(|_| Mark::Unfence));
-        if let Some((history_id, _)) = self.restores.awaited {
+        if let Some((lineage_id, _)) = self.restores.awaited {
             let mut restores = self.restores.clone();
-            restores.accept(history_id);
+            restores.accept(lineage_id);
             marks.push(Mark::Restores(restores));
         }
         marks
@@ -200,9 +201,9 @@ impl Fence {
 }
 
 impl Restores {
-    pub(super) fn accept(&mut self, history_id: u64) {
+    pub(super) fn accept(&mut self, lineage_id: u64) {
         self.awaited = None;
-        self.accepted.insert(0, history_id);
+        self.accepted.insert(0, lineage_id);
         self.accepted.truncate(ACCEPTED_MAX);
     }
 }
@@ -323,7 +324,7 @@ mod tests {
         );
 
         let known: LastKnown = decode(r#"1 {"history_id":7,"peer_urls":["http://a:1"]}"#);
-        assert_eq!(known.history_id, Some(7));
+        assert_eq!(known.lineage_id, Some(7));
         assert_eq!(known.peer_urls, ["http://a:1"]);
         assert_eq!(
             decode::<LastKnown>(r#"2 {"history_id":7}"#),

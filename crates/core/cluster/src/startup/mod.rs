@@ -191,8 +191,8 @@ pub enum Notice {
     /// Members at these peer URLs list this one, which does not know them.
     EarlierCluster {
         peer_urls: Vec<String>,
-        /// Whether they have this member's history ID. Only then does their quorum stop it.
-        has_same_history: bool,
+        /// Whether they have this member's lineage ID. Only then does their quorum stop it.
+        has_same_lineage: bool,
     },
 }
 

@@ -49,7 +49,7 @@ impl Address {
         }
     }
 
-    /// Takes the address from the newest list of this history. Returns whether it has changed.
+    /// Takes the address from the newest list of this lineage. Returns whether it has changed.
     pub(super) fn update<'a>(
         &mut self,
         me: &Process,
@@ -57,11 +57,8 @@ impl Address {
     ) -> bool {
         planted!(CopyTrustsOwnList => return false);
         let before = self.newest.clone();
-        for found in lists.filter(|found| me.shares_history_with(&found.process())) {
-            // An earlier release reports its applied index only while it has a leader.
-            let applied = found
-                .log
-                .and_then(|log| log.applied.or(log.has_leader.then_some(log.last.index)));
+        for found in lists.filter(|found| me.shares_lineage_with(&found.process())) {
+            let applied = found.log.map(|log| log.applied);
             if let Some(index) = applied.filter(|index| *index > self.index)
                 && let Some(own) = found
                     .members
@@ -105,14 +102,14 @@ impl Address {
             // etcd does not report its member ID.
             let has_own_ids =
                 other.cluster_id == me.cluster_id && [0, me.member_id].contains(&other.member_id);
-            // Without peers, a copy can disturb only the backups, even if it has a new history.
+            // Without peers, a copy can disturb only the backups, even if it has a new lineage.
             let would_interfere = if is_alone {
                 options.repository.is_some()
                     && found
                         .log
                         .is_some_and(|log| log.repository == options.repository)
             } else {
-                me.shares_history_with(&other)
+                me.shares_lineage_with(&other)
             };
             if has_own_ids && would_interfere {
                 return Place::Copy(url.clone());

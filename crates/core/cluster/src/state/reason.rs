@@ -85,7 +85,7 @@ named! {
 
         // Other waits.
         BesideRestore "beside-restore" "a restored copy of its cluster runs at a peer's address",
-        OtherHistory "other-history" "its peers have another history",
+        OtherLineage "other-history" "its peers have another lineage",
         Moved "moved" "its peers list it at another address",
         Held "held" "a command in its pod has stopped it, and it starts when that command ends",
 

@@ -1260,7 +1260,7 @@ pub struct InternalRaftRequest {
     /// Gives all members the same auth revision, after members of etcd 3.2 or 3.3.
     #[prost(bool, tag = "20003")]
     pub settle_auth: bool,
-    /// Sets the history ID: an encoded `state::history::Change`.
+    /// Sets the lineage ID: an encoded `state::lineage::Change`.
     #[prost(string, tag = "20004")]
     pub history: ::prost::alloc::string::String,
 }

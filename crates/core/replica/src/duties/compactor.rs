@@ -38,7 +38,7 @@ pub(super) struct Compactor {
 }
 
 impl Compactor {
-    pub fn new(mode: AutoCompaction) -> Self {
+    pub(crate) fn new(mode: AutoCompaction) -> Self {
         Compactor {
             mode,
             samples: VecDeque::new(),
@@ -49,7 +49,7 @@ impl Compactor {
     }
 
     /// The revision to compact at, when it is time and this member leads.
-    pub fn tick(&mut self, now: Now, revision: i64, is_leader: bool) -> Option<i64> {
+    pub(crate) fn tick(&mut self, now: Now, revision: i64, is_leader: bool) -> Option<i64> {
         let (first_wait_us, interval_us) = match self.mode {
             AutoCompaction::Off => return None,
             AutoCompaction::Periodic { retention_us } => {

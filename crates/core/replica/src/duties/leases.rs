@@ -172,7 +172,7 @@ pub enum Renewal {
 }
 
 impl Leases {
-    pub fn new(extend_us: u64, checkpoint_us: u64) -> Self {
+    pub(crate) fn new(extend_us: u64, checkpoint_us: u64) -> Self {
         Leases {
             clocks: BTreeMap::new(),
             lead: None,
@@ -183,7 +183,7 @@ impl Leases {
         }
     }
 
-    pub fn known(&mut self, id: i64, ttl_s: i64, remaining_s: i64) {
+    pub(crate) fn known(&mut self, id: i64, ttl_s: i64, remaining_s: i64) {
         self.may_be_shortened |= remaining_s > 0;
         let clock = Clock {
             ttl_s,
@@ -199,7 +199,7 @@ impl Leases {
         assert!(old.is_none(), "lease {id:016x} has two clocks");
     }
 
-    pub fn granted(&mut self, now: Now, id: i64, ttl_s: i64) {
+    pub(crate) fn granted(&mut self, now: Now, id: i64, ttl_s: i64) {
         self.known(id, ttl_s, 0);
         if let (Some(lead), Some(clock)) = (&mut self.lead, self.clocks.get_mut(&id)) {
             let deadline_us = now.monotonic_us.saturating_add(micros(ttl_s));
@@ -208,7 +208,7 @@ impl Leases {
         }
     }
 
-    pub fn revoked(&mut self, id: i64) {
+    pub(crate) fn revoked(&mut self, id: i64) {
         let Some(clock) = self.clocks.remove(&id) else {
             return;
         };
@@ -225,7 +225,7 @@ impl Leases {
         }
     }
 
-    pub fn checkpointed(&mut self, now: Now, id: i64, remaining_s: i64) {
+    pub(crate) fn checkpointed(&mut self, now: Now, id: i64, remaining_s: i64) {
         let Some(clock) = self.clocks.get_mut(&id) else {
             return;
         };
@@ -249,28 +249,28 @@ impl Leases {
     }
 
     /// Notes that this leader's log has an entry that revokes the lease, which may not exist yet.
-    pub fn revoke_logged(&mut self, id: i64, index: u64) {
+    pub(crate) fn revoke_logged(&mut self, id: i64, index: u64) {
         if let Some(lead) = &mut self.lead {
             lead.logged.insert(id, index);
         }
     }
 
     /// Notes that all entries up to `index` are applied.
-    pub fn applied(&mut self, index: u64) {
+    pub(crate) fn applied(&mut self, index: u64) {
         if let Some(lead) = &mut self.lead {
             lead.logged.retain(|_, logged| *logged > index);
         }
     }
 
     /// Whether the lease exists, and no entry of this leader that is not applied revokes it.
-    pub fn is_certain(&self, id: i64) -> bool {
+    pub(crate) fn is_certain(&self, id: i64) -> bool {
         let lead = self.lead.as_ref();
         self.clocks.contains_key(&id) && lead.is_some_and(|lead| !lead.logged.contains_key(&id))
     }
 
     /// Starts the time of every lease: the remaining time, plus an election timeout for the time
     /// without a leader.
-    pub fn promote(&mut self, now: Now) {
+    pub(crate) fn promote(&mut self, now: Now) {
         self.leaderships += 1;
         self.lead = Some(Lead {
             number: self.leaderships,
@@ -287,20 +287,20 @@ impl Leases {
     }
 
     /// Notes a pause of the process that has just ended.
-    pub fn paused(&mut self, pause_us: u64) {
+    pub(crate) fn paused(&mut self, pause_us: u64) {
         if let Some(lead) = &mut self.lead {
             lead.pauses.add(pause_us);
         }
     }
 
-    pub fn demote(&mut self) {
+    pub(crate) fn demote(&mut self) {
         planted!(OldLeaderRevokesLeases => return);
         self.lead = None;
     }
 
     /// Time at which [`Leases::expired`] has something to do, in microseconds of the same clock.
     /// `None`: not before a lease is granted or a revoke is applied.
-    pub fn next_us(&self) -> Option<u64> {
+    pub(crate) fn next_us(&self) -> Option<u64> {
         let lead = self.lead.as_ref()?;
         let slice_us = lead.unqueued.map(|(_, at_us)| at_us);
         let retry_us = lead.retries.front().map(|(at_us, _)| *at_us);
@@ -310,7 +310,7 @@ impl Leases {
     }
 
     /// Leases to revoke now, each at most once per [`RETRY_US`].
-    pub fn expired(&mut self, now: Now) -> Vec<i64> {
+    pub(crate) fn expired(&mut self, now: Now) -> Vec<i64> {
         let now_us = now.monotonic_us;
         let Some(lead) = &mut self.lead else {
             return Vec::new();
@@ -355,7 +355,7 @@ impl Leases {
     /// Leases whose remaining time in the log is too long, with the seconds that they have left.
     /// Each call checks a share of the leases, so that all are checked once in every
     /// [`Leases::checkpoint_us`].
-    pub fn checkpoints(&mut self, now: Now) -> Vec<(i64, i64)> {
+    pub(crate) fn checkpoints(&mut self, now: Now) -> Vec<(i64, i64)> {
         let now_us = now.monotonic_us;
         let Some(lead) = &mut self.lead else {
             return Vec::new();
@@ -395,7 +395,7 @@ impl Leases {
     }
 
     /// Some of the leases whose time in the log is not the whole TTL, each with the remaining time 0.
-    pub fn shortened(&mut self) -> Vec<(i64, i64)> {
+    pub(crate) fn shortened(&mut self) -> Vec<(i64, i64)> {
         if !self.may_be_shortened {
             return Vec::new();
         }
@@ -409,7 +409,7 @@ impl Leases {
         ids
     }
 
-    pub fn renew(&mut self, now: Now, id: i64) -> Renewal {
+    pub(crate) fn renew(&mut self, now: Now, id: i64) -> Renewal {
         let (Some(lead), Some(clock)) = (&mut self.lead, self.clocks.get_mut(&id)) else {
             return Renewal::Gone;
         };
@@ -427,7 +427,7 @@ impl Leases {
     }
 
     /// Granted TTL in seconds, unless the lease is being revoked.
-    pub fn ttl_s(&self, id: i64) -> Option<i64> {
+    pub(crate) fn ttl_s(&self, id: i64) -> Option<i64> {
         if self
             .lead
             .as_ref()
@@ -438,7 +438,7 @@ impl Leases {
         self.clocks.get(&id).map(|clock| clock.ttl_s)
     }
 
-    pub fn time(&self, now: Now, id: i64) -> Option<(i64, i64)> {
+    pub(crate) fn time(&self, now: Now, id: i64) -> Option<(i64, i64)> {
         let clock = self.clocks.get(&id)?;
         let deadline_us = match &self.lead {
             Some(lead) => lead.deadline_us(clock),

@@ -99,8 +99,8 @@ pub struct Duties {
     v2_clock: V2Clock,
     cluster_version_known: bool,
     published: bool,
-    /// This member's proposal for a pending history; otherwise empty.
-    history: String,
+    /// This member's proposal for a pending lineage; otherwise empty.
+    lineage: String,
     quota_alarm: QuotaAlarm,
     is_quarantined: bool,
     lease_checkpoints: LeaseCheckpoints,
@@ -121,7 +121,7 @@ impl Duties {
             v2_clock: V2Clock::default(),
             cluster_version_known: false,
             published: false,
-            history: String::new(),
+            lineage: String::new(),
             quota_alarm: QuotaAlarm::new(config.member, config.quota_heals_at_bytes),
             is_quarantined: false,
             lease_checkpoints: LeaseCheckpoints::Keep,
@@ -154,8 +154,8 @@ impl Duties {
     }
 
     /// Adds `change` to the request that publishes this member.
-    pub(crate) fn propose_history(&mut self, change: &state::history::Change) {
-        self.history = change.encode();
+    pub(crate) fn propose_lineage(&mut self, change: &state::lineage::Change) {
+        self.lineage = change.encode();
     }
 
     fn auth_known(&mut self, enabled: bool, revision: u64) {
@@ -363,7 +363,7 @@ impl Duties {
         if !self.published {
             due.push(Proposal {
                 request: InternalRaftRequest {
-                    history: self.history.clone(),
+                    history: self.lineage.clone(),
                     ..membership::publish(
                         self.config.member.0,
                         &self.config.name,

@@ -36,7 +36,7 @@ struct Span {
 
 impl Pauses {
     /// Notes a pause that has just ended.
-    pub fn add(&mut self, pause_us: u64) {
+    pub(crate) fn add(&mut self, pause_us: u64) {
         self.spans.push(Span {
             since: self.now,
             longest_us: 0,
@@ -57,12 +57,12 @@ impl Pauses {
     }
 
     /// The mark for a lease that is granted or renewed now.
-    pub fn mark(&self) -> PauseMark {
+    pub(crate) fn mark(&self) -> PauseMark {
         self.now
     }
 
     /// The extension of a lease that was last renewed at `renewed`.
-    pub fn extension_us(&self, renewed: PauseMark) -> u64 {
+    pub(crate) fn extension_us(&self, renewed: PauseMark) -> u64 {
         if renewed == self.now {
             return 0;
         }

@@ -37,7 +37,7 @@ pub(super) struct QuotaAlarm {
 }
 
 impl QuotaAlarm {
-    pub fn new(me: MemberId, heals_at_bytes: Option<u64>) -> Self {
+    pub(crate) fn new(me: MemberId, heals_at_bytes: Option<u64>) -> Self {
         QuotaAlarm {
             me: me.0,
             heals_at_bytes,
@@ -50,7 +50,7 @@ impl QuotaAlarm {
         }
     }
 
-    pub fn restore(&mut self, view: &ReadView) {
+    pub(crate) fn restore(&mut self, view: &ReadView) {
         let on = view.alarms().get(AlarmType::Nospace as i32);
         self.on = on.into_iter().map(|alarm| alarm.member_id).collect();
         let removed = &view.members().removed;
@@ -58,11 +58,11 @@ impl QuotaAlarm {
         self.usage = view.usage();
     }
 
-    pub fn resized(&mut self, usage: Usage) {
+    pub(crate) fn resized(&mut self, usage: Usage) {
         self.usage = usage;
     }
 
-    pub fn observe(&mut self, fact: &Fact) {
+    pub(crate) fn observe(&mut self, fact: &Fact) {
         match fact {
             Fact::QuotaExceeded => self.is_exceeded = true,
             Fact::AlarmRaised { member, kind } if *kind == AlarmType::Nospace as i32 => {
@@ -82,7 +82,7 @@ impl QuotaAlarm {
     }
 
     /// The change to propose now, and the member whose alarm changes.
-    pub fn tick(&mut self, now: Now, is_leader: bool) -> Option<(AlarmAction, u64)> {
+    pub(crate) fn tick(&mut self, now: Now, is_leader: bool) -> Option<(AlarmAction, u64)> {
         assert!(
             self.left_behind.is_subset(&self.on),
             "the leader would end an alarm again and again"

@@ -24,7 +24,7 @@ pub(super) struct V2Clock {
 
 impl V2Clock {
     /// The entry with the current time, if one is due. For the leader only.
-    pub fn tick(&mut self, now: Now) -> Option<InternalRaftRequest> {
+    pub(crate) fn tick(&mut self, now: Now) -> Option<InternalRaftRequest> {
         if !self.is_needed || self.is_stopped || now.monotonic_us < self.due_us {
             return None;
         }

@@ -39,19 +39,23 @@ enum Stage {
 }
 
 impl Defragmentation {
-    pub fn ask(&mut self, number: u64) {
+    pub(crate) fn ask(&mut self, number: u64) {
         let last = self.asked;
         assert!(number > last, "request {number} came after {last}");
         self.asked = number;
     }
 
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.asked > self.answered
     }
 
     /// The next job of the pass, for an idle store worker. `may_rewrite` is false while the disk
     /// has no room for a copy.
-    pub fn next_job(&mut self, apply: &mut ApplyWorker, may_rewrite: bool) -> Option<StoreJob> {
+    pub(crate) fn next_job(
+        &mut self,
+        apply: &mut ApplyWorker,
+        may_rewrite: bool,
+    ) -> Option<StoreJob> {
         let pass = self.pass.get_or_insert_with(|| Pass {
             number: self.asked,
             stage: Stage::Sweep {
@@ -92,7 +96,7 @@ impl Defragmentation {
 
     /// Handles a durable checkpoint. If it ended a pass, returns the newest request that the pass
     /// served.
-    pub fn checkpointed(&mut self) -> Option<u64> {
+    pub(crate) fn checkpointed(&mut self) -> Option<u64> {
         let is_last = |pass: &mut Pass| matches!(pass.stage, Stage::Release);
         let Pass { number, .. } = self.pass.take_if(is_last)?;
         assert!(

@@ -5,7 +5,7 @@ use raft::StateRole;
 use super::{INFLIGHT_MAX, RaftCore};
 
 /// Largest value of [`crate::Config::held_bytes_max`].
-pub const HELD_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const HELD_BYTES_MAX: u64 = 256 << 20;
 
 /// A log of this size fits into a peer's queue, so the window need not limit its bytes.
 const SHORT_LOG_BYTES: u64 = 32 << 20;
@@ -45,7 +45,7 @@ impl RaftCore {
     ///
     /// A follower must not count its uncommitted entries: a new leader can commit them only by
     /// appending another one.
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         let raft = &self.node.raft;
         if raft.state == StateRole::Leader {
             self.proposed_bytes + self.unwritten_bytes.max(raft.uncommitted_size() as u64)
@@ -55,16 +55,16 @@ impl RaftCore {
     }
 
     /// Whether entries wait for this member's disk.
-    pub fn has_unwritten_entries(&self) -> bool {
+    pub(crate) fn has_unwritten_entries(&self) -> bool {
         self.unwritten_bytes > 0
     }
 
-    pub fn durable_index(&self) -> u64 {
+    pub(crate) fn durable_index(&self) -> u64 {
         self.node.raft.raft_log.persisted
     }
 
     /// The last index that the other members no longer need this disk for.
-    pub fn replicated(&self) -> u64 {
+    pub(crate) fn replicated(&self) -> u64 {
         let raft = &self.node.raft;
         // This leader was elected without us, and sends no commit index until we store its term.
         if raft.state == StateRole::Follower && self.has_leader() && self.term_from.1 > self.written
@@ -78,7 +78,7 @@ impl RaftCore {
 
     /// Whether entries are committed that this member's disk does not have. A quorum works without
     /// it then.
-    pub fn is_disk_behind_commits(&self) -> bool {
+    pub(crate) fn is_disk_behind_commits(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.committed > log.persisted
     }

@@ -33,7 +33,7 @@ pub(super) struct Divergence {
 impl RaftCore {
     /// Whether the sender is a second leader of this term. A member stays with the leader that it
     /// knows, so the one without a majority steps down, and then finds its conflict as a follower.
-    pub fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
+    pub(crate) fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
         use raftpb::MessageType as T;
         let raft = &self.node.raft;
         let (term, leader) = if self.has_leader() || self.divergence.leader_ticks == 0 {
@@ -63,7 +63,7 @@ impl RaftCore {
     }
 
     /// The index of an entry of this member that the sender, a current leader, provably lacks.
-    pub fn conflict_with(&self, message: &raftpb::Message) -> Option<u64> {
+    pub(crate) fn conflict_with(&self, message: &raftpb::Message) -> Option<u64> {
         let raft = &self.node.raft;
         if message.to() != raft.id || message.term() < raft.term {
             return None;
@@ -160,7 +160,7 @@ impl RaftCore {
     }
 
     /// A follower that the last message has shown to have another history.
-    pub fn take_diverged_follower(&mut self) -> Option<u64> {
+    pub(crate) fn take_diverged_follower(&mut self) -> Option<u64> {
         self.divergence.unreported.take()
     }
 }

@@ -61,7 +61,7 @@ impl RaftCore {
 
     /// An upper bound for the index of the last committed change. It is exact for changes since the
     /// start or the last snapshot.
-    pub fn last_change(&self) -> u64 {
+    pub(crate) fn last_change(&self) -> u64 {
         self.last_change
     }
 

@@ -30,7 +30,7 @@ impl RaftCore {
     /// Drops log entries up to `wanted`, and more, up to `bound`, if the rest exceeds the limits. A
     /// leader keeps entries that a known follower lacks. For a follower that got a snapshot and has
     /// not caught up, it keeps the dropped ones in the WAL ([`super::recovery`]).
-    pub fn cut_log(&mut self, wanted: u64, bound: u64, limits: &LogLimits) {
+    pub(crate) fn cut_log(&mut self, wanted: u64, bound: u64, limits: &LogLimits) {
         let spare = self.node.store().index_for_bytes(limits.spare).min(bound);
         let wanted = wanted.max(spare);
 
@@ -57,7 +57,7 @@ impl RaftCore {
     }
 
     /// Index of the first retained entry, in memory or spilled.
-    pub fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         raft::Storage::first_index(self.node.store())
             .expect("the log in memory always has a first index")
     }

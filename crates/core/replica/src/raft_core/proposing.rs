@@ -13,7 +13,7 @@ const DEFERRED_BYTES_MAX: u64 = PROPOSED_BYTES_MAX * 3 / 4;
 impl RaftCore {
     /// Proposes an entry, together with the others of this step. It is lost without a leader, or
     /// while the leader hands over.
-    pub fn propose(&mut self, data: Vec<u8>) {
+    pub(crate) fn propose(&mut self, data: Vec<u8>) {
         self.add_proposal(eraftpb::Entry {
             data: data.into(),
             ..Default::default()
@@ -21,7 +21,7 @@ impl RaftCore {
     }
 
     /// Proposes a membership change in etcd's encoding. `checked_at` makes it conditional.
-    pub fn propose_change(&mut self, data: Vec<u8>, checked_at: Option<u64>) {
+    pub(crate) fn propose_change(&mut self, data: Vec<u8>, checked_at: Option<u64>) {
         let mut entry = eraftpb::Entry::default();
         entry.set_entry_type(eraftpb::EntryType::EntryConfChange);
         entry.data = wrap_change(data.into());
@@ -38,12 +38,12 @@ impl RaftCore {
     }
 
     /// Sets whether [`RaftCore::ready`] leaves out the deferrable proposals.
-    pub fn defer_proposals(&mut self, are_deferred: bool) {
+    pub(crate) fn defer_proposals(&mut self, are_deferred: bool) {
         self.are_proposals_deferred = are_deferred;
     }
 
     /// Puts the gathered proposals into the next ready in any case.
-    pub fn expedite_proposals(&mut self) {
+    pub(crate) fn expedite_proposals(&mut self) {
         assert!(!self.proposed.is_empty(), "nothing was proposed");
         self.are_proposals_urgent = true;
     }

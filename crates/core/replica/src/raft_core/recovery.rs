@@ -32,7 +32,7 @@ pub(super) struct Recovery {
 
 impl RaftCore {
     /// Notes that a snapshot at `index` is being sent.
-    pub fn begin_recovery(&mut self, follower: u64, index: u64) {
+    pub(crate) fn begin_recovery(&mut self, follower: u64, index: u64) {
         let recovery = Recovery {
             index,
             silent_ticks: 0,
@@ -48,7 +48,7 @@ impl RaftCore {
     }
 
     /// Follows the progress of the recoveries, and drops entries that none of them needs.
-    pub fn tick_recoveries(&mut self, limits: &LogLimits) {
+    pub(crate) fn tick_recoveries(&mut self, limits: &LogLimits) {
         let first = self.first_index();
         let silent_ticks_max = SILENT_TIMEOUTS_MAX * self.election_ticks;
         let raft = &self.node.raft;
@@ -87,13 +87,13 @@ impl RaftCore {
     }
 
     /// Drops all spilled entries at once.
-    pub fn drop_spilled(&mut self) {
+    pub(crate) fn drop_spilled(&mut self) {
         self.node.mut_store().cut(0);
     }
 
     /// Returns the reads for the followers that wait for spilled entries, and frees the slices that
     /// were sent. Each follower has at most one read or one slice.
-    pub fn take_wal_reads(&mut self) -> Vec<WalRead> {
+    pub(crate) fn take_wal_reads(&mut self) -> Vec<WalRead> {
         let log = self.node.store();
         if log.spilled.bytes() == 0 && log.loaded.is_empty() {
             return Vec::new();
@@ -131,7 +131,7 @@ impl RaftCore {
     }
 
     /// Sends the entries that were read, as far as the follower's window allows.
-    pub fn wal_read(&mut self, read: &WalRead, entries: Option<&[raftpb::Entry]>) {
+    pub(crate) fn wal_read(&mut self, read: &WalRead, entries: Option<&[raftpb::Entry]>) {
         let follower = read.follower.0;
         self.reading.remove(&follower);
         let log = self.node.mut_store();

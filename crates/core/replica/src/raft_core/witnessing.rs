@@ -56,7 +56,7 @@ impl Witnessing {
 
 impl RaftCore {
     /// Sets the witness, which must be a voter in Raft's configuration.
-    pub fn set_witness(&mut self, witness: Option<&Witness>) {
+    pub(crate) fn set_witness(&mut self, witness: Option<&Witness>) {
         if self.witness_id() == witness.map(|witness| witness.id) {
             return;
         }
@@ -87,7 +87,7 @@ impl RaftCore {
     }
 
     /// Sets [`Config::may_be_copy`], before the first request to the store.
-    pub fn suspect_copy(&mut self) {
+    pub(crate) fn suspect_copy(&mut self) {
         self.witness_setup.config.may_be_copy = true;
         if let Some(state) = self.witnessing.take() {
             assert!(
@@ -103,7 +103,7 @@ impl RaftCore {
     }
 
     /// `None` without a witness, and on a learner.
-    pub fn witness_status(&self) -> Option<Status> {
+    pub(crate) fn witness_status(&self) -> Option<Status> {
         let state = self.witnessing.as_ref()?;
         let is_voter = self.node.raft.promotable();
         is_voter.then(|| state.status(&self.witness_context(state)))
@@ -119,7 +119,7 @@ impl RaftCore {
     }
 
     /// The request to send to the store now.
-    pub fn take_witness_call(&mut self) -> Option<Call> {
+    pub(crate) fn take_witness_call(&mut self) -> Option<Call> {
         let state = self.witnessing.as_mut()?;
         let request = state.request.take()?;
         state.access.sent(&request);
@@ -127,7 +127,7 @@ impl RaftCore {
         Some(Call { witness, request })
     }
 
-    pub fn witness_responded(&mut self, id: u64, response: Response) {
+    pub(crate) fn witness_responded(&mut self, id: u64, response: Response) {
         if self.witness_id() != Some(id) {
             return;
         }

@@ -10,7 +10,7 @@ use super::size;
 
 /// Consecutive slices, which end at the base of the log in memory. All their entries are committed.
 #[derive(Debug, Default)]
-pub struct Spilled {
+pub(crate) struct Spilled {
     /// Index and term of the entry before the first slice. Meaningless without slices.
     base: (u64, u64),
     slices: VecDeque<Slice>,
@@ -27,11 +27,11 @@ struct Slice {
 
 impl Spilled {
     /// Index and term of the entry before the first one. `None` if there are no entries.
-    pub fn base(&self) -> Option<(u64, u64)> {
+    pub(crate) fn base(&self) -> Option<(u64, u64)> {
         (!self.slices.is_empty()).then_some(self.base)
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -52,7 +52,7 @@ impl Spilled {
     }
 
     /// Index and term of the last entry of the slice that contains `index`.
-    pub fn slice_end(&self, index: u64) -> Option<(u64, u64)> {
+    pub(crate) fn slice_end(&self, index: u64) -> Option<(u64, u64)> {
         let at = self.slices.partition_point(|slice| slice.last.0 < index);
         let slice = self.slices.get(at).filter(|_| index > self.base.0)?;
         Some(slice.last)
@@ -65,7 +65,7 @@ impl Spilled {
     }
 
     /// Drops the slices that begin at or before `index`, while more than `bytes` remain.
-    pub fn drop_through(&mut self, index: u64, bytes: u64) {
+    pub(crate) fn drop_through(&mut self, index: u64, bytes: u64) {
         while self.base.0 < index
             && self.bytes > bytes
             && let Some(slice) = self.slices.pop_front()
@@ -76,7 +76,7 @@ impl Spilled {
     }
 
     /// The index at which the last slice that has no entry after `index` ends.
-    pub fn boundary_before(&self, index: u64) -> u64 {
+    pub(crate) fn boundary_before(&self, index: u64) -> u64 {
         let count = self.slices.partition_point(|slice| slice.last.0 <= index);
         let last = count.checked_sub(1).map(|at| self.slices[at].last);
         last.unwrap_or(self.base).0

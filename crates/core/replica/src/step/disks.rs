@@ -1,7 +1,7 @@
 //! Connects the disk monitors to Raft, and exchanges their evidence with the other members.
 //!
-//! The evidence travels in fields that Raft leaves unused in heartbeats. etcd and earlier
-//! releases neither set nor read them.
+//! The evidence travels in fields that Raft leaves unused in heartbeats. etcd neither sets nor
+//! reads them.
 //!
 //! | message | field | meaning |
 //! |---|---|---|

@@ -73,7 +73,7 @@ pub enum Input<V> {
 pub struct AccessCheck(pub Box<RangeCheck>);
 
 /// See [`AccessCheck`].
-pub type RangeCheck = dyn Fn(&[u8], &[u8]) -> Option<Cow<'static, str>> + Send;
+pub(crate) type RangeCheck = dyn Fn(&[u8], &[u8]) -> Option<Cow<'static, str>> + Send;
 
 impl std::fmt::Debug for AccessCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -70,7 +70,7 @@ pub(super) struct Batch<'a, V> {
 impl<'a, V: History> Batch<'a, V> {
     /// `view` provides previous versions. A message holds up to `bytes_max` bytes of events, or one
     /// revision. `message_bytes` is the unit of the budgets.
-    pub fn new(
+    pub(crate) fn new(
         events: &'a [Event],
         view: &'a V,
         bytes_max: usize,
@@ -91,17 +91,17 @@ impl<'a, V: History> Batch<'a, V> {
         }
     }
 
-    pub fn events(&self) -> &'a [Event] {
+    pub(crate) fn events(&self) -> &'a [Event] {
         self.events
     }
 
     /// The main revision of an event of the batch.
-    pub fn revision(&self, hit: u32) -> i64 {
+    pub(crate) fn revision(&self, hit: u32) -> i64 {
         self.events[hit as usize].revision.main
     }
 
     /// Encodes the events at the positions `hits` (ascending), with previous versions if asked.
-    pub fn encode(&mut self, hits: &[u32], prev_kv: bool) -> Result<Rc<[Chunk]>, Fault> {
+    pub(crate) fn encode(&mut self, hits: &[u32], prev_kv: bool) -> Result<Rc<[Chunk]>, Fault> {
         let key = (prev_kv, Box::from(hits));
         if let Some(chunks) = self.made.get(&key) {
             return Ok(chunks.clone());

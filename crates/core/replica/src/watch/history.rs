@@ -6,7 +6,8 @@ use bytes::Bytes;
 use state::{ReadError, ReadView};
 use storage::fault::{Fault, FaultKind};
 
-pub use state::{Event, EventKind, EventPage, Revision};
+pub(crate) use state::Revision;
+pub use state::{Event, EventKind, EventPage};
 
 /// An immutable view of the store with its history, cheap to hold. [`ReadView`] is the real one;
 /// tests have their own.

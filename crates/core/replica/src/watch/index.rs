@@ -25,7 +25,7 @@ pub(super) enum Span {
 
 impl Span {
     /// The key and the range end in etcd's convention.
-    pub fn as_range(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn as_range(&self) -> (&[u8], &[u8]) {
         match self {
             Span::Key(only) => (only, b""),
             Span::Interval(start, End::Never) => (start, b"\0"),
@@ -33,7 +33,7 @@ impl Span {
         }
     }
 
-    pub fn holds(&self, key: &[u8]) -> bool {
+    pub(crate) fn holds(&self, key: &[u8]) -> bool {
         match self {
             Span::Key(only) => &only[..] == key,
             Span::Interval(start, end) => &start[..] <= key && end.is_after(key),
@@ -80,7 +80,7 @@ struct Node {
 }
 
 impl Index {
-    pub fn new() -> Index {
+    pub(crate) fn new() -> Index {
         Index {
             keys: BTreeMap::new(),
             nodes: Slots::new(),
@@ -89,7 +89,7 @@ impl Index {
         }
     }
 
-    pub fn insert(&mut self, span: &Span, value: Slot) {
+    pub(crate) fn insert(&mut self, span: &Span, value: Slot) {
         match span {
             Span::Key(key) => self.keys.entry(key.clone()).or_default().push(value),
             Span::Interval(start, end) => match self.find(start, end) {
@@ -100,7 +100,7 @@ impl Index {
     }
 
     /// Removes a value that was inserted under this span.
-    pub fn remove(&mut self, span: &Span, value: Slot) {
+    pub(crate) fn remove(&mut self, span: &Span, value: Slot) {
         match span {
             Span::Key(key) => {
                 let values = self.keys.get_mut(key).expect("the key was inserted");
@@ -125,7 +125,7 @@ impl Index {
     }
 
     /// Calls `hit` for every value whose span holds `key`, each once.
-    pub fn stab(&self, key: &[u8], mut hit: impl FnMut(Slot)) {
+    pub(crate) fn stab(&self, key: &[u8], mut hit: impl FnMut(Slot)) {
         if let Some(values) = self.keys.get(key) {
             values.iter().copied().for_each(&mut hit);
         }

@@ -41,7 +41,7 @@ pub(super) struct Measured {
 
 impl Registry {
     /// Drops the measurements that no watcher waits for, or that a compaction has made wrong.
-    pub fn drop_stale_measurements(&mut self, compacted: i64) {
+    pub(crate) fn drop_stale_measurements(&mut self, compacted: i64) {
         self.measuring.retain(|&revision, measuring| {
             let mut waiting = self.behind.range((revision, 0)..(revision + 1, 0));
             waiting.next().is_some() && measuring.is_compacted == (revision <= compacted)
@@ -50,7 +50,7 @@ impl Registry {
 
     /// Adds a slice of a large revision to its measurement. After the last slice, delivers the
     /// revision to the watchers that are due it.
-    pub fn measure_slice(
+    pub(crate) fn measure_slice(
         &mut self,
         view: &impl History,
         revision: i64,

@@ -29,7 +29,7 @@ impl Registry {
     /// Here a watcher may be behind for an instant between batches and turns, so the hub answers as
     /// soon as the answer is true. It stays silent only for a stream without watchers, and for one
     /// that watches a future revision (etcd #20221).
-    pub fn want_progress(&mut self, slot: Slot, revision: i64) {
+    pub(crate) fn want_progress(&mut self, slot: Slot, revision: i64) {
         let stream = self.streams.get_mut(slot);
         let horizon = revision.max(self.revision);
         let future = |&watcher: &Slot| self.watchers.get(watcher).start_revision > horizon;
@@ -41,7 +41,7 @@ impl Registry {
     }
 
     /// Answers the manual requests that can be answered now.
-    pub fn answer_all_progress(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn answer_all_progress(&mut self, effects: &mut Vec<Effect>) {
         if self.progress_wanted.is_empty() {
             return;
         }
@@ -51,7 +51,7 @@ impl Registry {
     }
 
     /// Answers the stream's manual request if there is one and its time has come.
-    pub fn answer_progress(&mut self, slot: Slot, effects: &mut Vec<Effect>) {
+    pub(crate) fn answer_progress(&mut self, slot: Slot, effects: &mut Vec<Effect>) {
         match self.progress_verdict(slot) {
             Verdict::Wait => return,
             Verdict::Send => self.deliver_progress(slot, NO_WATCH_ID, effects),
@@ -92,7 +92,7 @@ impl Registry {
     /// Sends the periodic notifications that are due: one for each watcher that requested them, is
     /// synced, and had no event since the last time. A stream without credit is skipped until the
     /// next time, because its client is busy reading.
-    pub fn notify_progress(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    pub(crate) fn notify_progress(&mut self, now: Now, effects: &mut Vec<Effect>) {
         while let Some(&(due, slot)) = self.deadlines.first() {
             if due > now.monotonic_us {
                 return;

@@ -142,11 +142,11 @@ pub(super) struct InterestKey {
 }
 
 impl InterestKey {
-    pub fn matches(&self, event: &Event) -> bool {
+    pub(crate) fn matches(&self, event: &Event) -> bool {
         self.accepts(event.kind) && self.span.holds(&event.key)
     }
 
-    pub fn accepts(&self, kind: EventKind) -> bool {
+    pub(crate) fn accepts(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -155,7 +155,7 @@ impl InterestKey {
 }
 
 impl Registry {
-    pub fn new(limits: Limits, revision: i64) -> Registry {
+    pub(crate) fn new(limits: Limits, revision: i64) -> Registry {
         Registry {
             limits,
             revision,
@@ -182,7 +182,7 @@ impl Registry {
         }
     }
 
-    pub fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         Stats {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
@@ -196,7 +196,7 @@ impl Registry {
     // Watchers.
 
     /// Adds a watcher whose id is free on its stream. `next` is the first revision it is due.
-    pub fn add_watcher(&mut self, mut watcher: Watcher, key: InterestKey, next: i64) {
+    pub(crate) fn add_watcher(&mut self, mut watcher: Watcher, key: InterestKey, next: i64) {
         let interest = self.join_interest(key);
         watcher.interest = interest;
         let (stream, watch_id) = (watcher.stream, watcher.watch_id);
@@ -207,7 +207,7 @@ impl Registry {
     }
 
     /// Puts a watcher that is in no set into the set for a cursor at `next`.
-    pub fn settle(&mut self, slot: Slot, next: i64) {
+    pub(crate) fn settle(&mut self, slot: Slot, next: i64) {
         planted!(FutureWatchGetsOldEvents: next = next.min(self.revision + 1));
         if next > self.revision + 1 {
             self.watchers.get_mut(slot).state = State::Waiting { next };
@@ -229,7 +229,7 @@ impl Registry {
 
     /// Blocks a watcher that is in no set. It has something to receive at `next`, but no credit for
     /// it.
-    pub fn block(&mut self, slot: Slot, next: i64) {
+    pub(crate) fn block(&mut self, slot: Slot, next: i64) {
         let watcher = self.watchers.get_mut(slot);
         watcher.state = State::Blocked { next };
         let stream_slot = watcher.stream;
@@ -244,7 +244,7 @@ impl Registry {
     }
 
     /// Takes a watcher out of its set. The caller puts it into another one or removes it.
-    pub fn unsettle(&mut self, slot: Slot) {
+    pub(crate) fn unsettle(&mut self, slot: Slot) {
         let watcher = self.watchers.get(slot);
         let stream = self.streams.get_mut(watcher.stream);
         match watcher.state {
@@ -282,7 +282,7 @@ impl Registry {
     }
 
     /// Removes a watcher.
-    pub fn remove_watcher(&mut self, slot: Slot) {
+    pub(crate) fn remove_watcher(&mut self, slot: Slot) {
         self.unsettle(slot);
         let watcher = self.watchers.remove(slot);
         let stream = self.streams.get_mut(watcher.stream);
@@ -333,7 +333,7 @@ impl Registry {
     // Streams and their credit.
 
     /// Removes a stream, its watchers and its messages in flight.
-    pub fn remove_stream(&mut self, slot: Slot) {
+    pub(crate) fn remove_stream(&mut self, slot: Slot) {
         let stream = self.streams.get(slot);
         for watcher in stream.watchers.values().copied().collect::<Vec<_>>() {
             self.remove_watcher(watcher);
@@ -351,7 +351,7 @@ impl Registry {
 
     /// Whether the stream may get another event or progress message. Answers to requests need no
     /// credit.
-    pub fn has_credit(&self, stream: &Stream) -> bool {
+    pub(crate) fn has_credit(&self, stream: &Stream) -> bool {
         stream.out_messages == 0
             || (stream.out_messages < self.limits.stream_messages
                 && stream.out_bytes < self.limits.stream_bytes
@@ -360,7 +360,7 @@ impl Registry {
 
     /// Takes back credit. When half of it is free, lets blocked watchers read on. Not earlier, so
     /// that each of them finds enough new events to fill a message.
-    pub fn credit(&mut self, slot: Slot, messages: usize, bytes: usize) {
+    pub(crate) fn credit(&mut self, slot: Slot, messages: usize, bytes: usize) {
         let stream = self.streams.get_mut(slot);
         assert!(
             messages <= stream.out_messages && bytes <= stream.out_bytes,
@@ -380,7 +380,7 @@ impl Registry {
     }
 
     /// Lets blocked watchers of the stream read on, at most as many as it may get messages.
-    pub fn unblock(&mut self, slot: Slot) {
+    pub(crate) fn unblock(&mut self, slot: Slot) {
         loop {
             let stream = self.streams.get(slot);
             let runnable = stream.behind - stream.blocked.len();
@@ -400,13 +400,13 @@ impl Registry {
     // Messages.
 
     /// Prepares events for encoding, within the present limits.
-    pub fn batch<'a, V: History>(&self, events: &'a [Event], view: &'a V) -> Batch<'a, V> {
+    pub(crate) fn batch<'a, V: History>(&self, events: &'a [Event], view: &'a V) -> Batch<'a, V> {
         Batch::new(events, view, self.shared_bytes(), self.limits.message_bytes)
     }
 
     /// Delivers the answer to a client's request, with or without credit. Ends the stream if its
     /// client does not read.
-    pub fn answer(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
+    pub(crate) fn answer(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
         let stream = self.streams.get(slot);
         if stream.out_messages >= self.limits.stream_messages + self.limits.stream_answers {
             let id = stream.id;
@@ -418,7 +418,7 @@ impl Registry {
     }
 
     /// Refuses a creation: no watcher, no id.
-    pub fn refuse(
+    pub(crate) fn refuse(
         &mut self,
         stream: Slot,
         revision: i64,
@@ -439,7 +439,7 @@ impl Registry {
     /// Delivers chunks to one watcher while its stream has credit. Returns the revision of the
     /// first event not delivered. `header` is the revision to show; by default that of the
     /// message's last event.
-    pub fn deliver_chunks(
+    pub(crate) fn deliver_chunks(
         &mut self,
         watcher: Slot,
         chunks: &[Chunk],
@@ -503,7 +503,7 @@ impl Registry {
         }
     }
 
-    pub fn deliver(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
+    pub(crate) fn deliver(&mut self, slot: Slot, message: Message, effects: &mut Vec<Effect>) {
         let stream = self.streams.get_mut(slot);
         let size = message.size();
         if stream.out_messages == 0 {

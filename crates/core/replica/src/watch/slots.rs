@@ -13,18 +13,18 @@ pub(super) struct Slots<T> {
 pub(super) type Slot = u32;
 
 impl<T> Slots<T> {
-    pub fn new() -> Slots<T> {
+    pub(crate) fn new() -> Slots<T> {
         Slots {
             values: Vec::new(),
             free: Vec::new(),
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.values.len() - self.free.len()
     }
 
-    pub fn insert(&mut self, value: T) -> Slot {
+    pub(crate) fn insert(&mut self, value: T) -> Slot {
         match self.free.pop() {
             Some(slot) => {
                 let place = &mut self.values[slot as usize];
@@ -41,7 +41,7 @@ impl<T> Slots<T> {
         }
     }
 
-    pub fn remove(&mut self, slot: Slot) -> T {
+    pub(crate) fn remove(&mut self, slot: Slot) -> T {
         let value = self.values[slot as usize]
             .take()
             .expect("a slot is dropped together with its value");
@@ -49,20 +49,20 @@ impl<T> Slots<T> {
         value
     }
 
-    pub fn get(&self, slot: Slot) -> &T {
+    pub(crate) fn get(&self, slot: Slot) -> &T {
         self.values[slot as usize]
             .as_ref()
             .expect("a slot is dropped together with its value")
     }
 
-    pub fn get_mut(&mut self, slot: Slot) -> &mut T {
+    pub(crate) fn get_mut(&mut self, slot: Slot) -> &mut T {
         self.values[slot as usize]
             .as_mut()
             .expect("a slot is dropped together with its value")
     }
 
     /// All values with their slots, in order of slot.
-    pub fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
         (0..)
             .zip(&self.values)
             .filter_map(|(slot, value)| Some((slot, value.as_ref()?)))

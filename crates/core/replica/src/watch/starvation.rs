@@ -21,12 +21,12 @@ impl Registry {
     }
 
     /// Whether a message with this many bytes of events fits.
-    pub fn fits(&self, bytes: usize) -> bool {
+    pub(crate) fn fits(&self, bytes: usize) -> bool {
         bytes <= self.limits.small_bytes || !self.is_full()
     }
 
     /// Size up to which several revisions share a message.
-    pub fn shared_bytes(&self) -> usize {
+    pub(crate) fn shared_bytes(&self) -> usize {
         let usual = self.limits.message_bytes.min(SHARED_BYTES_MAX);
         if self.is_half_full() {
             usual.min(self.limits.small_bytes)
@@ -36,7 +36,7 @@ impl Registry {
     }
 
     /// Bytes of history to read at once. With small messages, most of a usual slice would be wasted.
-    pub fn slice_bytes(&self) -> usize {
+    pub(crate) fn slice_bytes(&self) -> usize {
         if self.is_half_full() {
             self.limits.slice_bytes.min(4 * self.limits.small_bytes)
         } else {
@@ -45,7 +45,7 @@ impl Registry {
     }
 
     /// Queues a stream that has a blocked watcher although it has no outstanding messages.
-    pub fn starve(&mut self, slot: Slot) {
+    pub(crate) fn starve(&mut self, slot: Slot) {
         assert!(self.is_full(), "a stream that owes nothing has credit");
         if !std::mem::replace(&mut self.streams.get_mut(slot).is_starved, true) {
             self.starved.push_back(slot);
@@ -53,7 +53,7 @@ impl Registry {
     }
 
     /// Ends stalled streams if others are starved, and resumes a starved one if there is room.
-    pub fn feed_starved(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn feed_starved(&mut self, effects: &mut Vec<Effect>) {
         if self.search_due_us().is_some_and(|due| due <= self.now_us) {
             self.searched_us = self.now_us;
             self.end_stalled(effects);
@@ -72,7 +72,7 @@ impl Registry {
     }
 
     /// Time of the next search for stalled streams.
-    pub fn search_due_us(&self) -> Option<u64> {
+    pub(crate) fn search_due_us(&self) -> Option<u64> {
         let is_needed = !self.starved.is_empty() && self.is_full();
         is_needed.then(|| self.searched_us + self.limits.stall_us / SEARCHES)
     }

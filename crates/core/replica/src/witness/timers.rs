@@ -20,22 +20,22 @@ pub(crate) struct WriteAccess {
 }
 
 impl WriteAccess {
-    pub fn sent(&mut self, request: &Request) {
+    pub(crate) fn sent(&mut self, request: &Request) {
         self.was_last_a_read = *request == Request::Read;
     }
 
     /// Begins a test write if the last request was a read, so that the two alternate.
-    pub fn begin_test(&mut self) -> Option<Request> {
+    pub(crate) fn begin_test(&mut self) -> Option<Request> {
         self.is_testing = self.was_last_a_read;
         self.is_testing.then_some(Request::TestWrite)
     }
 
-    pub fn is_testing(&self) -> bool {
+    pub(crate) fn is_testing(&self) -> bool {
         self.is_testing
     }
 
     /// Returns the response if it is for the protocol.
-    pub fn responded(&mut self, response: Response) -> Option<Response> {
+    pub(crate) fn responded(&mut self, response: Response) -> Option<Response> {
         if !self.was_last_a_read {
             self.is_granted = Some(response != Response::Unavailable);
         }
@@ -43,7 +43,7 @@ impl WriteAccess {
     }
 
     /// Corrects the protocol's status, for which a successful read suffices.
-    pub fn correct(&self, status: Status) -> Status {
+    pub(crate) fn correct(&self, status: Status) -> Status {
         let refusal = (self.is_granted == Some(false)).then_some(Problem::Unreachable);
         Status {
             is_ready: status.is_ready && self.is_granted == Some(true),
@@ -79,7 +79,7 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub fn new(election_ticks: u64, tick_us: u64) -> Timers {
+    pub(crate) fn new(election_ticks: u64, tick_us: u64) -> Timers {
         assert!(election_ticks > 0 && tick_us > 0);
         Timers {
             election_ticks,
@@ -98,7 +98,7 @@ impl Timers {
     }
 
     /// Restarts the counters if the term or role has changed.
-    pub fn enter(&mut self, term: u64, role: Role, is_partner_late: bool) {
+    pub(crate) fn enter(&mut self, term: u64, role: Role, is_partner_late: bool) {
         if self.epoch != (term, role) {
             *self = Timers {
                 epoch: (term, role),
@@ -109,20 +109,20 @@ impl Timers {
         }
     }
 
-    pub fn heard_partner(&mut self) {
+    pub(crate) fn heard_partner(&mut self) {
         self.is_partner_heard = true;
     }
 
-    pub fn is_partner_late(&self) -> bool {
+    pub(crate) fn is_partner_late(&self) -> bool {
         self.is_partner_late
     }
 
     /// Whether a leader whose claim is pending may stay in office.
-    pub fn is_within_grace(&self) -> bool {
+    pub(crate) fn is_within_grace(&self) -> bool {
         self.lag < self.election_ticks * 3 / 2
     }
 
-    pub fn tick(&mut self, context: &Context) {
+    pub(crate) fn tick(&mut self, context: &Context) {
         assert_eq!(self.epoch, (context.term, context.role));
         self.idle += 1;
         self.lag += 1;
@@ -158,7 +158,7 @@ impl Timers {
 
     /// Counts a tick, in which this leader may be failing to release the record at `position`. Returns
     /// whether to hand over now. That happens once for each record, as the partner may hand back.
-    pub fn tick_release(&mut self, position: Option<Position>) -> bool {
+    pub(crate) fn tick_release(&mut self, position: Option<Position>) -> bool {
         self.unreleased = position.map_or(0, |_| self.unreleased + 1);
         let is_due = self.unreleased >= RELEASE_TIMEOUTS * self.election_ticks
             && self.handed_over != position;
@@ -168,7 +168,7 @@ impl Timers {
         is_due
     }
 
-    pub fn is_round_due(&self, is_needed: bool, status: Status) -> bool {
+    pub(crate) fn is_round_due(&self, is_needed: bool, status: Status) -> bool {
         let idle_us = self.idle.saturating_mul(self.tick_us);
         if !is_needed && status.is_ready {
             idle_us >= READY_CHECK_US
@@ -181,7 +181,7 @@ impl Timers {
         }
     }
 
-    pub fn round_ended(&mut self, status: Status) {
+    pub(crate) fn round_ended(&mut self, status: Status) {
         self.idle = 0;
         let is_healthy = status.is_ready || (status.is_alone && status.problem.is_none());
         self.backoff = if is_healthy {

@@ -29,7 +29,7 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     /// With `was_lacking`, the lack ends only once there is a margin.
-    pub fn new(wal_segment: u64, was_lacking: bool) -> DiskSpace {
+    pub(crate) fn new(wal_segment: u64, was_lacking: bool) -> DiskSpace {
         let mut space = DiskSpace {
             wal_segment,
             ..DiskSpace::default()
@@ -40,42 +40,44 @@ impl DiskSpace {
         space
     }
 
-    pub fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> Room {
         self.room
     }
 
-    pub fn is_postponed(&self) -> bool {
+    pub(crate) fn is_postponed(&self) -> bool {
         self.postponed.is_some()
     }
 
     /// As of the last review.
-    pub fn fits_checkpoint(&self) -> bool {
+    pub(crate) fn fits_checkpoint(&self) -> bool {
         self.usage.fits_checkpoint()
     }
 
     /// Notes the outcome of a checkpoint; see [`Usage::postponed`].
-    pub fn set_postponed(&mut self, postponed: Option<u64>) {
+    pub(crate) fn set_postponed(&mut self, postponed: Option<u64>) {
         self.postponed = postponed;
     }
 
-    pub fn measured(&mut self, free: Option<u64>, state: &mut State) {
+    pub(crate) fn measured(&mut self, free: Option<u64>, state: &mut State) {
         (self.free, self.logged, self.stored) = (free, 0, None);
         self.review(state);
     }
 
     /// Notes a batch of entries. Most need no review, which visits every segment.
-    pub fn applied(&mut self, bytes: u64, state: &mut State) {
+    pub(crate) fn applied(&mut self, bytes: u64, state: &mut State) {
         self.logged += bytes;
         if self.logged - self.reviewed > self.room.headroom_bytes / 16 {
             self.review(state);
         }
     }
 
-    pub fn review(&mut self, state: &mut State) {
+    pub(crate) fn review(&mut self, state: &mut State) {
         self.reviewed = self.logged;
         let segments = state.segments().space(LAST_SHARE);
         let stored = *self.stored.get_or_insert(segments.stored);
-        let taken = self.logged + segments.stored.saturating_sub(stored);
+        // The size of a postponed checkpoint is known.
+        let unsaved = state.unsaved_v2_bytes() * u64::from(!self.is_postponed());
+        let taken = self.logged + unsaved + segments.stored.saturating_sub(stored);
         self.usage = Usage {
             free: (self.free).map_or(u64::MAX, |free| free.saturating_sub(taken)),
             segments,
@@ -89,7 +91,7 @@ impl DiskSpace {
 
     /// Limits the next rewrite to the free space, unless it may `exceed` that. The estimate can be too
     /// low: the copy is compressed, and root may use more space than other users.
-    pub fn limit_rewrite(&self, state: &mut State, may_exceed: bool) {
+    pub(crate) fn limit_rewrite(&self, state: &mut State, may_exceed: bool) {
         let has_held_files = state.segments().has_held_files();
         let is_unlimited = self.free.is_none() || may_exceed && !has_held_files;
         state.limit_rewrites(if is_unlimited {

@@ -42,7 +42,7 @@ pub enum StoreDone {
 }
 
 /// The free space after a job. `None` if the file system does not report it.
-pub type FreeBytes = Option<u64>;
+pub(crate) type FreeBytes = Option<u64>;
 
 /// The reason why a job was not finished.
 pub enum StoreError {
@@ -74,11 +74,19 @@ impl StoreWorker {
     pub fn run(&mut self, job: StoreJob) -> Result<StoreDone, StoreError> {
         let outcome = self.perform(job);
         self.lacks_room = match &outcome {
-            Ok(StoreDone::CheckpointPostponed { .. }) | Err(StoreError::NoSpace(..)) => true,
             Ok(StoreDone::Checkpoint(..) | StoreDone::Replaced(..)) => false,
-            _ => self.lacks_room,
+            _ => self.lacks_room || Self::no_room_in(&outcome).is_some(),
         };
         outcome
+    }
+
+    /// The fault, if this is the outcome of a checkpoint or snapshot that found no room.
+    pub fn no_room_in(outcome: &Result<StoreDone, StoreError>) -> Option<&Fault> {
+        match outcome {
+            Ok(StoreDone::CheckpointPostponed { fault, .. })
+            | Err(StoreError::NoSpace(_, fault)) => Some(fault),
+            _ => None,
+        }
     }
 
     /// Whether the last checkpoint or snapshot found no room.

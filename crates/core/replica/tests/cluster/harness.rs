@@ -23,10 +23,10 @@ use storage::disk::{Disk, MemDisk};
 use storage::segments::SegmentsOptions;
 use storage::wal::{self, Identity};
 
-pub const ELECTION_TICKS: u64 = 10;
-pub const TICK_US: u64 = 100_000;
+pub(crate) const ELECTION_TICKS: u64 = 10;
+pub(crate) const TICK_US: u64 = 100_000;
 
-pub struct Node {
+pub(crate) struct Node {
     pub disk: MemDisk,
     pub replica: Replica,
     pub log: LogWorker,
@@ -45,7 +45,7 @@ pub struct Node {
 
 /// Messages and disk writes since the test last reset them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// Number of messages by type.
     pub messages: BTreeMap<&'static str, u32>,
     pub log_jobs: u32,
@@ -53,14 +53,14 @@ pub struct Cost {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Worker {
+pub(crate) enum Worker {
     Log,
     Apply,
     Store,
     WalReader,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     pub now: Now,
     pub tickets: u64,
@@ -77,7 +77,7 @@ pub struct Cluster {
 }
 
 /// Start parameters of a member. `life` differs at each of its starts.
-pub fn params(me: u64, size: u64, life: u64) -> Params {
+pub(crate) fn params(me: u64, size: u64, life: u64) -> Params {
     let initial_members = (1..=size)
         .map(|id| Member {
             id,
@@ -125,11 +125,11 @@ pub fn params(me: u64, size: u64, life: u64) -> Params {
     }
 }
 
-pub fn open(disk: &MemDisk, me: u64, size: u64, life: u64) -> Node {
+pub(crate) fn open(disk: &MemDisk, me: u64, size: u64, life: u64) -> Node {
     open_with(disk, params(me, size, life))
 }
 
-pub fn open_with(disk: &MemDisk, params: Params) -> Node {
+pub(crate) fn open_with(disk: &MemDisk, params: Params) -> Node {
     disk.create_dir_all("data/wal".as_ref()).expect("directory");
     disk.create_dir_all("data/store".as_ref())
         .expect("directory");
@@ -162,13 +162,13 @@ pub fn open_with(disk: &MemDisk, params: Params) -> Node {
 }
 
 impl Node {
-    pub fn must_own(&mut self, work: housekeeping::Input) {
+    pub(crate) fn must_own(&mut self, work: housekeeping::Input) {
         assert!(self.own(vec![work]), "the disk works");
     }
 
     /// Passes work to the owner of the state and carries out all its effects. Inputs for the
     /// replica wait in its inbox. False if the disk refused something.
-    pub fn own(&mut self, mut work: Vec<housekeeping::Input>) -> bool {
+    pub(crate) fn own(&mut self, mut work: Vec<housekeeping::Input>) -> bool {
         use housekeeping::Effect as E;
         loop {
             let mut effects = Vec::new();
@@ -207,7 +207,7 @@ impl Node {
 }
 
 impl Cluster {
-    pub fn new(disks: &[MemDisk], life: u64) -> Self {
+    pub(crate) fn new(disks: &[MemDisk], life: u64) -> Self {
         let size = disks.len() as u64;
         let nodes = disks
             .iter()
@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Carries out all effects until none are left.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for round in 0.. {
             assert!(round < 10_000, "the members never come to rest");
@@ -243,7 +243,7 @@ impl Cluster {
         }
     }
 
-    pub fn step(&mut self, id: u64) -> usize {
+    pub(crate) fn step(&mut self, id: u64) -> usize {
         let node = self.nodes.get_mut(&id).expect("a member");
         let mut effects = Vec::new();
         node.replica
@@ -255,7 +255,7 @@ impl Cluster {
         count
     }
 
-    pub fn perform(&mut self, id: u64, effect: Effect) {
+    pub(crate) fn perform(&mut self, id: u64, effect: Effect) {
         let worker = match effect {
             Effect::Persist(_) => Some(Worker::Log),
             Effect::Apply(_) => Some(Worker::Apply),
@@ -272,7 +272,7 @@ impl Cluster {
     }
 
     /// Lets halted workers do the first `count` waiting jobs. Then they halt again.
-    pub fn release(&mut self, count: usize) {
+    pub(crate) fn release(&mut self, count: usize) {
         for (id, effect) in self.waiting.drain(..count).collect::<Vec<_>>() {
             self.carry_out(id, effect);
         }
@@ -280,12 +280,12 @@ impl Cluster {
     }
 
     /// Makes these disks write nothing, as if they were full or a sync did not return.
-    pub fn hang(&mut self, members: &[u64]) {
+    pub(crate) fn hang(&mut self, members: &[u64]) {
         self.halted = members.iter().map(|id| (*id, Worker::Log)).collect();
     }
 
     /// Lets all workers go on.
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.halted.clear();
         self.release(self.waiting.len());
     }
@@ -350,7 +350,7 @@ impl Cluster {
         }
     }
 
-    pub fn deliver_snapshot(&mut self, from: u64, to: u64, outgoing: &mut Outgoing) {
+    pub(crate) fn deliver_snapshot(&mut self, from: u64, to: u64, outgoing: &mut Outgoing) {
         let is_sent = self.receive_snapshot(to, outgoing);
         let to = MemberId(to);
         let node = self.nodes.get_mut(&from).expect("a member");
@@ -358,7 +358,7 @@ impl Cluster {
     }
 
     /// Sends all rows at once. False if the receiver is down or does not take the snapshot.
-    pub fn receive_snapshot(&mut self, to: u64, outgoing: &mut Outgoing) -> bool {
+    pub(crate) fn receive_snapshot(&mut self, to: u64, outgoing: &mut Outgoing) -> bool {
         let Some(node) = self.nodes.get_mut(&to) else {
             return false;
         };
@@ -387,7 +387,7 @@ impl Cluster {
     }
 
     /// Encodes, decodes and delivers a message at once.
-    pub fn send(&mut self, message: raftpb::Message) {
+    pub(crate) fn send(&mut self, message: raftpb::Message) {
         let kind = message.r#type().as_str_name();
         *self.cost.messages.entry(kind).or_default() += 1;
         let decoded = raftpb::Message::decode(message.encode_to_vec().as_slice()).expect("decodes");
@@ -399,7 +399,7 @@ impl Cluster {
         }
     }
 
-    pub fn tick(&mut self, count: u64) {
+    pub(crate) fn tick(&mut self, count: u64) {
         for _ in 0..count {
             self.now.monotonic_us += TICK_US;
             for (id, node) in &mut self.nodes {
@@ -420,14 +420,14 @@ impl Cluster {
         }
     }
 
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         self.nodes
             .iter()
             .find(|(_, node)| node.replica.status().is_leader)
             .map(|(id, _)| *id)
     }
 
-    pub fn elect(&mut self) -> u64 {
+    pub(crate) fn elect(&mut self) -> u64 {
         for _ in 0..50 {
             self.settle();
             if let Some(leader) = self.leader() {
@@ -438,7 +438,7 @@ impl Cluster {
         panic!("no leader after 50 ticks");
     }
 
-    pub fn ask(
+    pub(crate) fn ask(
         &mut self,
         id: u64,
         request: Request,
@@ -449,7 +449,7 @@ impl Cluster {
     }
 
     /// Sends a request without waiting for anything.
-    pub fn hand_in(&mut self, id: u64, request: Request) -> Ticket {
+    pub(crate) fn hand_in(&mut self, id: u64, request: Request) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let node = self.nodes.get_mut(&id).expect("a member");
@@ -457,7 +457,7 @@ impl Cluster {
         ticket
     }
 
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         id: u64,
         ticket: Ticket,
@@ -466,7 +466,7 @@ impl Cluster {
         node.answers.remove(&ticket)
     }
 
-    pub fn put(&mut self, id: u64, key: &str, value: &str, lease: i64) -> i64 {
+    pub(crate) fn put(&mut self, id: u64, key: &str, value: &str, lease: i64) -> i64 {
         match self.propose(id, put(key, value, lease)) {
             Response::Put(response) => response.header.expect("a header").revision,
             other => panic!("unexpected {other:?}"),
@@ -474,13 +474,13 @@ impl Cluster {
     }
 
     /// Sends a put without waiting for the answer.
-    pub fn begin_put(&mut self, member: u64, key: &str, value: &str) -> Ticket {
+    pub(crate) fn begin_put(&mut self, member: u64, key: &str, value: &str) -> Ticket {
         let put = self.proposal(member, put(key, value, 0));
         self.hand_in(member, put)
     }
 
     /// The proposal of `request`, as the server of this member would write it.
-    pub fn proposal(&self, id: u64, mut request: pb::InternalRaftRequest) -> Request {
+    pub(crate) fn proposal(&self, id: u64, mut request: pb::InternalRaftRequest) -> Request {
         let id = self.nodes[&id].ids.next();
         request.header = Some(pb::RequestHeader {
             id,
@@ -490,7 +490,7 @@ impl Cluster {
         Request::Propose { id, data }
     }
 
-    pub fn propose(&mut self, id: u64, request: pb::InternalRaftRequest) -> Response {
+    pub(crate) fn propose(&mut self, id: u64, request: pb::InternalRaftRequest) -> Response {
         let request = self.proposal(id, request);
         match self.ask(id, request).expect("accepted") {
             Reply::Applied(applied) => applied.outcome.expect("not rejected"),
@@ -498,7 +498,7 @@ impl Cluster {
         }
     }
 
-    pub fn change_request(
+    pub(crate) fn change_request(
         &self,
         asked: u64,
         kind: raftpb::ConfChangeType,
@@ -528,7 +528,7 @@ impl Cluster {
         }
     }
 
-    pub fn change(
+    pub(crate) fn change(
         &mut self,
         asked: u64,
         kind: raftpb::ConfChangeType,
@@ -547,7 +547,7 @@ impl Cluster {
         }
     }
 
-    pub fn get(&self, id: u64, key: &str) -> Option<String> {
+    pub(crate) fn get(&self, id: u64, key: &str) -> Option<String> {
         let view = &self.nodes[&id].view;
         let bytes = view
             .get(key.as_bytes(), view.revision())
@@ -557,7 +557,7 @@ impl Cluster {
     }
 }
 
-pub fn put(key: &str, value: &str, lease: i64) -> pb::InternalRaftRequest {
+pub(crate) fn put(key: &str, value: &str, lease: i64) -> pb::InternalRaftRequest {
     let put = pb::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
@@ -571,7 +571,7 @@ pub fn put(key: &str, value: &str, lease: i64) -> pb::InternalRaftRequest {
 }
 
 /// A cluster of `size` members, and its leader.
-pub fn led(size: usize) -> (Cluster, u64) {
+pub(crate) fn led(size: usize) -> (Cluster, u64) {
     let disks: Vec<MemDisk> = (0..size).map(|_| MemDisk::new()).collect();
     let mut cluster = Cluster::new(&disks, 1);
     let leader = cluster.elect();
@@ -580,7 +580,7 @@ pub fn led(size: usize) -> (Cluster, u64) {
 }
 
 /// Three members and their leader, which has put "1" under the key `a`.
-pub fn three_with_a_write() -> (Cluster, u64) {
+pub(crate) fn three_with_a_write() -> (Cluster, u64) {
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let mut cluster = Cluster::new(&disks, 1);
     let leader = cluster.elect();

@@ -127,7 +127,7 @@ pub(super) fn publish(
     client_urls: Vec<String>,
     outputs: &mut Outputs,
 ) -> ApplyResult {
-    state.end_pending_history();
+    state.end_pending_lineage();
     if state.small.members.removed.contains(&id) {
         return Ok(Response::None);
     }

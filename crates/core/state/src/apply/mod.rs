@@ -10,7 +10,7 @@
 //! | cluster version, downgrade | `version` |
 //! | users, roles, authentication | `auth`; permissions for all requests: [`crate::auth`] |
 //! | v2 request, raw or wrapped (up to 3.5) | `v2`, [`crate::v2`] |
-//! | beside another request: renumbering, mark, settlement, history ID | [`crate::v2`], [`crate::digest`], `auth`, [`crate::history`] |
+//! | beside another request: renumbering, mark, settlement, lineage ID | [`crate::v2`], [`crate::digest`], `auth`, [`crate::lineage`] |
 //! | joint configuration change | a fault: etcd never proposes one and stops at it |
 //! | anything else | a fault |
 //!
@@ -195,7 +195,7 @@ fn normal(
         auth::settle(state, entry.index(), outputs);
     }
     if !request.history.is_empty() {
-        state.change_history(&request.history);
+        state.change_lineage(&request.history);
     }
     if request.mark {
         state.v2.mark(entry.index());

@@ -113,10 +113,10 @@ impl Importer {
         self.set_v2(&crate::v2::Store::of(part.v2.clone()));
         self.applied = part.applied;
 
-        // Keep the history row only in a restored directory that has not run yet. There it names
+        // Keep the lineage row only in a restored directory that has not run yet. There it names
         // the parent.
         if self.applied.1 > crate::bootstrap::BOOTSTRAP_TERM {
-            self.forget_history();
+            self.forget_lineage();
         }
 
         let row = (Table::Auth, auth::UNSETTLED_AT.to_vec());

@@ -13,7 +13,7 @@ const BLOCK_MAX: usize = 32;
 /// The history drops the values of a refresh event whose node is larger than this. No watcher
 /// receives a refresh, and a checkpoint would write the value twice for each of these small
 /// requests.
-pub const REFRESH_BYTES_MAX: usize = 1 << 10;
+pub(crate) const REFRESH_BYTES_MAX: usize = 1 << 10;
 
 type Block = Vec<Arc<Event>>;
 
@@ -32,7 +32,7 @@ pub(super) struct History {
 
 impl History {
     /// Adds an event. Each has its own index, above the previous one.
-    pub fn push(&mut self, mut event: Arc<Event>) {
+    pub(crate) fn push(&mut self, mut event: Arc<Event>) {
         if event.is_refresh && event.node.bytes() > REFRESH_BYTES_MAX {
             let Event {
                 node, prev_node, ..
@@ -79,12 +79,12 @@ impl History {
     }
 
     /// Estimated memory of the events, besides the values that the tree has too.
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
 
     /// Indexes of the first and the last event; 0 if there is none.
-    pub fn ends(&self) -> (u64, u64) {
+    pub(crate) fn ends(&self) -> (u64, u64) {
         let first = self.events().next();
         (first.map_or(0, |event| event.node.modified), self.last)
     }
@@ -96,7 +96,7 @@ impl History {
     }
 
     /// The events at or after index `from`, oldest first.
-    pub fn events_from(&self, from: u64) -> Vec<Arc<Event>> {
+    pub(crate) fn events_from(&self, from: u64) -> Vec<Arc<Event>> {
         let events = self.events();
         let late = events.skip_while(|event| event.node.modified < from);
         late.cloned().collect()
@@ -106,7 +106,7 @@ impl History {
     /// error.
     ///
     /// Hidden keys are not skipped here, and deleting `/a` also concerns `/ab`, both as in etcd.
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         path: &[u8],
         recursive: bool,

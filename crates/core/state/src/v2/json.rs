@@ -91,7 +91,7 @@ pub(super) struct OpenNodes(Vec<[u64; 2]>);
 
 impl OpenNodes {
     /// Begins the next node of a tree, at its depth.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         out: &mut Vec<u8>,
         (depth, node): (u32, &Node),
@@ -115,7 +115,7 @@ impl OpenNodes {
         self.0.push(indexes(node));
     }
 
-    pub fn close_all(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn close_all(&mut self, out: &mut Vec<u8>) {
         self.close_to(out, 0);
     }
 

@@ -10,7 +10,7 @@ pub(super) struct Reader<'d> {
 }
 
 impl<'d> Reader<'d> {
-    pub fn new(document: &'d [u8]) -> Reader<'d> {
+    pub(crate) fn new(document: &'d [u8]) -> Reader<'d> {
         Reader {
             rest: document,
             is_first: true,
@@ -18,7 +18,7 @@ impl<'d> Reader<'d> {
     }
 
     /// Enters the object that begins here.
-    pub fn open_object(&mut self) -> Result<(), String> {
+    pub(crate) fn open_object(&mut self) -> Result<(), String> {
         self.expect(b'{')?;
         self.is_first = true;
         Ok(())
@@ -26,7 +26,7 @@ impl<'d> Reader<'d> {
 
     /// The name of the next field of the current object, whose value must be read next. At the end
     /// of the object, consumes the closing brace and returns `None`.
-    pub fn next_field(&mut self) -> Result<Option<String>, String> {
+    pub(crate) fn next_field(&mut self) -> Result<Option<String>, String> {
         let is_first = std::mem::replace(&mut self.is_first, false);
         if self.peek() == Some(b'}') {
             self.expect(b'}')?;
@@ -42,16 +42,16 @@ impl<'d> Reader<'d> {
     }
 
     /// Reads the value that begins here. It must not be nested deeply.
-    pub fn parse<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+    pub(crate) fn parse<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         serde_json::from_slice(self.value()?).map_err(|error| error.to_string())
     }
 
-    pub fn skip(&mut self) -> Result<(), String> {
+    pub(crate) fn skip(&mut self) -> Result<(), String> {
         self.value().map(drop)
     }
 
     /// Skips the value if it is `null`.
-    pub fn skip_null(&mut self) -> bool {
+    pub(crate) fn skip_null(&mut self) -> bool {
         self.peek();
         let rest = self.rest.strip_prefix(b"null");
         self.rest = rest.unwrap_or(self.rest);

@@ -83,11 +83,14 @@ pub(super) struct Unsaved {
     /// The store's index at the last checkpoint.
     saved: u64,
     is_any: bool,
+    /// Estimated size of the changes, and of those that a checkpoint is writing.
+    bytes: u64,
+    taken_bytes: u64,
 }
 
 impl Unsaved {
     /// No unsaved changes: all of `view` is on disk.
-    pub fn after(view: &View) -> Unsaved {
+    pub(crate) fn after(view: &View) -> Unsaved {
         Unsaved {
             events: view.history.ends(),
             saved: view.index,
@@ -96,7 +99,7 @@ impl Unsaved {
     }
 
     /// Records a change of the node in this slot, which was `old` before.
-    pub fn node(&mut self, slot: Vec<u8>, old: Option<&Stored>) {
+    pub(crate) fn node(&mut self, slot: Vec<u8>, old: Option<&Stored>) {
         // A node that was modified after the last checkpoint is already in the list.
         let is_noted = old.is_some_and(|old| old.modified > self.saved);
         if !is_noted {
@@ -104,13 +107,21 @@ impl Unsaved {
         }
     }
 
+    /// Records an event. Its row has both values, and the node's row has the new one.
+    pub(crate) fn event(&mut self, event: &Event) {
+        if !event.is_refresh {
+            let old = event.prev_node.as_ref().map_or(0, |node| node.bytes());
+            self.bytes += (2 * event.node.bytes() + old) as u64;
+        }
+    }
+
     /// Records that the index, the counters or the history have changed.
-    pub fn totals(&mut self) {
+    pub(crate) fn totals(&mut self) {
         self.is_any = true;
     }
 
     /// Records that the history was cleared. It may restart at any index.
-    pub fn history_cleared(&mut self) {
+    pub(crate) fn history_cleared(&mut self) {
         self.is_history_cleared = true;
     }
 
@@ -161,7 +172,18 @@ impl Store {
     pub(crate) fn take_changes(&mut self) -> impl FnOnce() -> Vec<Op> + Send + use<> {
         let view = self.view();
         let unsaved = std::mem::replace(&mut self.unsaved, Unsaved::after(&view));
+        self.unsaved.taken_bytes = unsaved.bytes;
         move || unsaved.into_changes(&view)
+    }
+
+    /// Notes that the changes of [`Store::take_changes`] are on disk.
+    pub(crate) fn saved(&mut self) {
+        self.unsaved.taken_bytes = 0;
+    }
+
+    /// Estimated size of the changes that are not on disk.
+    pub(crate) fn unsaved_bytes(&self) -> u64 {
+        self.unsaved.bytes + self.unsaved.taken_bytes
     }
 
     /// Rebuilds the tree from its rows, which must be sorted by key.

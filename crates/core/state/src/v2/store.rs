@@ -509,6 +509,7 @@ impl Store {
             "an event has the index of its change"
         );
 
+        self.unsaved.event(&event);
         self.view.history.push(Arc::clone(&event));
         changes.push(Change {
             event: Arc::clone(&event),

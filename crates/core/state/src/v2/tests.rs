@@ -302,3 +302,23 @@ fn the_key_count_excludes_directories_and_users() {
         assert_eq!(Store::of(bench.store.view()).view().key_count(), count);
     }
 }
+
+#[test]
+fn changes_count_as_unsaved_until_their_checkpoint_has_ended() {
+    let mut run = Bench::default();
+    let value = "v".repeat(10_000);
+    run.run(put("/a", &value));
+    run.run(put("/a", &value));
+    let estimate = run.store.unsaved_bytes();
+    assert_eq!(estimate / 10_000, 5);
+
+    let rows = run.store.take_changes()();
+    let written = rows
+        .iter()
+        .filter_map(|(.., row)| row.as_ref())
+        .map(Vec::len);
+    assert_eq!(written.sum::<usize>() / 10_000, 4);
+    assert_eq!(run.store.unsaved_bytes(), estimate);
+    run.store.saved();
+    assert_eq!(run.store.unsaved_bytes(), 0);
+}

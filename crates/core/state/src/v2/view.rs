@@ -52,21 +52,21 @@ impl Stored {
     };
 
     /// Length of its value and of its key in the tree.
-    pub fn bytes(&self, slot: &[u8]) -> u64 {
+    pub(crate) fn bytes(&self, slot: &[u8]) -> u64 {
         (slot.len() + self.value.as_deref().map_or(0, <[u8]>::len)) as u64
     }
 
     /// Whether this is a file below `/v2/keys`, and not a directory, user or role.
-    pub fn is_key(&self, slot: &[u8]) -> bool {
+    pub(crate) fn is_key(&self, slot: &[u8]) -> bool {
         let below = slot.strip_prefix(KEYS.as_bytes());
         !self.is_dir() && below.is_some_and(|below| below.starts_with(b"/"))
     }
 
-    pub fn is_dir(&self) -> bool {
+    pub(crate) fn is_dir(&self) -> bool {
         self.value.is_none()
     }
 
-    pub fn to_node(&self, path: &[u8]) -> Node {
+    pub(crate) fn to_node(&self, path: &[u8]) -> Node {
         Node {
             key: path.to_vec(),
             value: self.value.clone(),

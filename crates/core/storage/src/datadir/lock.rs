@@ -1,8 +1,8 @@
 //! The lock file that gives one process exclusive use of a data directory.
 //!
 //! The file exists only while the lock is held, or after a crash: restore scripts delete `member/`
-//! and then expect an empty directory, as with etcd. Its path cannot change, because earlier
-//! releases lock it.
+//! and then expect an empty directory, as with etcd. Its path cannot change, because the last
+//! release locks it.
 
 use std::io;
 use std::path::PathBuf;

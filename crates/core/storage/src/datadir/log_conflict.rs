@@ -56,7 +56,7 @@ fn contradicts(own: &Recovered, given: &Recovered) -> bool {
         return given.last_index > own.last_index;
     }
 
-    // In one history, an index and a term determine the entry.
+    // In one lineage, an index and a term determine the entry.
     own.entries.iter().any(|entry| {
         let found = given
             .entries

@@ -32,7 +32,7 @@ pub enum MarkerFile {
     Intent,
     /// The restored copies of its cluster that this member has met.
     Restores,
-    /// The history and the peers, for a repair of the catalog.
+    /// The lineage and the peers, for a repair of the catalog.
     LastKnown,
     /// The reason why the member has stopped by itself.
     Stopped,

@@ -55,12 +55,12 @@ pub(super) struct Location {
 
 impl Location {
     /// Locates a file, or the content of a directory.
-    pub fn of(path: &Path) -> Location {
+    pub(crate) fn of(path: &Path) -> Location {
         Location::below(path, |dir| path.starts_with(dir))
     }
 
     /// Locates the entry in the parent directory, even if `path` itself is held.
-    pub fn of_entry(path: &Path) -> Location {
+    pub(crate) fn of_entry(path: &Path) -> Location {
         Location::below(path, |dir| path.starts_with(dir) && path != dir)
     }
 
@@ -84,22 +84,22 @@ impl Location {
         Location { base, path }
     }
 
-    pub fn base(&self) -> BorrowedFd<'_> {
+    pub(crate) fn base(&self) -> BorrowedFd<'_> {
         self.base.as_ref().map_or(CWD, |dir| dir.handle.as_fd())
     }
 
     /// A created file gets mode 0600.
-    pub fn open(&self, flags: OFlags) -> io::Result<OwnedFd> {
+    pub(crate) fn open(&self, flags: OFlags) -> io::Result<OwnedFd> {
         let mode = Mode::RUSR | Mode::WUSR;
         let open = || rustix::fs::openat(self.base(), &self.path, flags | OFlags::CLOEXEC, mode);
         Ok(rustix::io::retry_on_intr(open)?)
     }
 
-    pub fn open_dir(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn open_dir(&self) -> io::Result<OwnedFd> {
         self.open(OFlags::RDONLY | OFlags::DIRECTORY)
     }
 
-    pub fn stat(&self, flags: AtFlags) -> io::Result<Stat> {
+    pub(crate) fn stat(&self, flags: AtFlags) -> io::Result<Stat> {
         Ok(rustix::fs::statat(self.base(), &self.path, flags)?)
     }
 }

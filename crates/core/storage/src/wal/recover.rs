@@ -105,6 +105,25 @@ pub(super) struct Segment {
     records: u64,
 }
 
+impl Segment {
+    /// A segment of which no record has been read yet.
+    fn unscanned(scanner: &Scanner, opening: SegmentHeader) -> Segment {
+        Segment {
+            name: scanner.name.to_owned(),
+            opening,
+            opening_end: 0,
+            end: 0,
+            chain: Chain {
+                tag: opening.tag(),
+                previous: opening.previous_checksum,
+            },
+            synced_end: 0,
+            file_bytes: scanner.window.file_bytes,
+            records: 0,
+        }
+    }
+}
+
 pub(super) fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, Fault> {
     let Scanned {
         recovered,

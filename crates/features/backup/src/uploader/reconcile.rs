@@ -2,7 +2,7 @@
 //! and other writers, and plans the cleanup.
 
 use state::ReadView;
-use state::history::Event;
+use state::lineage::Event;
 
 use super::cursor::Cursor;
 use super::timeline::{self, Choice, Writer};
@@ -26,32 +26,32 @@ pub enum Obstacle {
     Paused(&'static str),
 }
 
-fn history_id(view: &ReadView) -> Option<u64> {
-    view.history()
-        .map(|history| history.id)
+fn lineage_id(view: &ReadView) -> Option<u64> {
+    view.lineage()
+        .map(|lineage| lineage.id)
         .filter(|id| *id != 0)
 }
 
 impl Uploader {
     /// `None` for a trial, which is identified by its term.
-    fn history_id(&self) -> Option<u64> {
-        history_id(&self.view).filter(|_| !self.tail.last.is_from_trial())
+    fn lineage_id(&self) -> Option<u64> {
+        lineage_id(&self.view).filter(|_| !self.tail.last.is_from_trial())
     }
 
     /// Whether the cluster is about to get its ID, with the first member that it publishes.
-    pub(super) fn awaits_history_id(&self) -> bool {
+    pub(super) fn awaits_lineage_id(&self) -> bool {
         !self.tail.last.is_from_trial()
             && !self.view.members().members.is_empty()
             && self
                 .view
-                .history()
-                .is_some_and(|history| history.is_pending())
+                .lineage()
+                .is_some_and(|lineage| lineage.is_pending())
     }
 
     /// Lists the repository again if a change since the view `earlier` affects the choice of timeline.
     pub(super) fn rescan_after_change(&mut self, earlier: &ReadView) {
         match self.state {
-            State::Uploading(..) if history_id(earlier) != history_id(&self.view) => {
+            State::Uploading(..) if lineage_id(earlier) != lineage_id(&self.view) => {
                 self.schedule.scan_now()
             }
             // A member that returns from a recovery has discarded the timeline that blocks this one.
@@ -78,10 +78,10 @@ impl Uploader {
         });
         let writer = Writer {
             cluster_id: self.options.cluster_id,
-            history_id: self.history_id(),
+            lineage_id: self.lineage_id(),
             predates_id: self
                 .view
-                .history()
+                .lineage()
                 .is_some_and(|own| own.event == Event::Upgrade),
             current: self.state.cursor().map(|cursor| cursor.timeline),
             previous: previous.map(|(timeline, _)| timeline),
@@ -124,10 +124,10 @@ impl Uploader {
         let none = History::default();
         let history = inventory.timelines.get(&timeline).unwrap_or(&none);
         let missing_owner = self
-            .history_id()
+            .lineage_id()
             .filter(|id| history.owners().all(|owner| owner != *id))
             .filter(|_| self.schedule.claimed != Some(timeline))
-            .map(|history| Kind::Owner { history });
+            .map(|lineage| Kind::Owner { lineage });
         if self
             .state
             .cursor()
@@ -319,7 +319,7 @@ impl Uploader {
     fn lost_by_force(&self, other: &History, end: Point) -> Option<Conflict> {
         let own = self
             .view
-            .history()
+            .lineage()
             .filter(|own| own.event == Event::Force)?;
 
         // An earlier fork may be a restore, which has given up the later writes on purpose.

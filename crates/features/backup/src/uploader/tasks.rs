@@ -26,7 +26,7 @@ impl Uploader {
         }
         let work = match self.state {
             State::Follower(_) => self.next_check(now)?,
-            State::Listing(_) if self.awaits_history_id() => return None,
+            State::Listing(_) if self.awaits_lineage_id() => return None,
             State::Listing(_) => match self.schedule.claim.take() {
                 Some(claim) => Work::Claim(claim),
                 None => Work::RepositoryScan(Scope::RECENT, RecentUploads::default()),

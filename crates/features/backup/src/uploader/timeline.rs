@@ -14,8 +14,8 @@ pub(super) enum Tip {
     Differs,
     /// It precedes the entries in memory, so it can't be compared.
     Older,
-    /// Another history has claimed the timeline.
-    OtherHistory,
+    /// Another lineage has claimed the timeline.
+    OtherLineage,
     /// It is another cluster's, which the operator has given up.
     Discarded,
 }
@@ -24,7 +24,7 @@ pub(super) enum Tip {
 #[derive(Clone, Copy)]
 pub(super) struct Writer {
     pub(super) cluster_id: u64,
-    pub(super) history_id: Option<u64>,
+    pub(super) lineage_id: Option<u64>,
     /// The cluster is older than that ID. It may have had another, which members of etcd have lost.
     pub(super) predates_id: bool,
     /// The timeline that it is writing now.
@@ -36,7 +36,7 @@ pub(super) struct Writer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// The timeline has this member's history.
+    /// The timeline has this member's lineage.
     Continue(Timeline),
     /// It is the only one that another member of this cluster can have written.
     Assume(Timeline),
@@ -72,7 +72,7 @@ pub(super) fn tips(inventory: &Inventory, tail: &mut Tail, writer: Writer) -> Ve
     let classify = |(&timeline, history): (&Timeline, &History)| {
         let is_claimed_by_other = history
             .owners()
-            .any(|owner| Some(owner) != writer.history_id);
+            .any(|owner| Some(owner) != writer.lineage_id);
         let is_known = [writer.current, writer.previous].contains(&Some(timeline));
         let tip = match compare(history) {
             _ if timeline.cluster_id != writer.cluster_id && history.is_discarded() => {
@@ -81,7 +81,7 @@ pub(super) fn tips(inventory: &Inventory, tail: &mut Tail, writer: Writer) -> Ve
             // Getting an ID does not change the log, so the evidence from the log still counts.
             Tip::Matches if writer.predates_id => Tip::Matches,
             Tip::Older if writer.predates_id && is_known => Tip::Older,
-            _ if !history.may_belong_to(writer.history_id) => Tip::OtherHistory,
+            _ if !history.may_belong_to(writer.lineage_id) => Tip::OtherLineage,
             // After a race of two claims, or without an ID of its own, the writer needs evidence.
             Tip::Empty | Tip::Older if is_claimed_by_other && !is_known => Tip::Differs,
             tip => tip,
@@ -109,7 +109,7 @@ pub(super) fn choose(tips: &[(Timeline, Tip)], writer: Writer) -> Choice {
     // Former members that regain a quorum must not compete with the recovered cluster.
     for (own, _) in tips
         .iter()
-        .filter(|(timeline, tip)| timeline.cluster_id == cluster_id && *tip != Tip::OtherHistory)
+        .filter(|(timeline, tip)| timeline.cluster_id == cluster_id && *tip != Tip::OtherLineage)
     {
         if let Some((successor, _)) = tips
             .iter()
@@ -121,13 +121,13 @@ pub(super) fn choose(tips: &[(Timeline, Tip)], writer: Writer) -> Choice {
     if let Some(current) = writer.current
         && is_valid(current)
         && !tips.contains(&(current, Tip::Differs))
-        && !tips.contains(&(current, Tip::OtherHistory))
+        && !tips.contains(&(current, Tip::OtherLineage))
     {
         return Choice::Continue(current);
     }
     let mut ours = tips.to_vec();
     ours.retain(|(timeline, tip)| {
-        *tip != Tip::OtherHistory && timeline.cluster_id == cluster_id && is_valid(*timeline)
+        *tip != Tip::OtherLineage && timeline.cluster_id == cluster_id && is_valid(*timeline)
     });
     if let Some((timeline, _)) = ours.iter().rfind(|(_, tip)| *tip == Tip::Matches) {
         return Choice::Continue(*timeline);
@@ -158,7 +158,7 @@ mod tests {
 
     const WRITER: Writer = Writer {
         cluster_id: 7,
-        history_id: None,
+        lineage_id: None,
         predates_id: false,
         current: None,
         previous: None,

@@ -25,7 +25,7 @@ async fn get(visitor: &Visitor, target: &str) -> Result<Response<Body>, Status> 
 pub(super) async fn report(visitor: &Visitor) -> Result<Response<Body>, Status> {
     let response = get(visitor, Route::Top.path().text()).await?;
     if response.status() == StatusCode::NOT_FOUND {
-        let text = "this endpoint does not attribute load: it runs etcd or an earlier Quorate. \
+        let text = "this endpoint does not attribute load: it runs etcd. \
                     `quorate trial --once --dir NEW-DIR` shows the space used by each prefix";
         return Err(Status::new(Code::Unimplemented, text));
     }

@@ -14,7 +14,7 @@ import { may } from '../session.js';
 /** @typedef {{ name: string, instances: Instance[] }} Service */
 /** @typedef {{ service: string, id: string, key: string }} Target */
 /** @typedef {{ services: Service[], left_out: { key: string, reason: string }[], absent?: (Target & { reason: string })[],
- *   stale?: { age_ms?: number } }} Listing */
+ *   stale?: { age_ms?: number }, incomplete?: string }} Listing */
 /** @typedef {{ refresh: () => unknown, limit: <Item>(id: string, items: Item[]) => [Item[], import('../dom.js').Child] }} Page */
 
 const EVERY_MS = 3000;
@@ -101,7 +101,7 @@ function staleWarning(ageMs) {
 }
 
 /** @param {Page} page @param {Listing} listing @param {string} filter in lower case */
-function cards(page, { services, left_out: leftOut, absent = [], stale }, filter) {
+function cards(page, { services, left_out: leftOut, absent = [], stale, incomplete }, filter) {
   const matching = (/** @type {Service} */ { name, instances }) =>
     instances.filter(({ id, address, tags }) => [name, id, address, ...tags].some((text) => text.toLowerCase().includes(filter)));
   const isTroubled = (/** @type {Service} */ { instances }) => Number(instances.some(isFailing));
@@ -114,7 +114,8 @@ function cards(page, { services, left_out: leftOut, absent = [], stale }, filter
   };
   return [
     stale && staleWarning(stale.age_ms),
-    !wanted.length && empty(t('No matching services.'), h('code', {}, 'quorate service register web 127.0.0.1:8080')),
+    incomplete && h('p', { class: 'problem warn' }, t('Instances may be missing from this list: {0}', incomplete)),
+    !wanted.length && !incomplete && empty(t('No matching services.'), h('code', {}, 'quorate service register web 127.0.0.1:8080')),
     ...wanted.map((service) => serviceCard(page, service, matching(service))),
     more,
     listCard(t('Drained, but not registered'), [t('Name'), t('Reason'), ''], absent, (one) => row(code(`${one.service}/${one.id}`), one.reason, drainButton(page, one, false))),

@@ -56,7 +56,7 @@ const clientCell = ({ address, user, certificate }) => [
 function gap({ id, name, state, error }) {
   if (state === 'counted') return null;
   const text = state === 'unsupported'
-    ? t('Requests to {0} are not counted: it runs etcd or an earlier Quorate.', name || id)
+    ? t('Requests to {0} are not counted: it runs etcd.', name || id)
     : t('Requests to {0} are not counted: {1}', name || id, error);
   return h('div', { class: 'problem warn' }, text);
 }
@@ -90,7 +90,7 @@ export function show(element, _, signal) {
   const draw = () => {
     const { members, clients, prefixes, space, total } = report;
     const load = t('{0} requests in the last {1}. Watchers are those open now.', total.requests, duration(report.seconds));
-    const leases = report.activeLeases == null ? '' : ` ${t('Active leases: {0}.', report.activeLeases)}`;
+    const leases = ` ${t('Active leases: {0}.', report.activeLeases)}`;
     const used = space
       ? t('{0} of {1} used. History includes deleted keys, and lasts until a compaction.', size(space.sizeBytes), size(report.quotaBytes))
       : t('The measurement is still running.');

@@ -27,18 +27,18 @@ impl<'a> Rules<'a> {
             .filter_map(|other| Some((self.rule_for(other)?, other)))
             .collect();
         found.sort_by_key(|((severity, ..), other)| {
-            (*severity, other.history.is_none(), other.listed.is_none())
+            (*severity, other.lineage.is_none(), other.listed.is_none())
         });
 
         let mut clusters = BTreeSet::new();
-        let mut histories = BTreeSet::new();
+        let mut lineages = BTreeSet::new();
         for (rule, other) in found {
-            // A sighting without a history ID may be of any history of that cluster.
+            // A sighting without a lineage ID may be of any lineage of that cluster.
             let twin = (other.relation == Relation::Twin).then_some(&other.url);
             let is_new_cluster = clusters.insert((other.cluster, twin));
             if other
-                .history
-                .map_or(is_new_cluster, |id| histories.insert(id))
+                .lineage
+                .map_or(is_new_cluster, |id| lineages.insert(id))
             {
                 self.add_neighbor(rule, other);
             }

@@ -4,7 +4,6 @@
 //! quota. For other options, the most common value counts.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use super::Rules;
 use crate::Kind::{BackupsDisabled, BackupsInconsistent, SettingsDiffer};
@@ -55,7 +54,7 @@ fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
 
 impl<'a> Known<'a> {
     fn new(member: &'a Member, report: &'a Report) -> Known<'a> {
-        // Earlier releases and the metrics reveal only this much.
+        // A report from metrics has no settings, and reveals only this much.
         let mut values = match &report.backups {
             None => BTreeMap::new(),
             Some(None) => [(URL, ""), (RECIPIENTS, "")].into(),
@@ -133,10 +132,7 @@ impl Rules<'_> {
         for (&name, &value) in &own.values {
             let model = self.model(all, name);
             let wanted = model.values[name];
-            // An earlier release reports its URL as it was written.
-            let is_same_url = name == URL && Path::new(value) == Path::new(wanted);
             if value == wanted
-                || is_same_url
                 || value == HIDDEN
                 || name.starts_with(BACKUP) != (kind == BackupsInconsistent)
             {

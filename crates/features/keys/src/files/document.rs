@@ -8,11 +8,13 @@ mod writer;
 mod yaml;
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Seek as _};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use encoding_rs::{Encoding, UTF_8};
+use encoding_rs_rw::{DecodingReader, MalformedError};
 
 pub(super) use self::outline::{END_LINE, Outline};
 pub(super) use self::writer::Writer;
@@ -203,32 +205,22 @@ fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String
 /// Skips a byte order mark. UTF-16, which PowerShell writes, is converted in a temporary file.
 fn open_as_utf8(path: &Path, scratch: &Path) -> io::Result<BufReader<File>> {
     let mut input = BufReader::new(File::open(path)?);
-    let to_unit: fn([u8; 2]) -> u16 = match input.fill_buf()? {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        [0xef, 0xbb, 0xbf, ..] => {
-            input.consume(3);
-            return Ok(input);
-        }
-        _ => return Ok(input),
-    };
-
-    let mut output = BufWriter::new(unnamed_file(scratch)?);
-    let count = input.get_ref().metadata()?.len().div_ceil(2);
-    let mut read = Ok(());
-    let units = (0..count).map_while(|_| {
-        let mut unit = [0; 2];
-        read = input.read_exact(&mut unit);
-        read.is_ok().then(|| to_unit(unit))
-    });
-    for c in char::decode_utf16(units.skip(1)) {
-        let c = c.map_err(|_| io::Error::other("invalid UTF-16"))?;
-        output.write_all(c.encode_utf8(&mut [0; 4]).as_bytes())?;
+    let (encoding, mark) = Encoding::for_bom(input.fill_buf()?).unwrap_or((UTF_8, 0));
+    input.consume(mark);
+    // The parsers reject invalid UTF-8 themselves, and report its line.
+    if encoding == UTF_8 {
+        return Ok(input);
     }
-    read?;
+
+    let mut text = DecodingReader::new(input, encoding.new_decoder_without_bom_handling());
+    let mut output = unnamed_file(scratch)?;
+    io::copy(&mut text, &mut output).map_err(|why| match MalformedError::wrapped_in(&why) {
+        Some(_) => io::Error::other("invalid UTF-16"),
+        None => why,
+    })?;
 
     output.rewind()?;
-    Ok(BufReader::new(output.into_inner()?))
+    Ok(BufReader::new(output))
 }
 
 #[cfg(test)]

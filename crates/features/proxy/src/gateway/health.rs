@@ -11,7 +11,7 @@ use client::failover::{Members, observe};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use transport::{BoxFuture, listen};
+use transport::{BoxFuture, Socket};
 
 use crate::bypass::HEALTH_PATH;
 
@@ -20,7 +20,7 @@ const TLS_HANDSHAKE: u8 = 22;
 const SERVER_ERROR: [u8; 10] = *b"HTTP/1.1 5";
 
 /// The `host:port` of each server.
-pub struct Health(pub Vec<String>);
+pub(crate) struct Health(pub Vec<String>);
 
 impl Members for Health {
     type Address = String;
@@ -48,7 +48,7 @@ impl Members for Health {
 }
 
 /// Copies in both directions until both have ended. Calls `suspect` if a call may have failed.
-pub async fn copy(client: listen::Stream, server: TcpStream, suspect: impl Fn()) {
+pub(crate) async fn copy(client: impl Socket, server: TcpStream, suspect: impl Fn()) {
     let (mut client, request) = Tap::new(client);
     let (mut server, response) = Tap::new(server);
     let copy = async move {

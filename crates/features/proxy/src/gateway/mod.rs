@@ -5,6 +5,7 @@
 //! `server/etcdmain/gateway.go`, `server/proxy/tcpproxy/userspace.go`.
 
 mod health;
+mod pages;
 mod servers;
 
 use std::convert::Infallible;
@@ -15,13 +16,15 @@ use std::time::Duration;
 use logging::{Level, LogConfig, LogRecord, Logger};
 use machine::service_manager;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
+use transport::Socket;
 use transport::dial::{connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
-use transport::listen::{self, Listener, SocketOptions};
+use transport::listen::{Listener, SocketOptions};
 use transport::url::Url;
 
+use pages::Guarded;
 use servers::{Server, Servers};
 
 /// Time limit for connecting to a server. etcd waits for the kernel, which takes minutes when a
@@ -94,6 +97,8 @@ async fn serve(options: Options) -> Result<Infallible, String> {
 pub struct Gateway {
     listener: Listener,
     servers: watch::Sender<Arc<Servers>>,
+    /// Each connection of [`Gateway::serve_programs`] holds a receiver.
+    open: watch::Sender<()>,
 }
 
 impl Gateway {
@@ -135,7 +140,11 @@ impl Gateway {
             &LogRecord::new(Level::Info, "ready to proxy client requests")
                 .with("endpoints", addresses),
         );
-        Ok(Gateway { listener, servers })
+        Ok(Gateway {
+            listener,
+            servers,
+            open: watch::Sender::new(()),
+        })
     }
 
     /// Replaces the servers of later connections, unless none is an address.
@@ -148,24 +157,48 @@ impl Gateway {
     }
 
     /// Carries connections for ever.
-    pub async fn serve(&self) -> Infallible {
+    async fn serve(&self) -> Infallible {
         loop {
             let accepted = self.listener.next().await;
             let servers = self.servers.borrow().clone();
             tokio::spawn(async move {
                 if let Ok(Some((client, _))) = accepted.open().await {
+                    let _ = client.tcp().map(prepare);
                     carry(client, &servers).await;
                 }
             });
         }
     }
+
+    /// Carries the connections of programs for ever, and refuses the requests of web pages.
+    /// Connections beyond `connections_max` wait in the kernel's queue.
+    pub async fn serve_programs(&self, connections_max: usize) -> Infallible {
+        let room = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
+        loop {
+            let permit = room.clone().acquire_owned().await;
+            let accepted = self.listener.next().await;
+            let held = (permit, self.open.subscribe());
+            let servers = self.servers.borrow().clone();
+            tokio::spawn(async move {
+                if let Ok(Some((client, _))) = accepted.open().await {
+                    let _ = client.tcp().map(prepare);
+                    let mut client = Guarded::new(client);
+                    carry(&mut client, &servers).await;
+                    client.finish().await;
+                }
+                drop(held);
+            });
+        }
+    }
+
+    /// Number of open connections of [`Gateway::serve_programs`].
+    pub fn connections(&self) -> usize {
+        self.open.receiver_count()
+    }
 }
 
 /// Connects a client to a server, and copies until both have said all they have.
-async fn carry(client: listen::Stream, servers: &Servers) {
-    if let listen::Stream::Tcp(stream) = &client {
-        let _ = prepare(stream);
-    }
+async fn carry(client: impl Socket, servers: &Servers) {
     for server in servers.turn() {
         match connect(&server.address).await {
             Ok(stream) => {

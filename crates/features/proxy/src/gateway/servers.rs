@@ -4,7 +4,6 @@
 //! it, the others in turn. A server that fails rests for a while. If all rest, they are tried
 //! anyway: etcd closes connections then, for up to a minute after the servers are back.
 
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ const UNWEIGHTED_ONE_IN: u64 = 100;
 
 /// A server and whether it rests.
 #[derive(Debug)]
-pub struct Server {
+pub(crate) struct Server {
     /// `host:port`.
     pub address: String,
     priority: u16,
@@ -30,7 +29,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(record: Srv) -> Self {
+    pub(crate) fn new(record: Srv) -> Self {
         let Srv { target, port, .. } = &record;
         let address = if target.contains(':') {
             format!("[{target}]:{port}")
@@ -61,7 +60,7 @@ impl Server {
 }
 
 /// All servers.
-pub struct Servers {
+pub(crate) struct Servers {
     bypass: Bypass<Health>,
     servers: Vec<Server>,
     retry_delay: Duration,
@@ -70,7 +69,7 @@ pub struct Servers {
 
 impl Servers {
     /// A server that failed rests for `retry_delay`.
-    pub fn new(servers: Vec<Server>, retry_delay: Duration) -> Self {
+    pub(crate) fn new(servers: Vec<Server>, retry_delay: Duration) -> Self {
         let addresses = servers.iter().map(|server| server.address.clone());
         Servers {
             bypass: Bypass::new(Health(addresses.collect())),
@@ -81,17 +80,15 @@ impl Servers {
     }
 
     /// The servers in the order in which one connection should try them.
-    pub fn turn(&self) -> impl Iterator<Item = &Server> {
+    pub(crate) fn turn(&self) -> impl Iterator<Item = &Server> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut order = self.order(turn, Instant::now(), &mut || {
-            RandomState::new().build_hasher().finish()
-        });
+        let mut order = self.order(turn, Instant::now(), &mut || fastrand::u64(..));
         order.sort_by_cached_key(|server| self.bypass.contains(&server.address));
         order.into_iter()
     }
 
     /// Checks in the background whether new connections should bypass a server.
-    pub fn suspect(&self, server: &Server) {
+    pub(crate) fn suspect(&self, server: &Server) {
         self.bypass.suspect(&server.address);
     }
 
@@ -131,14 +128,14 @@ impl Servers {
     }
 
     /// A connection was made.
-    pub fn succeeded(&self, server: &Server) {
+    pub(crate) fn succeeded(&self, server: &Server) {
         if server.rest(None).is_some() {
             tracing::info!(address = server.address, "activated");
         }
     }
 
     /// No connection could be made.
-    pub fn failed(&self, server: &Server, why: &str) {
+    pub(crate) fn failed(&self, server: &Server, why: &str) {
         let now = Instant::now();
         let was_resting = server.rests(now);
         server.rest(Some(now + self.retry_delay));

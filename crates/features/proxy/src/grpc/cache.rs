@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// The token and the encoded request.
 type Key = (Option<Vec<u8>>, Vec<u8>);
 
-pub struct Cache {
+pub(crate) struct Cache {
     entries: RefCell<BTreeMap<Key, Entry>>,
     bytes: Cell<usize>,
     /// When expired entries were last removed.
@@ -49,7 +49,7 @@ struct Entry {
 
 /// A read that the cache could not answer.
 #[derive(Debug)]
-pub struct Miss {
+pub(crate) struct Miss {
     /// Lowest revision that the answer may have.
     pub floor: i64,
     key: Key,
@@ -58,7 +58,7 @@ pub struct Miss {
 }
 
 /// A key and a range end, as in requests.
-pub struct Span(Bytes, Bytes);
+pub(crate) struct Span(Bytes, Bytes);
 
 impl Span {
     fn overlaps(&self, other: &Span) -> bool {
@@ -75,14 +75,14 @@ impl Span {
 }
 
 /// The answers that a call may make wrong.
-pub enum Change {
+pub(crate) enum Change {
     Keys(Vec<Span>),
     All,
 }
 
 impl Change {
     /// `None`: the call changes no answer.
-    pub fn of(method: Method, request: &Bytes) -> Option<Change> {
+    pub(crate) fn of(method: Method, request: &Bytes) -> Option<Change> {
         let request = request.clone();
         let request = match method {
             Method::Put => PutRequest::decode(request).map(Request::RequestPut),
@@ -135,7 +135,7 @@ impl Change {
 }
 
 impl Cache {
-    pub fn new(is_ordered: bool) -> Cache {
+    pub(crate) fn new(is_ordered: bool) -> Cache {
         Cache {
             entries: RefCell::default(),
             bytes: Cell::new(0),
@@ -148,11 +148,11 @@ impl Cache {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.borrow().len()
     }
 
-    pub fn get(
+    pub(crate) fn get(
         &self,
         token: Option<&HeaderValue>,
         request: &[u8],
@@ -188,7 +188,7 @@ impl Cache {
         })
     }
 
-    pub fn insert(&self, miss: Miss, request: &RangeRequest, answer: &[u8], revision: i64) {
+    pub(crate) fn insert(&self, miss: Miss, request: &RangeRequest, answer: &[u8], revision: i64) {
         self.saw(revision);
         let (token, encoded) = &miss.key;
         let bytes = token.as_ref().map_or(0, Vec::len) + 2 * encoded.len() + answer.len();
@@ -214,14 +214,14 @@ impl Cache {
     }
 
     /// Notes the revision of a read.
-    pub fn saw(&self, revision: i64) {
+    pub(crate) fn saw(&self, revision: i64) {
         if self.is_ordered {
             self.floor.set(self.floor.get().max(revision));
         }
     }
 
     /// Notes the end of a write. `revision` is 0 if it has failed; it may have had its effect anyway.
-    pub fn changed(&self, change: &Change, revision: i64) {
+    pub(crate) fn changed(&self, change: &Change, revision: i64) {
         self.writes.set(self.writes.get() + 1);
         self.floor.set(self.floor.get().max(revision));
         self.retain(|entry| match change {

@@ -24,12 +24,12 @@ use super::{Proxy, Requests, leases, members, namespace, watch};
 /// kept for a client that does not read.
 const CALLS_MAX: usize = 128;
 /// Snapshots at once, each with a connection of its own. More are refused.
-pub const SNAPSHOTS_MAX: usize = 16;
+pub(crate) const SNAPSHOTS_MAX: usize = 16;
 /// Messages that wait for the observer of an election. With more its stream ends.
 const OBSERVED_MAX: usize = 16;
 
 /// Answers a client's call with one request and one answer.
-pub async fn unary(
+pub(crate) async fn unary(
     proxy: &Proxy,
     caller: &Rc<Caller>,
     method: Method,
@@ -60,7 +60,7 @@ pub async fn unary(
 }
 
 /// Answers a client's call with a stream.
-pub fn stream(
+pub(crate) fn stream(
     proxy: &Rc<Proxy>,
     caller: &Caller,
     method: Method,
@@ -105,7 +105,7 @@ fn begin(proxy: &Proxy, caller: &Caller, method: Method) {
 }
 
 /// A call of the proxy itself. It has no user, and stays in the namespace.
-pub async fn own<R: Message + Default>(
+pub(crate) async fn own<R: Message + Default>(
     proxy: &Proxy,
     method: Method,
     request: &impl Message,

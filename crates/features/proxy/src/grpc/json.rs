@@ -23,7 +23,7 @@ use super::unfinished::Reader;
 use super::{Proxy, Requests, calls};
 
 /// Answers a request for `path` below `/v3/`.
-pub async fn answer(
+pub(crate) async fn answer(
     proxy: &Rc<Proxy>,
     caller: &Rc<Caller>,
     head: &Parts,

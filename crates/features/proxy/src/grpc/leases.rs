@@ -32,15 +32,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RENEWALS_MAX: usize = 64;
 
 /// The last renewal of each lease, by its id, the token, and whether a leader is required.
-pub type Leases = Shared<(i64, Option<HeaderValue>, bool), Mutex<Option<Renewal>>>;
+pub(crate) type Leases = Shared<(i64, Option<HeaderValue>, bool), Mutex<Option<Renewal>>>;
 
-pub struct Renewal {
+pub(crate) struct Renewal {
     begun: Instant,
     answer: Result<Bytes, Status>,
 }
 
 /// Serves a stream of renewals.
-pub fn serve(proxy: Rc<Proxy>, metadata: Metadata, requests: Requests) -> Frames {
+pub(crate) fn serve(proxy: Rc<Proxy>, metadata: Metadata, requests: Requests) -> Frames {
     let renewals = requests.map_ok(move |request| {
         // In a task, because other clients wait for it even if this one does not read.
         let renewal = spawn_local(renew(proxy.clone(), metadata.clone(), request));

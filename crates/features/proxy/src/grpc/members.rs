@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The registered proxies, or this one if there are none.
-pub async fn list(proxy: &Proxy) -> pb::MemberListResponse {
+pub(crate) async fn list(proxy: &Proxy) -> pb::MemberListResponse {
     let mut members = Vec::new();
     if !proxy.options.resolver_prefix.is_empty() {
         let prefix = format!("{}/", proxy.options.resolver_prefix);
@@ -66,7 +66,7 @@ fn member(name: &str, address: &str) -> pb::Member {
 }
 
 /// Keeps this proxy registered, if it has `--resolver-prefix`.
-pub async fn register(proxy: &Proxy) {
+pub(crate) async fn register(proxy: &Proxy) {
     while !proxy.options.resolver_prefix.is_empty() {
         let Err(why) = stay_registered(proxy).await;
         tracing::warn!(error = %why.message, "the proxy is not registered; trying again");
@@ -107,7 +107,7 @@ async fn stay_registered(proxy: &Proxy) -> Result<Infallible, Status> {
 }
 
 /// Makes the voting members the endpoints, if the proxy has `--endpoints-auto-sync-interval`.
-pub async fn follow(proxy: &Proxy) {
+pub(crate) async fn follow(proxy: &Proxy) {
     let mut known = Vec::new();
     while let Some(interval) = proxy.options.sync_interval {
         sleep(interval).await;

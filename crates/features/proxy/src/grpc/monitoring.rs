@@ -30,16 +30,16 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The calls that clients have begun.
 #[derive(Default)]
-pub struct Metrics(RefCell<BTreeMap<Method, u64>>);
+pub(crate) struct Metrics(RefCell<BTreeMap<Method, u64>>);
 
 impl Metrics {
-    pub fn started(&self, method: Method) {
+    pub(crate) fn started(&self, method: Method) {
         *self.0.borrow_mut().entry(method).or_default() += 1;
     }
 }
 
 /// Answers a request that is no call.
-pub async fn answer(proxy: &Rc<Proxy>, head: &Parts) -> Response<Body> {
+pub(crate) async fn answer(proxy: &Rc<Proxy>, head: &Parts) -> Response<Body> {
     match head.uri.path() {
         "/metrics" => of_member(proxy).await,
         "/proxy/metrics" => {

@@ -16,7 +16,7 @@ use transport::grpc::frame;
 use transport::grpc::status::Status;
 
 /// A client's request as the member must get it.
-pub fn request(prefix: &[u8], method: Method, message: Bytes) -> Result<Bytes, Status> {
+pub(crate) fn request(prefix: &[u8], method: Method, message: Bytes) -> Result<Bytes, Status> {
     if prefix.is_empty() {
         return Ok(message);
     }
@@ -59,7 +59,7 @@ pub fn request(prefix: &[u8], method: Method, message: Bytes) -> Result<Bytes, S
 }
 
 /// A member's answer as the client must get it.
-pub fn response(prefix: &[u8], method: Method, message: Bytes) -> Result<Bytes, Status> {
+pub(crate) fn response(prefix: &[u8], method: Method, message: Bytes) -> Result<Bytes, Status> {
     fn strip<M: Message + Default>(
         message: Bytes,
         change: impl FnOnce(&mut M),
@@ -113,7 +113,7 @@ fn edit<M: Message + Default>(
 }
 
 /// Moves a range into the namespace. A range without an end then ends with it.
-pub fn add(prefix: &[u8], key: &mut Bytes, range_end: &mut Bytes) {
+pub(crate) fn add(prefix: &[u8], key: &mut Bytes, range_end: &mut Bytes) {
     *key = [prefix, key].concat().into();
     *range_end = match &range_end[..] {
         b"" => Bytes::new(),
@@ -156,7 +156,7 @@ fn remove(prefix: &[u8], key: &mut Bytes) {
 }
 
 /// Takes the prefix from the keys of pairs.
-pub fn remove_from<'a>(prefix: &[u8], pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
+pub(crate) fn remove_from<'a>(prefix: &[u8], pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
     pairs
         .into_iter()
         .for_each(|pair| remove(prefix, &mut pair.key));

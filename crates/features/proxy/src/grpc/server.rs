@@ -92,7 +92,7 @@ async fn grpc(
 }
 
 /// A plain answer, as Go's `http.Error` writes it.
-pub fn plain(status: StatusCode, text: impl Into<String>) -> Response<Body> {
+pub(crate) fn plain(status: StatusCode, text: impl Into<String>) -> Response<Body> {
     let mut text = text.into();
     if !status.is_success() {
         text.push('\n');

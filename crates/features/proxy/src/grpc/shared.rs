@@ -6,12 +6,12 @@ use std::ops::Deref;
 use std::rc::{Rc, Weak};
 
 /// The values that are in use.
-pub struct Shared<K: Ord, V>(Rc<RefCell<Entries<K, V>>>);
+pub(crate) struct Shared<K: Ord, V>(Rc<RefCell<Entries<K, V>>>);
 
 type Entries<K, V> = BTreeMap<K, Weak<Entry<K, V>>>;
 
 /// A value of [`Shared`].
-pub struct Entry<K: Ord, V> {
+pub(crate) struct Entry<K: Ord, V> {
     key: K,
     value: V,
     all: Shared<K, V>,
@@ -25,7 +25,7 @@ impl<K: Ord, V> Default for Shared<K, V> {
 
 impl<K: Ord + Clone, V> Shared<K, V> {
     /// The value of a key. `make` is called if nobody uses one.
-    pub fn get(&self, key: K, make: impl FnOnce() -> V) -> Rc<Entry<K, V>> {
+    pub(crate) fn get(&self, key: K, make: impl FnOnce() -> V) -> Rc<Entry<K, V>> {
         if let Some(entry) = self.0.borrow().get(&key).and_then(Weak::upgrade) {
             return entry;
         }

@@ -7,7 +7,7 @@ use transport::url::Url;
 
 /// The client URLs as they are known now. All connection threads share them.
 #[derive(Debug)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     failure_wait: Duration,
     /// Locked only to read or change it.
     known: Mutex<Vec<Endpoint>>,
@@ -20,7 +20,7 @@ struct Endpoint {
 }
 
 impl Endpoints {
-    pub fn new(failure_wait: Duration) -> Self {
+    pub(crate) fn new(failure_wait: Duration) -> Self {
         Endpoints {
             failure_wait,
             known: Mutex::default(),
@@ -28,12 +28,12 @@ impl Endpoints {
     }
 
     /// All endpoints, including those that have failed.
-    pub fn all(&self) -> Vec<Url> {
+    pub(crate) fn all(&self) -> Vec<Url> {
         self.lock().iter().map(|known| known.url.clone()).collect()
     }
 
     /// Endpoints to try, in this order.
-    pub fn available(&self, now: Instant) -> Vec<Url> {
+    pub(crate) fn available(&self, now: Instant) -> Vec<Url> {
         let mut known = self.lock();
         for endpoint in known.iter_mut() {
             if endpoint.rests_until.is_some_and(|until| until <= now) {
@@ -51,7 +51,7 @@ impl Endpoints {
     }
 
     /// An endpoint gave no answer: it rests.
-    pub fn failed(&self, url: &Url, now: Instant) {
+    pub(crate) fn failed(&self, url: &Url, now: Instant) {
         let mut known = self.lock();
         let known = known.iter_mut().find(|endpoint| endpoint.url == *url);
         if let Some(endpoint) = known.filter(|endpoint| endpoint.rests_until.is_none()) {
@@ -64,7 +64,7 @@ impl Endpoints {
     ///
     /// `start` changes from one refresh to the next and between proxies, so that clients spread over
     /// the members.
-    pub fn replace(&self, mut urls: Vec<Url>, start: u64) {
+    pub(crate) fn replace(&self, mut urls: Vec<Url>, start: u64) {
         urls.sort();
         urls.dedup();
         let count = urls.len().max(1) as u64;

@@ -55,7 +55,7 @@ const PROXY_LOOP: &str = "proxy loop detected: a member advertises a client URL 
                       a proxy; correct its --advertise-client-urls";
 
 /// Passes requests on. All connections share it.
-pub struct Forwarder {
+pub(crate) struct Forwarder {
     pub upstream: Upstream,
     pub endpoints: Arc<Endpoints>,
     pub bypass: Bypass<Health>,
@@ -82,7 +82,7 @@ struct Ended;
 
 impl Forwarder {
     /// Answers the requests of one connection until it ends.
-    pub async fn serve(&self, stream: Stream, remote: &Remote) {
+    pub(crate) async fn serve(&self, stream: Stream, remote: &Remote) {
         let mut client = Wire::new(stream);
         loop {
             // On the heap: an idle connection keeps no place for a request.

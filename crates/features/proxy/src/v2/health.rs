@@ -12,7 +12,7 @@ use crate::bypass::HEALTH_PATH;
 
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
-pub struct Health {
+pub(crate) struct Health {
     pub upstream: Upstream,
     pub endpoints: Arc<Endpoints>,
 }

@@ -4,7 +4,6 @@
 //! wins over discovery and `--initial-cluster`, which may be years old.
 
 use std::fs;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -28,7 +27,7 @@ const REFRESH_DEFAULT: Duration = Duration::from_secs(30);
 const REFRESH_SOON: Duration = Duration::from_secs(1);
 
 /// The members, and how to ask them.
-pub struct Members {
+pub(crate) struct Members {
     upstream: Upstream,
     peer_urls: Vec<Url>,
     file: PathBuf,
@@ -56,7 +55,7 @@ impl Members {
     ///
     /// # Errors
     /// The file cannot be read, or discovery fails for good.
-    pub async fn find(options: &Options, upstream: Upstream) -> Result<Self, String> {
+    pub(crate) async fn find(options: &Options, upstream: Upstream) -> Result<Self, String> {
         let folder = &options.folder;
         create(folder).map_err(|why| format!("cannot create {}: {why}", folder.display()))?;
         let file = folder.join("cluster");
@@ -87,7 +86,7 @@ impl Members {
     }
 
     /// Asks the members for their URLs again and again, for ever.
-    pub async fn follow(mut self, forwarder: &Forwarder) {
+    pub(crate) async fn follow(mut self, forwarder: &Forwarder) {
         loop {
             self.refresh(forwarder).await;
             let is_available = !forwarder.endpoints.available(Instant::now()).is_empty();
@@ -107,9 +106,7 @@ impl Members {
                     tracing::info!("proxy reconnected to the cluster");
                 }
                 forwarder.upstream.keep_only(&client_urls);
-                forwarder
-                    .endpoints
-                    .replace(client_urls, RandomState::new().hash_one(()));
+                forwarder.endpoints.replace(client_urls, fastrand::u64(..));
                 let is_new = peer_urls != self.peer_urls;
                 if is_new {
                     tracing::info!(from = ?self.peer_urls, to = ?peer_urls, "proxy updated peer URLs");

@@ -9,7 +9,7 @@ use transport::metrics::Page;
 
 /// Requests that were not passed on, by reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dropped {
+pub(crate) enum Dropped {
     ZeroEndpoints,
     FailedSending,
     FailedGettingResponse,
@@ -17,7 +17,7 @@ pub enum Dropped {
 
 /// Counters by method. The lock is held only to count.
 #[derive(Debug, Default)]
-pub struct Metrics(Mutex<Counts>);
+pub(crate) struct Metrics(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -28,11 +28,11 @@ struct Counts {
 }
 
 impl Metrics {
-    pub fn incoming(&self, method: &str) {
+    pub(crate) fn incoming(&self, method: &str) {
         *self.lock().incoming.entry(name(method)).or_default() += 1;
     }
 
-    pub fn handled(&self, method: &str, status: u16, took: Duration) {
+    pub(crate) fn handled(&self, method: &str, status: u16, took: Duration) {
         let (mut counts, method) = (self.lock(), name(method));
         *counts.handled.entry((method, status)).or_default() += 1;
         let histogram = counts
@@ -42,12 +42,12 @@ impl Metrics {
         histogram.observe(took);
     }
 
-    pub fn dropped(&self, method: &str, why: Dropped) {
+    pub(crate) fn dropped(&self, method: &str, why: Dropped) {
         *self.lock().dropped.entry((name(method), why)).or_default() += 1;
     }
 
     /// All metrics with their current values.
-    pub fn page(&self) -> Page {
+    pub(crate) fn page(&self) -> Page {
         let (counts, mut page) = (self.lock(), Page::naming_all());
         let help = "Counter of requests dropped on the proxy.";
         page.metric("etcd_proxy_dropped_total", "counter", help, |lines| {

@@ -27,18 +27,18 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Connections to members. Clones share the idle ones.
 #[derive(Clone)]
-pub struct Upstream {
+pub(crate) struct Upstream {
     dialer: Dialer,
     timing: Timing,
     /// By URL. Locked only to take one or to put it back.
     idle: Arc<Mutex<BTreeMap<Url, Vec<Connection>>>>,
 }
 
-pub type Connection = Wire<Timed<Stream>>;
+pub(crate) type Connection = Wire<Timed<Stream>>;
 
 /// Why a member gave no answer.
 #[derive(Debug)]
-pub struct UpstreamError {
+pub(crate) struct UpstreamError {
     pub why: String,
     /// The member may have carried out the request.
     pub was_sent: bool,
@@ -46,7 +46,7 @@ pub struct UpstreamError {
 
 /// An answer whose body is still to come. Dropped before its end, it closes the connection, and the
 /// member ends the request.
-pub struct UpstreamResponse {
+pub(crate) struct UpstreamResponse {
     pub head: Response,
     pub body: Framing,
     pub connection: Connection,
@@ -55,7 +55,7 @@ pub struct UpstreamResponse {
 impl UpstreamResponse {
     /// Whether the member has refused the request without carrying it out. Waits for the body of a
     /// 503, which may arrive after the head, and does not consume it.
-    pub async fn is_out_of_service(&mut self, method: &str) -> bool {
+    pub(crate) async fn is_out_of_service(&mut self, method: &str) -> bool {
         if self.head.status != 503 {
             return false;
         }
@@ -79,7 +79,7 @@ impl UpstreamResponse {
 }
 
 impl Upstream {
-    pub fn new(dialer: Dialer, timing: Timing) -> Self {
+    pub(crate) fn new(dialer: Dialer, timing: Timing) -> Self {
         Upstream {
             dialer,
             timing,
@@ -91,7 +91,7 @@ impl Upstream {
     ///
     /// # Errors
     /// There is no connection, it broke before the answer, or the answer is no HTTP.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         url: &Url,
         method: &str,
@@ -120,7 +120,7 @@ impl Upstream {
     }
 
     /// Sends a GET and receives the whole answer: its status and body.
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         url: &Url,
         path: &str,
@@ -149,7 +149,7 @@ impl Upstream {
     }
 
     /// Keeps the connection of an answer that has ended, if the member does.
-    pub fn put_back(&self, url: &Url, answer: UpstreamResponse) {
+    pub(crate) fn put_back(&self, url: &Url, answer: UpstreamResponse) {
         let head = &answer.head;
         let is_kept = head.is_http_1_1 && !head.headers.has_word("connection", "close");
         if !is_kept || !answer.body.is_end() || !answer.connection.data().is_empty() {
@@ -163,7 +163,7 @@ impl Upstream {
     }
 
     /// Closes idle connections to members that have gone.
-    pub fn keep_only(&self, urls: &[Url]) {
+    pub(crate) fn keep_only(&self, urls: &[Url]) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|url, _| urls.contains(url));
     }

@@ -19,26 +19,26 @@ const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// A connection to a client or to a member.
 #[derive(Debug)]
-pub struct Wire<S> {
+pub(crate) struct Wire<S> {
     stream: S,
     /// Bytes that nobody has taken yet.
     data: Vec<u8>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    pub fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Wire {
             stream,
             data: Vec::new(),
         }
     }
 
-    pub fn data(&self) -> &[u8] {
+    pub(crate) fn data(&self) -> &[u8] {
         &self.data
     }
 
     /// Takes away the first bytes of [`Wire::data`].
-    pub fn skip(&mut self, count: usize) {
+    pub(crate) fn skip(&mut self, count: usize) {
         if count == self.data.len() {
             self.data = Vec::new();
         } else {
@@ -50,12 +50,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     ///
     /// # Errors
     /// The connection has ended.
-    pub async fn more(&mut self) -> io::Result<()> {
+    pub(crate) async fn more(&mut self) -> io::Result<()> {
         poll_fn(|cx| self.poll_more(cx)).await
     }
 
     /// Waits until the other side closes the connection. What it sends meanwhile is kept.
-    pub async fn closed(&mut self) {
+    pub(crate) async fn closed(&mut self) {
         while self.data.len() < AHEAD_BYTES_MAX {
             if self.more().await.is_err() {
                 return;
@@ -65,17 +65,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     }
 
     /// Whether nothing has arrived since the last answer, not even the end.
-    pub fn is_quiet(&mut self) -> bool {
+    pub(crate) fn is_quiet(&mut self) -> bool {
         self.data.is_empty() && self.more().now_or_never().is_none()
     }
 
-    pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes).await?;
         self.stream.flush().await
     }
 
     /// Tells the other side that nothing more will come.
-    pub async fn end(&mut self) {
+    pub(crate) async fn end(&mut self) {
         // It may have gone already.
         let _ = self.stream.shutdown().await;
     }

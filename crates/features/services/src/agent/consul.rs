@@ -5,11 +5,10 @@
 //! Source: Consul's `ServiceDefinition` and `CheckDefinition`. Start with [`translate`].
 
 use std::collections::BTreeSet;
-use std::net::Ipv6Addr;
 
 use serde_json::Value;
 
-use super::files::Pairs;
+use super::service::{ALLOW_LOOPBACK, Pairs, join_address};
 
 /// Field names are normalized, to match both files (`tagged_addresses`) and API payloads.
 const IGNORED_IN_SERVICE: &[&str] = &[
@@ -19,10 +18,20 @@ const IGNORED_IN_SERVICE: &[&str] = &[
     "taggedaddresses",
     "token",
 ];
+const READ_IN_SERVICE: &[&str] = &[
+    "address",
+    "id",
+    "meta",
+    "name",
+    "namespace",
+    "partition",
+    "port",
+    "tags",
+    "weights",
+];
 const IGNORED_IN_CHECK: &[&str] = &[
     "checkid",
     "deregistercriticalserviceafter",
-    "disableredirects",
     "failuresbeforewarning",
     "id",
     "name",
@@ -33,59 +42,141 @@ const IGNORED_IN_CHECK: &[&str] = &[
     "token",
 ];
 
+/// A message names at most this many fields outside its service.
+const NAMED_MAX: usize = 10;
+
 /// The services of a document, and the paths of the fields that have no effect.
 #[derive(Debug, Default)]
-pub(super) struct Translation {
-    pub services: Vec<Pairs>,
+pub(super) struct Translation<'a> {
+    pub services: Vec<Translated<'a>>,
     pub ignored: Vec<String>,
-    rejected: Vec<String>,
 }
 
-/// Whether `document` has Consul's form rather than the agent's own.
+#[derive(Debug)]
+pub(super) struct Translated<'a> {
+    pub source: &'a Value,
+    pub pairs: Result<Pairs, String>,
+    /// The reason why `pairs` lack Consul's meaning.
+    pub objection: Option<String>,
+}
+
+/// The fields of one service that were not translated.
+#[derive(Default)]
+struct Leftovers {
+    ignored: Vec<String>,
+    rejected: Vec<String>,
+    objection: Option<String>,
+}
+
+/// Whether `document` has Consul's form rather than the agent's own. Both may have `port`, which
+/// selects Consul's unless another field rules it out.
 pub(super) fn is_definition(document: &Value) -> bool {
     let mut fields = document.as_object().into_iter().flatten();
-    fields.any(|(name, value)| match &*normalized(name) {
-        "service" | "services" | "port" => true,
+    let is_certain = fields.any(|(name, value)| match &*normalized(name) {
+        "service" | "services" => true,
         "check" | "checks" => value.is_object() || value[0].is_object(),
         _ => false,
-    })
+    });
+    let fits = |(name, value): &(&String, &Value)| match &*normalized(name) {
+        "meta" => value.is_object(),
+        "tags" => value.is_array(),
+        name => READ_IN_SERVICE.contains(&name) || IGNORED_IN_SERVICE.contains(&name),
+    };
+    is_certain
+        || Object::new(String::new(), document)
+            .is_ok_and(|root| root.has("port") && root.fields.iter().all(fits))
 }
 
-/// `own_host` returns the address for services that name none. Scalars in `document` are strings.
-pub(super) fn translate(
-    document: &Value,
-    own_host: &dyn Fn() -> Option<String>,
-) -> Result<Translation, String> {
-    let (mut all, mut root) = (
-        Translation::default(),
-        Object::new(String::new(), document)?,
-    );
-    let mut services = root.objects(&["service", "services"])?;
-    if services.is_empty()
-        && root
-            .fields
-            .iter()
-            .any(|(name, _)| normalized(name) == "name")
-    {
-        services.push(root);
-    } else {
-        // The other fields configure Consul's agent, but a check may belong to a service.
-        all.leave(root, |name| !name.starts_with("check") && name != "port");
+/// Scalars in `document` are strings.
+pub(super) fn translate(document: &Value) -> Translation<'_> {
+    let mut all = Translation::default();
+    let Ok(mut root) = Object::new(String::new(), document) else {
+        return all;
+    };
+    let services = root.items(&["service", "services"]);
+    if services.is_empty() && root.has("name") {
+        all.add(String::new(), document, Vec::new());
+        return all;
     }
-    for service in services {
-        all.add_service(service, own_host)?;
+
+    // The other fields configure Consul's agent, but a check there affects one service or all.
+    let checks = root.items(&["check", "checks"]);
+    let mut outer = Leftovers::default();
+    outer.leave(root, |name| !name.starts_with("check") && name != "port");
+    all.ignored = outer.ignored;
+    let ids = services.iter().map(|(_, service)| id_of(service));
+    let ids = BTreeSet::from_iter(ids.flatten());
+    let (own, common): (Vec<_>, Vec<_>) = checks
+        .iter()
+        .map(|(path, check)| (path.trim_end_matches('.'), field(check, "serviceid")))
+        .partition(|(_, id)| id.is_some_and(|id| ids.contains(id)));
+    outer
+        .rejected
+        .extend(common.iter().map(|(path, _)| (*path).to_owned()));
+    outer.rejected.truncate(NAMED_MAX);
+
+    if services.is_empty() && !outer.rejected.is_empty() {
+        let why = match common.iter().find_map(|(_, id)| *id) {
+            Some(id) => format!(
+                "a check in a file of its own does not run, so the service {} is served without \
+                 it; move the check into that service",
+                crate::names::quoted(id)
+            ),
+            None => unsupported(&outer.rejected),
+        };
+        all.services.push(Translated {
+            source: document,
+            pairs: Err(why),
+            objection: None,
+        });
     }
-    if !all.rejected.is_empty() {
-        return Err(format!(
-            "unsupported fields in a Consul service definition: {}; remove them, \
-             and use http (GET), tcp or grpc checks inside the service",
-            all.rejected.join(", ")
-        ));
+    for (path, service) in services {
+        let id = id_of(service);
+        let mut rejected = outer.rejected.clone();
+        let own = own.iter().filter(|(_, owner)| *owner == id).take(NAMED_MAX);
+        rejected.extend(own.map(|(path, _)| (*path).to_owned()));
+        all.add(path, service, rejected);
     }
-    Ok(all)
+    all
 }
 
-impl Translation {
+fn unsupported(fields: &[String]) -> String {
+    format!(
+        "unsupported fields in a Consul service definition: {}; remove them, \
+         and use http (GET or HEAD), tcp or grpc checks inside the service",
+        fields.join(", ")
+    )
+}
+
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
+    Object::new(String::new(), object).ok()?.text(name).ok()?
+}
+
+fn id_of(service: &Value) -> Option<&str> {
+    field(service, "id").or_else(|| field(service, "name"))
+}
+
+impl<'a> Translation<'a> {
+    fn add(&mut self, path: String, source: &'a Value, rejected: Vec<String>) {
+        let mut left = Leftovers {
+            rejected,
+            ..Leftovers::default()
+        };
+        let pairs = Object::new(path, source).and_then(|service| left.pairs_of(service));
+        self.ignored.extend(left.ignored);
+        self.services.push(Translated {
+            source,
+            pairs: if left.rejected.is_empty() {
+                pairs
+            } else {
+                Err(unsupported(&left.rejected))
+            },
+            objection: left.objection,
+        });
+    }
+}
+
+impl Leftovers {
     /// Reports the fields that were not read.
     fn leave(&mut self, object: Object<'_>, is_harmless: impl Fn(&str) -> bool) {
         for (name, _) in object.fields {
@@ -98,31 +189,23 @@ impl Translation {
         }
     }
 
-    fn add_service(
-        &mut self,
-        mut service: Object<'_>,
-        own_host: &dyn Fn() -> Option<String>,
-    ) -> Result<(), String> {
-        let (mut pairs, path) = (Pairs::new(), service.path.clone());
+    fn pairs_of(&mut self, mut service: Object<'_>) -> Result<Pairs, String> {
+        let mut pairs = Pairs::new();
         let mut add = |flag: &str, value: &str| pairs.push((flag.to_owned(), value.to_owned()));
         for flag in ["name", "id"] {
             if let Some(value) = service.text(flag)? {
                 add(flag, value);
             }
         }
-        let host = service
-            .text("address")?
-            .map(str::to_owned)
-            .or_else(own_host);
-        let host = host.ok_or_else(|| {
-            format!("{path}address is missing and this host has no default route; set --advertise-address")
-        })?;
-        let address = match service.text("port")? {
-            Some(port) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
-            Some(port) => format!("{host}:{port}"),
-            None => host,
-        };
-        add("address", &address);
+        let address = join_address(service.text("address")?, service.text("port")?);
+        if let Ok(address) = &address {
+            add("address", address);
+        }
+        for name in ["allowloopback", ALLOW_LOOPBACK] {
+            if service.flag(name)? {
+                add(ALLOW_LOOPBACK, "true");
+            }
+        }
         if let Some((path, tags)) = service.take("tags") {
             for tag in items(tags) {
                 add("tag", text_of(&path, tag)?);
@@ -147,8 +230,8 @@ impl Translation {
         service.skip_default("namespace", "default");
         service.skip_default("partition", "default");
         self.leave(service, |name| IGNORED_IN_SERVICE.contains(&name));
-        self.services.push(pairs);
-        Ok(())
+        add("consul", "true");
+        address.map(|_| pairs)
     }
 
     /// An instance has one schedule for all its checks: the shortest interval, and the largest timeout
@@ -160,7 +243,16 @@ impl Translation {
     ) -> Result<(), String> {
         let (mut intervals, mut timeouts) = (BTreeSet::new(), BTreeSet::new());
         let (mut failures, mut passes, mut skips_verification) = (1, 1, None);
+        let (mut methods, mut redirects) = (BTreeSet::new(), BTreeSet::new());
+        // A plain HTTP check may be redirected to HTTPS.
+        let mut skips_after_redirect = false;
         for mut check in checks {
+            let follows = !check.flag("disableredirects")?;
+            let is_head = check.skip_default("method", "HEAD");
+            if check.has("http") {
+                redirects.insert(follows);
+                methods.insert(if is_head { "HEAD" } else { "GET" });
+            }
             let grpc = if check.flag("grpcusetls")? {
                 "grpcs://"
             } else {
@@ -187,6 +279,7 @@ impl Translation {
                         check.path
                     ));
                 }
+                skips_after_redirect |= field == "http" && follows && skips;
                 add("check", &url);
                 has_target = true;
             }
@@ -196,6 +289,7 @@ impl Translation {
             timeouts.extend(
                 check
                     .parse("timeout", expected, duration)?
+                    .filter(|(nanos, _)| *nanos != 0)
                     .or(duration("10s")),
             );
             let mut count = |name| check.parse(name, "a number", |text| text.parse::<u16>().ok());
@@ -217,7 +311,18 @@ impl Translation {
             add("check-failures", &failures.to_string());
             add("check-passes", &passes.to_string());
         }
-        if skips_verification == Some(true) {
+        let differs = |name| format!("{name} must be the same in all HTTP checks of a service");
+        if methods.len() > 1 {
+            return Err(differs("method"));
+        }
+        if methods.contains("HEAD") {
+            add("check-method", "HEAD");
+        }
+        if let Some(follows) = redirects.first() {
+            add("check-follow-redirects", &follows.to_string());
+        }
+        self.objection = (redirects.len() > 1).then(|| differs("disable_redirects"));
+        if skips_verification.unwrap_or(skips_after_redirect) {
             add("check-skip-tls-verify", "true");
         }
         Ok(())
@@ -257,9 +362,16 @@ impl<'a> Object<'a> {
         Some((format!("{}{name}", self.path), value))
     }
 
-    fn skip_default(&mut self, name: &str, default: &str) {
+    fn has(&self, name: &str) -> bool {
+        self.fields.iter().any(|(own, _)| normalized(own) == name)
+    }
+
+    /// Removes a field if it has this value. Returns whether it had.
+    fn skip_default(&mut self, name: &str, default: &str) -> bool {
+        let before = self.fields.len();
         self.fields
             .retain(|(own, value)| normalized(own) != name || *value != default);
+        self.fields.len() < before
     }
 
     fn parse<T>(
@@ -287,6 +399,12 @@ impl<'a> Object<'a> {
 
     /// The objects in these fields, each of which has one object or a list.
     fn objects(&mut self, names: &[&str]) -> Result<Vec<Object<'a>>, String> {
+        let items = self.items(names).into_iter();
+        items.map(|(path, item)| Object::new(path, item)).collect()
+    }
+
+    /// The values in these fields, and their paths.
+    fn items(&mut self, names: &[&str]) -> Vec<(String, &'a Value)> {
         let mut objects = Vec::new();
         for (path, value) in names.iter().filter_map(|name| self.take(name)) {
             for (index, item) in items(value).iter().enumerate() {
@@ -295,10 +413,10 @@ impl<'a> Object<'a> {
                 } else {
                     format!("{path}.")
                 };
-                objects.push(Object::new(path, item)?);
+                objects.push((path, item));
             }
         }
-        Ok(objects)
+        objects
     }
 }
 
@@ -327,47 +445,58 @@ mod tests {
     const TRANSLATED: &[(&str, &str, &str)] = &[
         (
             r#"{"service":{"name":"a","port":80,"address":"","checks":[]}}"#,
-            "name=a address=10.0.0.1:80",
+            "name=a address=:80 consul=true",
             "",
         ),
         (
             r#"{"Name":"a","ID":"1","Address":"fd00::7","Port":80,"Tags":["x"],"Meta":{"K":""},
                 "Weights":{"Passing":5,"Warning":1},"EnableTagOverride":false}"#,
-            "name=a id=1 address=[fd00::7]:80 tag=x meta=K= weight=5",
+            "name=a id=1 address=[fd00::7]:80 tag=x meta=K= weight=5 consul=true",
             "Weights.Warning EnableTagOverride",
         ),
         (
             r#"{"datacenter":"x","services":[{"name":"a","port":1},{"name":"b","port":2,"token":"t"}]}"#,
-            "name=a address=10.0.0.1:1 name=b address=10.0.0.1:2",
+            "name=a address=:1 consul=true name=b address=:2 consul=true",
             "datacenter services[1].token",
         ),
         (
             r#"{"service":{"name":"a","port":1,"check":{"tcp":":1","interval":"1m","notes":"n"},"checks":[
                 {"http":"http://b/c","method":"GET","interval":"5s","timeout":"1s"},
                 {"grpc":"b:2/c","grpc_use_tls":true,"tls_skip_verify":true,"failures_before_critical":4}]}}"#,
-            "name=a address=10.0.0.1:1 check=tcp://localhost:1 check=http://b/c check=grpcs://b:2/c \
-             check-interval=5s check-timeout=10s check-failures=4 check-passes=1 check-skip-tls-verify=true",
+            "name=a address=:1 check=tcp://localhost:1 check=http://b/c check=grpcs://b:2/c \
+             check-interval=5s check-timeout=10s check-failures=4 check-passes=1 check-follow-redirects=true \
+             check-skip-tls-verify=true consul=true",
             "service.check.notes",
+        ),
+        (
+            r#"{"name":"a","port":1,"check":
+                {"http":"http://b","method":"HEAD","disable_redirects":true,"timeout":"0s"}}"#,
+            "name=a address=:1 check=http://b check-timeout=10s check-failures=1 check-passes=1 \
+             check-method=HEAD check-follow-redirects=false consul=true",
+            "",
         ),
     ];
 
-    fn read(text: &str) -> Result<Translation, String> {
+    /// The pairs of all services, and the ignored fields.
+    fn read(text: &str) -> Result<(Vec<Pairs>, Vec<String>), String> {
         let document = json::read(text.as_bytes()).expect(text);
         assert!(is_definition(&document), "{text}");
-        translate(&document, &|| Some("10.0.0.1".to_owned()))
+        let all = translate(&document);
+        let pairs = |one: Translated<'_>| one.objection.map_or(one.pairs, Err);
+        let services: Result<_, _> = all.services.into_iter().map(pairs).collect();
+        Ok((services?, all.ignored))
     }
 
     #[test]
     fn definitions_become_flags() {
         for (text, flags, ignored) in TRANSLATED {
-            let all = read(text).expect(text);
-            let pairs = all
-                .services
+            let (services, unused) = read(text).expect(text);
+            let pairs = services
                 .iter()
                 .flatten()
                 .map(|(flag, value)| format!("{flag}={value}"));
             assert_eq!(pairs.collect::<Vec<_>>().join(" "), *flags);
-            assert_eq!(all.ignored.join(" "), *ignored);
+            assert_eq!(unused.join(" "), *ignored);
         }
     }
 
@@ -383,7 +512,11 @@ mod tests {
                 "service.check.method",
             ),
             (r#"{"service":{"chekc":{"tcp":"a:1"}}}"#, "service.chekc"),
-            (r#"{"check":{"service_id":"a","tcp":"a:1"}}"#, ": check;"),
+            (
+                r#"{"check":{"service_id":"a","tcp":"a:1"}}"#,
+                r#""a" is served without it"#,
+            ),
+            (r#"{"check":{"tcp":"a:1"}}"#, ": check;"),
             (
                 r#"{"service":{"check":{"interval":"1s"}}}"#,
                 "tcp or grpc is missing",
@@ -395,6 +528,14 @@ mod tests {
             (
                 r#"{"service":{"checks":[{"http":"https://a"},{"http":"https://b","tls_skip_verify":true}]}}"#,
                 "checks[1].tls_skip_verify",
+            ),
+            (
+                r#"{"service":{"checks":[{"http":"http://a"},{"http":"http://b","method":"HEAD"}]}}"#,
+                "method must be the same",
+            ),
+            (
+                r#"{"service":{"checks":[{"http":"http://a"},{"http":"http://b","disable_redirects":true}]}}"#,
+                "disable_redirects must be the same",
             ),
             (r#"{"service":"a"}"#, "service must be an object"),
         ] {
@@ -411,7 +552,7 @@ mod tests {
             .collect();
         fuzz::target("consul-definitions", &samples, |bytes| {
             if let Some(document) = json::read(bytes).filter(is_definition) {
-                let _ = translate(&document, &|| Some("a".to_owned()));
+                translate(&document);
             }
         });
     }

@@ -1,263 +1,423 @@
-//! Checks the services that the files of a folder describe, and follows changes of the files.
+//! The state of the service files: the instances that they describe, and their faults.
 //!
-//! A file has one service or a list of them, with the flags of `service register` as keys, or
-//! Consul's service definitions. A file with a mistake spoils only itself, and what it had registered
-//! before stays.
+//! It reads no service file itself, and time is an argument. Start with [`Files::update`].
 
-use std::cell::OnceCell;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
-use futures_util::future::{AbortHandle, abortable};
-use futures_util::stream::FuturesUnordered;
-use serde_json::Value;
-use tokio::sync::watch;
-
-use super::{consul, json};
+use super::definition::{self, CORRECT, Definitions};
+use super::folder::{Content, Listing, Skip};
+use super::host::Location;
+use super::service::{Pairs, Service};
+use super::version::Version;
 use crate::layout::Prefixes;
-use crate::metrics::Counters;
-use crate::register::{Instances, Registration, check_forever};
+use crate::names::quoted;
+use crate::register::Registration;
 
-const READ_EVERY: Duration = Duration::from_secs(1);
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const SERVICES_MAX: usize = 10_000;
+/// A change takes effect once the file has stayed the same for this long.
+pub(super) const SETTLE: Duration = Duration::from_millis(200);
+/// The same for a change that may be half of a write: a removal, a shorter file, or fewer instances.
+const SETTLE_LOSS: Duration = Duration::from_secs(2);
+/// An entry may be invalid only because its CA file is missing, so it is read again this often.
+const RETRY: Duration = Duration::from_secs(5);
 
-/// Reads the documents in a file of YAML or JSON, given its name and its bytes. Scalars become texts.
-pub type ReadDocuments = fn(&str, &[u8]) -> Result<Vec<Value>, String>;
+const NOT_REGISTERED: &str = "a service is not registered";
 
-/// The keys and values of one service.
-pub(super) type Pairs = Vec<(String, String)>;
-/// The bytes of each file, or why it is not read.
-type Contents = BTreeMap<PathBuf, Result<Vec<u8>, String>>;
+/// The instances by key.
+pub(super) type Wanted = BTreeMap<String, (Pairs, Registration)>;
 
-/// Keeps `instances` equal to the files and the results of their checks.
-pub(super) async fn follow(
-    instances: &watch::Sender<Instances>,
-    counters: &Counters,
-    prefixes: &Prefixes,
-    folder: &Path,
-    read: ReadDocuments,
-    own_host: &dyn Fn() -> Option<String>,
-) -> Infallible {
-    let mut files = Files {
-        read,
-        host: OnceCell::new(),
-        contents: Contents::new(),
-        services: BTreeMap::new(),
-    };
-    let mut running = BTreeMap::<String, (Pairs, AbortHandle)>::new();
-    let mut checks = FuturesUnordered::new();
-    let mut ticks = tokio::time::interval(READ_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            Some(_) = checks.next() => continue,
-            _ = ticks.tick() => {}
-        }
-        if !files.update(folder, own_host) {
-            continue;
-        }
-
-        // An edited instance stays as it is until its new checks have a result.
-        let wanted = files.by_key(prefixes);
-        running.retain(|key, (pairs, check)| {
-            let new = wanted.get(key).map(|(pairs, _)| pairs);
-            if new.is_none() {
-                instances.send_modify(|instances| instances.remove(key));
-            }
-            if new != Some(pairs) {
-                check.abort();
-            }
-            new == Some(pairs)
-        });
-        for (key, (pairs, registration)) in wanted {
-            running.entry(key).or_insert_with_key(|key| {
-                let (key, registration) = (key.clone(), registration.clone());
-                let (check, handle) = abortable(async move {
-                    check_forever(&key, &registration, instances, counters).await
-                });
-                checks.push(check);
-                (pairs.clone(), handle)
-            });
-        }
-    }
+/// The parts of a problem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fault {
+    pub path: String,
+    pub message: &'static str,
+    pub cause: String,
+    pub remedy: &'static str,
 }
 
-struct Files {
-    read: ReadDocuments,
-    /// This host's address, once a file has needed it.
-    host: OnceCell<Option<String>>,
-    contents: Contents,
-    /// The last valid content of each file.
-    services: BTreeMap<PathBuf, Vec<(Pairs, Registration)>>,
+pub(super) struct Files {
+    folder: String,
+    prefixes: Prefixes,
+    files: BTreeMap<String, File>,
+    /// The reason why the directory cannot be read.
+    unreadable: Option<Skip>,
+    location: Location,
+    needs_location: bool,
+    /// The time of the next retry. `None` until the directory has been read.
+    retry: Option<Instant>,
+    /// Whether the files are those that release 0.5.0 has registered.
+    is_upgrade: bool,
+    wanted: Wanted,
+    faults: BTreeSet<Fault>,
+    /// The path and the ignored fields of each file that the last update has read again.
+    pub ignored: Vec<(String, String)>,
+}
+
+#[derive(Default)]
+struct File {
+    /// The content in effect. `None`: this process has not read the file yet.
+    content: Option<Content>,
+    version: Version,
+    faults: Vec<Fault>,
+    pending: Option<Pending>,
+}
+
+/// A change that has not settled.
+struct Pending {
+    /// `None`: the file is removed.
+    content: Option<Content>,
+    due: Instant,
+    is_loss: bool,
 }
 
 impl Files {
-    /// Reads the folder. Returns whether anything differs from the last time.
-    fn update(&mut self, folder: &Path, own_host: &dyn Fn() -> Option<String>) -> bool {
-        let contents = contents_of(folder).unwrap_or_else(|why| {
-            let mut contents = self.contents.clone();
-            contents.insert(folder.to_owned(), Err(why.to_string()));
-            contents
-        });
-        // The network may come up after the agent.
-        if self.host.get().is_some_and(|host| *host != own_host()) {
-            self.host.take();
-            self.contents.clear();
-        } else if contents == self.contents {
-            return false;
+    pub(super) fn new(folder: &str, prefixes: Prefixes) -> Files {
+        Files {
+            folder: folder.to_owned(),
+            prefixes,
+            files: BTreeMap::new(),
+            unreadable: None,
+            location: Location::default(),
+            needs_location: false,
+            retry: None,
+            is_upgrade: false,
+            wanted: Wanted::new(),
+            faults: BTreeSet::new(),
+            ignored: Vec::new(),
         }
-        self.services.retain(|path, _| contents.contains_key(path));
-        for (path, content) in &contents {
-            if self.contents.get(path) == Some(content) {
-                continue;
-            }
-            let file = path.display().to_string();
-            let documents = content.clone().and_then(|bytes| {
-                (self.read)(&file, &bytes)
-                    .or_else(|why| json::read(&bytes).map(|one| vec![one]).ok_or(why))
-            });
-            let host = || self.host.get_or_init(own_host).clone();
-            match documents.and_then(|documents| services_in(&file, &documents, &host)) {
-                Ok(services) => _ = self.services.insert(path.clone(), services),
-                Err(reason) if self.services.contains_key(path) => {
-                    tracing::warn!(
-                        file,
-                        reason,
-                        "skipped a service file; its previous version stays registered"
-                    );
-                }
-                Err(reason) => tracing::warn!(file, reason, "skipped a service file"),
-            }
-        }
-        self.contents = contents;
-        true
     }
 
-    fn by_key(&self, prefixes: &Prefixes) -> BTreeMap<String, &(Pairs, Registration)> {
-        let (mut wanted, mut twice) = (BTreeMap::new(), BTreeSet::new());
-        for (path, services) in &self.services {
-            for service @ (_, Registration { name, id, .. }) in services {
-                match wanted.entry(prefixes.key(name, id)) {
-                    Entry::Vacant(free) => _ = free.insert(service),
-                    Entry::Occupied(taken) => {
-                        _ = twice.insert((path.display().to_string(), taken.key().clone()))
+    /// Continues with the versions of an earlier process.
+    pub(super) fn restore(&mut self, versions: BTreeMap<String, Version>) {
+        for (path, version) in versions {
+            self.files.entry(path).or_default().version = version;
+        }
+    }
+
+    /// Continues after release 0.5.0, which saves no versions.
+    pub(super) fn restore_after_upgrade(&mut self) {
+        self.is_upgrade = true;
+    }
+
+    /// Takes the current state of the directory. Returns whether the results may have changed.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        listing: Result<Listing, Skip>,
+        locate: impl Fn() -> Location,
+    ) -> bool {
+        self.ignored.clear();
+        let is_retry = self.retry.is_some_and(|due| now >= due);
+        let mut has_changed = self.unreadable.as_ref() != listing.as_ref().err();
+        self.unreadable = listing.as_ref().err().cloned();
+        if let Ok(listing) = listing {
+            has_changed |= self.take(now, listing, is_retry);
+            if is_retry || self.retry.is_none() {
+                self.retry = Some(now + RETRY);
+            }
+        }
+
+        if has_changed {
+            let mut services = self.files.values().flat_map(|file| file.version.services());
+            self.needs_location = services.any(|it| it.needs_host() || it.has_stray_loopback());
+        }
+        if self.needs_location {
+            // While there is no route, the instances stay as they are.
+            let mut location = locate();
+            location.address = location.address.or(self.location.address.clone());
+            has_changed |= location != self.location;
+            self.location = location;
+        }
+        if has_changed {
+            self.plan();
+        }
+        has_changed
+    }
+
+    fn take(&mut self, now: Instant, mut listing: Listing, is_retry: bool) -> bool {
+        // At the start nothing waits, so that a removed file does not return for a moment.
+        let is_first = self.retry.is_none();
+        let mut has_changed = is_first;
+        for (path, content) in &listing {
+            if !self.files.contains_key(path) {
+                // A renamed file keeps its last valid version.
+                let mut same = (self.files.iter()).filter(|(_, old)| {
+                    !old.faults.is_empty()
+                        && content.is_ok()
+                        && old.content.as_ref() == Some(content)
+                });
+                let renamed = same.find(|(path, _)| !listing.contains_key(*path));
+                let version = renamed
+                    .map(|(_, old)| old.version.clone())
+                    .unwrap_or_default();
+                self.files.insert(
+                    path.clone(),
+                    File {
+                        version,
+                        ..File::default()
+                    },
+                );
+            }
+        }
+
+        self.files.retain(|path, file| {
+            let content = listing.remove(path);
+            let is_new = content != file.content;
+            let was_losing = file.is_losing();
+            if !is_new {
+                file.pending = None;
+            }
+            let is_due = match is_new {
+                true => is_first || file.has_settled(now, path, &content),
+                false => is_retry && file.depends_on_ca_file(),
+            };
+            has_changed |= is_due || was_losing != file.is_losing();
+            match content {
+                Some(content) if is_due => {
+                    let ignored = file.apply(path, content, is_first && self.is_upgrade);
+                    if is_new && !ignored.is_empty() {
+                        self.ignored.push((path.clone(), ignored.join(", ")));
                     }
+                    true
                 }
+                Some(_) => true,
+                None => is_new && !is_due,
             }
-        }
-        for (file, key) in twice {
-            tracing::warn!(file, key, "skipped a service with a duplicate name and ID");
-        }
-        wanted
+        });
+        has_changed
     }
-}
 
-fn contents_of(folder: &Path) -> io::Result<Contents> {
-    let mut contents = Contents::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .to_ascii_lowercase();
-        // Those of editors and of Kubernetes' volumes.
-        if name.starts_with(['.', '#']) || name.ends_with('~') || !path.is_file() {
-            continue;
-        }
-        let content = match name.rsplit_once('.') {
-            Some((_, "yaml" | "yml" | "json")) => read_file(&path).map_err(|why| why.to_string()),
-            _ => Err("its name does not end in .yaml, .yml or .json".to_owned()),
+    /// Computes the instances and the faults.
+    fn plan(&mut self) {
+        let mut plan = Plan {
+            files: self,
+            known: self.wanted.values().map(|(a, b)| (a, b)).collect(),
+            wanted: Wanted::new(),
+            origins: BTreeMap::new(),
+            faults: Vec::from_iter(self.files.values().flat_map(|file| file.faults.clone())),
         };
-        contents.insert(path, content);
-    }
-    Ok(contents)
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?
-        .take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)?;
-    match bytes.len() as u64 {
-        // An editor empties a file before it writes it.
-        0 => Err(io::Error::other("it is empty")),
-        1..=FILE_BYTES_MAX => Ok(bytes),
-        _ => Err(io::Error::other("it is larger than 1 MiB")),
-    }
-}
-
-fn services_in(
-    file: &str,
-    documents: &[Value],
-    own_host: &dyn Fn() -> Option<String>,
-) -> Result<Vec<(Pairs, Registration)>, String> {
-    let services = documents.iter().flat_map(|document| match document {
-        Value::Array(services) => &services[..],
-        Value::Null => &[],
-        service => std::slice::from_ref(service),
-    });
-    let mut all = Vec::new();
-    for service in services {
-        if !consul::is_definition(service) {
-            all.push(pairs_of(service));
-            continue;
+        // Versions that are about to end or are only kept yield to the others, without a fault.
+        for (path, file) in self.files.iter().filter(|(_, file)| !file.is_losing()) {
+            (file.version.current.iter()).for_each(|service| plan.add(path, service, true));
         }
-        let translation = consul::translate(service, own_host)?;
-        if !translation.ignored.is_empty() {
-            let fields = translation.ignored.join(", ");
-            tracing::warn!(
-                file,
-                fields,
-                "ignored unsupported fields in a Consul service definition"
+        for (path, file) in &self.files {
+            let ending = file.version.current.iter().filter(|_| file.is_losing());
+            (ending.chain(&file.version.kept)).for_each(|service| plan.add(path, service, false));
+        }
+        plan.limit();
+        plan.judge_host();
+
+        let Plan { wanted, faults, .. } = plan;
+        self.wanted = wanted;
+        self.faults = faults.into_iter().collect();
+        if let Some(skip) = &self.unreadable {
+            let message = "cannot read the services directory; its last known services stay";
+            let fault = Fault::new(&self.folder, message, &skip.cause, skip.remedy);
+            self.faults.insert(fault);
+        }
+    }
+
+    pub(super) fn wanted(&self) -> &Wanted {
+        &self.wanted
+    }
+
+    pub(super) fn faults(&self) -> &BTreeSet<Fault> {
+        &self.faults
+    }
+
+    pub(super) fn versions(&self) -> BTreeMap<String, Version> {
+        let files = self.files.iter();
+        let filled = files.filter(|(_, file)| file.version != Version::default());
+        filled
+            .map(|(path, file)| (path.clone(), file.version.clone()))
+            .collect()
+    }
+
+    /// The paths of the files that cannot be used in full.
+    pub(super) fn faulty(&self) -> impl Iterator<Item = &str> {
+        let files = self.files.iter().filter(|(_, it)| !it.faults.is_empty());
+        let folder = self.unreadable.iter().map(|_| self.folder.as_str());
+        files.map(|(path, _)| path.as_str()).chain(folder)
+    }
+
+    pub(super) fn is_in_use(&self, path: &str) -> bool {
+        (self.files.get(path)).is_some_and(|file| file.version.services().next().is_some())
+    }
+
+    pub(super) fn is_settling(&self) -> bool {
+        self.unreadable.is_none() && self.files.values().any(|file| file.pending.is_some())
+    }
+}
+
+impl File {
+    /// Notes that the file differs from the content in effect.
+    fn has_settled(&mut self, now: Instant, path: &str, content: &Option<Content>) -> bool {
+        if let Some(pending) = self.pending.as_ref().filter(|it| it.content == *content) {
+            return now >= pending.due;
+        }
+        let is_loss = match (&self.content, content) {
+            _ if self.version.services().next().is_none() => false,
+            (Some(Ok(old)), Some(Ok(new))) if new.len() < old.len() => true,
+            (_, Some(Ok(new))) => definition::read(path, new)
+                .is_ok_and(|new| self.version.loses_in(&self.version.after(&new.entries))),
+            (_, content) => content.is_none(),
+        };
+        self.pending = Some(Pending {
+            content: content.clone(),
+            due: now + if is_loss { SETTLE_LOSS } else { SETTLE },
+            is_loss,
+        });
+        false
+    }
+
+    /// Puts `content` into effect. Returns its ignored fields.
+    fn apply(&mut self, path: &str, content: Content, is_upgrade: bool) -> Vec<String> {
+        let bytes = content.as_ref().map_err(Skip::clone);
+        let read = bytes.and_then(|bytes| definition::read(path, bytes));
+        self.content = Some(content);
+        self.pending = None;
+
+        let Definitions { entries, ignored } = match read {
+            Ok(definitions) => definitions,
+            Err(skip) => {
+                let message = match self.version.services().next() {
+                    Some(_) => "skipped a service file; its previous version stays registered",
+                    None => "skipped a service file",
+                };
+                self.faults = vec![Fault::new(path, message, &skip.cause, skip.remedy)];
+                return Vec::new();
+            }
+        };
+        if is_upgrade {
+            self.version = Version::before_upgrade(&entries);
+        }
+        self.version = self.version.after(&entries);
+        let invalid = entries.iter().filter_map(|entry| entry.as_ref().err());
+        let faults = invalid.take(SERVICES_MAX).map(|entry| {
+            let message = if self.version.keeps(entry) {
+                "skipped an invalid service; its previous version stays registered"
+            } else {
+                "skipped an invalid service"
+            };
+            Fault::new(path, message, &entry.cause, CORRECT)
+        });
+        self.faults = faults.collect();
+        ignored
+    }
+
+    fn is_losing(&self) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.is_loss)
+    }
+
+    fn depends_on_ca_file(&self) -> bool {
+        let Some(Ok(bytes)) = self.content.as_ref().filter(|_| !self.faults.is_empty()) else {
+            return false;
+        };
+        machine::text_file::decode(bytes).contains("cacert")
+    }
+}
+
+impl Fault {
+    fn new(path: &str, message: &'static str, cause: &str, remedy: &'static str) -> Fault {
+        Fault {
+            path: path.to_owned(),
+            message,
+            cause: cause.to_owned(),
+            remedy,
+        }
+    }
+}
+
+/// The instances and faults of all files together.
+struct Plan<'a> {
+    files: &'a Files,
+    /// The registrations so far. Building one again would read its CA file, which may fail.
+    known: BTreeMap<&'a Pairs, &'a Registration>,
+    wanted: Wanted,
+    /// The file and the service of each key.
+    origins: BTreeMap<String, (&'a str, &'a Service)>,
+    faults: Vec<Fault>,
+}
+
+impl<'a> Plan<'a> {
+    fn add(&mut self, path: &'a str, service: &'a Service, reports_duplicate: bool) {
+        let location = &self.files.location;
+        let name = quoted(service.identity().name.unwrap_or_default());
+        let mut fault = |message, cause: &str, remedy| {
+            let cause = format!("service {name}: {cause}");
+            self.faults.push(Fault::new(path, message, &cause, remedy));
+        };
+        let Some(host) = (location.address.as_deref()).or((!service.needs_host()).then_some(""))
+        else {
+            let cause = "it has no address, and no route shows the address of this host";
+            let remedy = "check the network, or set --advertise-address";
+            return fault(NOT_REGISTERED, cause, remedy);
+        };
+
+        let pairs = service.on(host);
+        let known = self.known.get(&pairs).map(|known| Ok((*known).clone()));
+        let registration = match known.unwrap_or_else(|| service.registration(host)) {
+            Ok(registration) => registration,
+            Err(why) => {
+                let remedy = "check --advertise-address, and the files that the service names";
+                return fault(NOT_REGISTERED, &why, remedy);
+            }
+        };
+        let key = (self.files.prefixes).key(&registration.name, &registration.id);
+        if let Some((first, _)) = self.origins.get(&key) {
+            if reports_duplicate {
+                fault(
+                    "skipped a service with a duplicate name and ID",
+                    &format!("{first} already has the ID {}", quoted(&registration.id)),
+                    "remove one of them, or give each its own id",
+                );
+            }
+            return;
+        }
+
+        if location.are_members_remote && service.has_stray_loopback() {
+            fault(
+                "other hosts cannot reach a registered service",
+                "it has a loopback address",
+                "give only its port; if the address is intended, add `allow-loopback: true`",
             );
         }
-        all.extend(translation.services.into_iter().map(Ok));
+        self.origins.insert(key.clone(), (path, service));
+        self.wanted.insert(key, (pairs, registration));
     }
-    let services = (1..).zip(all).map(|(number, pairs)| {
-        let read = pairs.and_then(|pairs| Ok((pairs.clone(), Registration::new(&pairs)?)));
-        read.map_err(|why| format!("service {number}: {why}"))
-    });
-    services.collect()
+
+    /// Drops the new instances that exceed the limit.
+    fn limit(&mut self) {
+        let excess = self.wanted.len().saturating_sub(SERVICES_MAX);
+        let origins = self.origins.iter().rev();
+        let new = origins.filter(|(key, _)| !self.files.wanted.contains_key(*key));
+        let cause = format!("the files describe more than {SERVICES_MAX} services");
+        for (key, (path, _)) in new.take(excess) {
+            self.wanted.remove(key);
+            (self.faults).push(Fault::new(path, NOT_REGISTERED, &cause, "remove some"));
+        }
+    }
+
+    /// Reports an address of this host that is in use, and probably wrong.
+    fn judge_host(&mut self) {
+        let location = &self.files.location;
+        let user = self.origins.values().find(|(_, it)| it.needs_host());
+        if let (Some((path, _)), Some(own), Some(better)) =
+            (user, &location.address, location.better)
+        {
+            self.faults.push(Fault::new(
+                path,
+                "services have an address that other hosts may not reach",
+                &format!(
+                    "{own} is the address of the default route, but this host reaches the \
+                     cluster from {better}"
+                ),
+                "set --advertise-address to the right address, or to `auto` for the second one",
+            ));
+        }
+    }
 }
 
-fn pairs_of(service: &Value) -> Result<Pairs, String> {
-    let fields = service
-        .as_object()
-        .ok_or("expected `name: NAME` and `address: HOST:PORT`")?;
-    let mut pairs = Pairs::new();
-    for (name, value) in fields {
-        let name = name.to_ascii_lowercase().replace('_', "-");
-        let name = match name.as_str() {
-            "tags" => "tag",
-            "checks" => "check",
-            "metadata" => "meta",
-            name => name,
-        };
-        let text = |value: &Value| {
-            let wrong = || {
-                format!(
-                    "{} must be a string or a list of strings",
-                    crate::names::quoted(name)
-                )
-            };
-            value.as_str().map(str::to_owned).ok_or_else(wrong)
-        };
-        let values: Result<Vec<_>, _> = match value {
-            Value::Null => continue,
-            Value::Array(values) => values.iter().map(text).collect(),
-            Value::Object(values) if name == "meta" => values
-                .iter()
-                .map(|(name, value)| Ok(format!("{name}={}", text(value)?)))
-                .collect(),
-            value => text(value).map(|text| vec![text]),
-        };
-        pairs.extend(values?.into_iter().map(|value| (name.to_owned(), value)));
-    }
-    Ok(pairs)
-}
+#[cfg(test)]
+mod tests;

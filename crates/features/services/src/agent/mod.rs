@@ -1,29 +1,46 @@
 //! `quorate agent`: DNS and the catalog from a copy that outlives the process, and the registration of
 //! the services in a folder of files.
 //!
-//! Start with [`Agent::start`].
+//! ```text
+//! folder --> document --> definition, consul --> version --> files --> follow --> checks
+//!                                                   |          ^
+//!                                                 saved       host
+//! ```
+//!
+//! Start with [`Agent::start`]. [`Validation`] reads the same files without an agent.
 
-pub(crate) mod cache_file;
 mod consul;
+mod definition;
+mod document;
 mod files;
-mod journal;
+mod folder;
+mod follow;
+mod host;
 mod json;
+mod saved;
+mod service;
+mod validate;
+mod version;
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::cache::CacheFile;
+use crate::counters::Counters;
+use crate::environment::Environment;
 use crate::follow::Source;
-use crate::layout::Prefixes;
-use crate::metrics::Counters;
+use crate::problems::Problems;
 use crate::register::{Instances, Publisher};
-use crate::server::{AgentParts, Host, Ports, Server};
+use crate::server::{AgentParts, Ports, Server};
 use crate::settings::Settings;
-use cache_file::CacheFile;
 use client::Client as _;
-pub use files::ReadDocuments;
+use follow::ServicesDir;
+pub use host::HostAddress;
+use host::Locator;
+pub use validate::{Validation, Verdict, outer_keys};
 
 /// The settings of an agent.
 pub struct Options {
@@ -33,9 +50,11 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// The folder with the files of services.
     pub services_dir: Option<PathBuf>,
-    pub read_documents: ReadDocuments,
-    /// Returns this host's address, for Consul service definitions that name none.
-    pub own_host: Box<dyn Fn() -> Option<String>>,
+    /// The address of the services that name none.
+    pub address: HostAddress,
+    pub problems: Problems,
+    /// See [`Environment::lockout`].
+    pub lockout: watch::Receiver<Option<String>>,
 }
 
 /// An agent that has started. When it is dropped, its instances stay until their leases end, so that a
@@ -44,10 +63,8 @@ pub struct Agent {
     registry: Registry,
     instances: watch::Sender<Instances>,
     counters: Arc<Counters>,
-    prefixes: Prefixes,
-    services_dir: Option<PathBuf>,
-    read_documents: ReadDocuments,
-    own_host: Box<dyn Fn() -> Option<String>>,
+    problems: Problems,
+    services_dir: Option<ServicesDir>,
 }
 
 /// The owner of the one connection to the cluster. The files and checks stay on the caller's thread, so
@@ -56,6 +73,11 @@ enum Registry {
     Server(Server),
     /// Without a listener, the agent follows only its own keys.
     Alone(Box<Source>),
+}
+
+/// Whether an agent with this data directory has ever read the services of a cluster.
+pub fn has_served(data_dir: &Path) -> bool {
+    data_dir.join(crate::cache::NAME).exists()
 }
 
 impl Agent {
@@ -69,15 +91,20 @@ impl Agent {
             settings,
             data_dir,
             services_dir,
-            read_documents,
-            own_host,
+            address,
+            problems,
+            lockout,
         } = options;
-        if let Some(folder) = &services_dir {
-            std::fs::read_dir(folder)
-                .map_err(|why| format!("--services-dir {}: {why}", folder.display()))?;
-        }
+        // Release 0.5.0 leaves no trace of an agent without listeners.
+        let may_have_run = has_served(&data_dir) || !settings.listens();
+        let services_dir = services_dir.map(|path| {
+            let prefixes = settings.prefixes.clone();
+            let locator = Locator::new(address, &cluster);
+            ServicesDir::open(&path, &data_dir, may_have_run, prefixes, locator)
+                .map_err(|why| format!("--services-dir {}: {why}", path.display()))
+        });
+        let services_dir = services_dir.transpose()?;
         let source = Source::lasting(cluster)?;
-        let prefixes = settings.prefixes.clone();
         let instances = watch::Sender::default();
         let counters = Arc::<Counters>::default();
         let registry = if settings.listens() {
@@ -90,7 +117,17 @@ impl Agent {
                 instances: instances.subscribe(),
                 counters: counters.clone(),
             };
-            let server = Server::with(settings, ports, source, Host::standalone(), Some(parts));
+            let server = Server::with(
+                settings,
+                ports,
+                source,
+                Environment {
+                    problems: problems.clone(),
+                    lockout: Box::new(move || lockout.borrow().clone()),
+                    ..Environment::standalone()
+                },
+                Some(parts),
+            );
             Registry::Server(server?)
         } else {
             Registry::Alone(Box::new(source))
@@ -99,10 +136,8 @@ impl Agent {
             registry,
             instances,
             counters,
-            prefixes,
+            problems,
             services_dir,
-            read_documents,
-            own_host,
         })
     }
 
@@ -117,22 +152,17 @@ impl Agent {
                 Registry::Server(server) => server.accept().await,
                 Registry::Alone(source) => {
                     let instances = self.instances.subscribe();
-                    Ok(Publisher::new(source, &self.counters, instances)
-                        .run_alone()
-                        .await)
+                    Ok(
+                        Publisher::new(source, &self.counters, &self.problems, instances)
+                            .run_alone()
+                            .await,
+                    )
                 }
             }
         };
         let check = async {
             let folder = self.services_dir.as_ref()?;
-            let checks = files::follow(
-                &self.instances,
-                &self.counters,
-                &self.prefixes,
-                folder,
-                self.read_documents,
-                &*self.own_host,
-            );
+            let checks = folder.follow(&self.instances, &self.counters, &self.problems);
             Some(checks.await)
         };
         tokio::select! {

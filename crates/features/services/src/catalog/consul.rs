@@ -8,7 +8,11 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{PATHS, Query, Refusal, json_list, service_name};
-use crate::directory::{Directory, Entry, Service};
+use crate::directory::{Directory, Entry, Unknown};
+
+/// The only tag of an evicted service. Prometheus keeps the targets of a service that is listed and
+/// fails, but Traefik would stop all its updates unless it has this tag.
+const EVICTED_TAG: &str = "traefik.enable=false";
 
 pub(super) struct Call<'a> {
     path: Path<'a>,
@@ -61,53 +65,46 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn index(&self, directory: &Directory) -> u64 {
+        (self.service()).map_or(directory.index(), |name| directory.index_of(name))
+    }
+
+    pub(super) fn service(&self) -> Option<&str> {
         match &self.path {
-            Path::Service(name) => directory.index_of(name),
-            _ => directory.index(),
+            Path::Service(name) => Some(name),
+            _ => None,
         }
     }
 
-    pub(super) fn answer(&self, directory: &Directory) -> String {
-        match &self.path {
+    pub(super) fn answer(&self, directory: &Directory) -> Result<String, Unknown> {
+        Ok(match &self.path {
             Path::Agent => {
                 json!({ "Config": { "Datacenter": self.datacenter, "NodeName": "quorate" } })
                     .to_string()
             }
             Path::Services => {
                 // Prometheus compares these names with its configuration case-sensitively.
-                let mut all = BTreeMap::<&str, BTreeSet<&String>>::new();
-                for entry in directory
-                    .services()
-                    .flat_map(|(_, service)| service.entries())
-                {
-                    all.entry(&entry.spelling)
-                        .or_default()
-                        .extend(&entry.instance.tags);
+                let mut all = BTreeMap::<&str, BTreeSet<&str>>::new();
+                for entry in directory.find_all(|_| true)? {
+                    let tags = entry.instance.tags.iter().map(String::as_str);
+                    all.entry(&entry.spelling).or_default().extend(tags);
                 }
+                let evicted = directory.evicted().filter(|name| !name.starts_with('/'));
+                all.extend(evicted.map(|name| (name, [EVICTED_TAG].into())));
                 json!(all).to_string()
             }
             Path::Service(name) => {
                 let only_passing = self.query.is_on("passing");
-                let entries = directory
-                    .service(name)
-                    .into_iter()
-                    .flat_map(Service::entries);
-                let entries = entries.filter(|Entry { instance, .. }| {
+                let entries = directory.find(name, |Entry { instance, .. }| {
                     (!only_passing || instance.is_passing()) && self.query.has_tags(instance)
-                });
-                json_list(entries.map(|entry| self.instance(entry)))
+                })?;
+                json_list(entries.into_iter().map(|entry| self.instance(entry)))
             }
             Path::State(state) => {
-                let entries = directory
-                    .services()
-                    .flat_map(|(_, service)| service.entries());
-                json_list(
-                    entries
-                        .filter(|entry| ["any", status(entry)].contains(state))
-                        .map(check),
-                )
+                let entries = directory.find_all(|_| true)?.into_iter();
+                let entries = entries.filter(|entry| ["any", status(entry)].contains(state));
+                json_list(entries.map(check))
             }
-        }
+        })
     }
 
     fn instance(&self, entry: &Entry) -> Value {
@@ -150,6 +147,8 @@ fn status(entry: &Entry) -> &'static str {
     }
 }
 
+/// Traefik watches only the checks, and Consul's client ignores a response with equal content. So
+/// `ModifyIndex` must change with anything in the instance.
 fn check(entry: &Entry) -> Value {
     json!({
         "Node": entry.instance.address.host.to_string(),
@@ -160,5 +159,6 @@ fn check(entry: &Entry) -> Value {
         "ServiceID": id(entry),
         "ServiceName": &*entry.spelling,
         "ServiceTags": entry.instance.tags,
+        "ModifyIndex": entry.index,
     })
 }

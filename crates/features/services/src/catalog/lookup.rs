@@ -3,8 +3,9 @@
 use serde::Serialize;
 
 use super::Query;
-use crate::directory::{Directory, Service};
-use crate::listing::{ListedInstance, Staleness, listed};
+use crate::directory::{Directory, Unknown};
+use crate::listing::{ListedInstance, listed};
+use crate::mirror::Staleness;
 
 #[derive(Serialize)]
 pub(super) struct Lookup<'a> {
@@ -23,28 +24,24 @@ impl<'a> Lookup<'a> {
         name: &'a str,
         query: &Query,
         stale: Option<Staleness>,
-    ) -> Self {
+    ) -> Result<Self, Unknown> {
         let with_failing = query.is_on("failing");
-        let entries = directory
-            .service(name)
-            .into_iter()
-            .flat_map(Service::entries);
-        let entries = entries.filter(|entry| {
+        let entries = directory.find(name, |entry| {
             (with_failing || entry.instance.is_passing()) && query.has_tags(&entry.instance)
-        });
-        let instances = entries.map(|entry| {
+        })?;
+        let instances = entries.into_iter().map(|entry| {
             let mut address = entry.instance.address.clone();
             address.port = entry.instance.port_for(query.get("tag"));
             let mut instance = listed(directory, entry);
             instance.address = address.to_string();
             instance
         });
-        Lookup {
+        Ok(Lookup {
             name,
             index: directory.index_of(name),
             instances: instances.collect(),
             stale,
-        }
+        })
     }
 
     pub(super) fn to_json(&self) -> String {

@@ -1,8 +1,10 @@
 //! The catalog: the services over HTTP, one by one, as `service list` has them, for Prometheus's
 //! `http_sd` and for Consul's clients. It only reads, and knows no users of its own.
 
+mod blocking;
 mod consul;
 mod lookup;
+mod metrics;
 mod prometheus;
 
 use std::cell::Cell;
@@ -20,21 +22,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use transport::grpc::body::Body;
 use transport::{Caller, Handler, Incoming, ResponseFuture, origins};
 
-use crate::directory::Directory;
+use crate::counters::Counters;
+use crate::directory::{Directory, Unknown};
 use crate::listing::Listing;
-use crate::metrics::{self, Counters};
-use crate::mirror::Mirror;
 use crate::names::quoted;
+use crate::shared_mirror::SharedMirror;
 use crate::value::Instance;
+use blocking::Blocking;
 use lookup::Lookup;
 
 /// Time for which a request waits for the memory of responses that their clients have not read yet.
 const BUSY_MAX: Duration = Duration::from_secs(5);
-/// A blocking query looks this often whether the data was found to be wrong.
-const VERDICT_EVERY: Duration = Duration::from_secs(2);
-/// The usual and the longest wait of a blocking query.
-const WAIT: Duration = Duration::from_secs(5 * 60);
-const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The parameters of `/services/NAME`.
 const LOOKUP: [&str; 4] = ["tag", "failing", "index", "wait"];
@@ -43,10 +41,11 @@ const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, 
     and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
 
 pub(crate) struct Catalog {
-    mirror: Rc<Mirror>,
+    mirror: Rc<SharedMirror>,
     counters: Arc<Counters>,
     /// `None`: Consul's paths are not served.
     datacenter: Option<String>,
+    blocking: Blocking,
     unsent: Arc<Semaphore>,
     /// All permits of `unsent`, including those in use.
     unsent_max: Cell<usize>,
@@ -86,22 +85,6 @@ impl Query {
     fn has_tags(&self, instance: &Instance) -> bool {
         (self.all("tag")).all(|tag| tag.is_empty() || instance.has_tag(tag))
     }
-
-    /// The index that the client has, and how long it waits for another one. The errors begin
-    /// with Consul's texts.
-    fn blocks(&self) -> Result<Option<(u64, Duration)>, Refusal> {
-        let wrong = |why: &str| (StatusCode::BAD_REQUEST, why.to_owned());
-        let given = |name| self.get(name).filter(|value| !value.is_empty());
-        let index = given("index").map(str::parse::<u64>).transpose();
-        let index = index.map_err(|_| wrong("Invalid index"))?;
-        let wait = given("wait").map(go::read_duration).transpose();
-        let wait =
-            match wait.map_err(|_| wrong("Invalid wait time: expected a duration such as 30s"))? {
-                Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()).min(WAIT_MAX),
-                _ => WAIT,
-            };
-        Ok(index.map(|index| (index, wait)))
-    }
 }
 
 impl Handler for Catalog {
@@ -111,7 +94,7 @@ impl Handler for Catalog {
             caller.cancel_on_half_close();
             let answered = self
                 .mirror
-                .host
+                .environment
                 .boundary
                 .run_async(self.answer(&head))
                 .await;
@@ -141,11 +124,12 @@ impl Handler for Catalog {
 
 impl Catalog {
     pub(crate) fn new(
-        mirror: Rc<Mirror>,
+        mirror: Rc<SharedMirror>,
         counters: Arc<Counters>,
         datacenter: Option<String>,
     ) -> Catalog {
         Catalog {
+            blocking: Blocking::new(mirror.clone()),
             mirror,
             counters,
             datacenter,
@@ -165,7 +149,7 @@ impl Catalog {
             Query::parse(head.uri.query().unwrap_or_default())?,
         );
         match (path.trim_end_matches('/'), &self.datacenter) {
-            ("/services", _) => self.json(|directory| self.list(directory, &query)).await,
+            ("/services", _) => self.list(query.get("service")).await,
             (path, _) if path.starts_with("/services/") => {
                 self.look_up(&path["/services/".len()..], &query).await
             }
@@ -176,9 +160,10 @@ impl Catalog {
                 Ok(respond(StatusCode::OK, kind, page.into()))
             }
             ("/prometheus", _) => {
-                self.need_all_keys()?;
-                self.json(|directory| prometheus::targets(directory, &query))
-                    .await
+                self.json(query.get("service"), |directory| {
+                    prometheus::targets(directory, &query)
+                })
+                .await
             }
             (_, Some(datacenter)) if path.starts_with("/v1/") => {
                 self.consul(path, &query, datacenter).await
@@ -187,12 +172,12 @@ impl Catalog {
         }
     }
 
-    fn list(&self, directory: &Directory, query: &Query) -> String {
-        let mut listing = Listing::of(directory, self.mirror.staleness());
-        if let Some(name) = query.get("service") {
-            listing.keep(&self.mirror.prefixes, name);
-        }
-        listing.to_json()
+    async fn list(&self, name: Option<&str>) -> Result<Response<Body>, Refusal> {
+        self.json(name, |directory| {
+            let listing = Listing::of(directory, name, self.mirror.staleness());
+            Ok(listing.known()?.to_json())
+        })
+        .await
     }
 
     async fn look_up(&self, name: &str, query: &Query) -> Result<Response<Body>, Refusal> {
@@ -206,11 +191,11 @@ impl Catalog {
             let text = format!("unknown parameter {unknown}; expected {known}");
             return Err((StatusCode::BAD_REQUEST, text));
         }
-        self.block(query, |directory| directory.index_of(&name))
+        self.blocking
+            .wait(query, |directory| directory.index_of(&name))
             .await?;
-        self.need_all_keys()?;
-        self.json(|directory| {
-            Lookup::of(directory, &name, query, self.mirror.staleness()).to_json()
+        self.json(Some(&name), |directory| {
+            Ok(Lookup::of(directory, &name, query, self.mirror.staleness())?.to_json())
         })
         .await
     }
@@ -218,36 +203,17 @@ impl Catalog {
     /// In the form of a member's `/health`.
     fn health(&self) -> Response<Body> {
         let problem = self.mirror.problem();
-        let status = problem.map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
+        let status = problem
+            .as_ref()
+            .map_or(StatusCode::OK, |_| StatusCode::SERVICE_UNAVAILABLE);
         let body = serde_json::json!({
             "health": problem.is_none().to_string(),
             "reason": problem.unwrap_or_default(),
             "age_ms": self.mirror.age_ms(),
-            "unreadable": *self.mirror.unreadable.borrow(),
+            "problems": self.mirror.environment.problems.current(),
+            "unreadable": self.mirror.state().unreadable(),
         });
         respond(status, "application/json", body.to_string().into())
-    }
-
-    /// Waits for a change, if the query asks for that.
-    async fn block(
-        &self,
-        query: &Query,
-        index_of: impl Fn(&Directory) -> u64,
-    ) -> Result<(), Refusal> {
-        let Some((seen, wait)) = query.blocks()? else {
-            return Ok(());
-        };
-        let changed = self.mirror.other_index(seen, index_of);
-        let until_wrong = async {
-            while !(self.mirror.host.is_wrong)() {
-                tokio::time::sleep(VERDICT_EVERY).await;
-            }
-        };
-        tokio::select! {
-            _ = tokio::time::timeout(wait, changed) => {}
-            () = until_wrong => {}
-        }
-        Ok(())
     }
 
     async fn consul(
@@ -258,16 +224,18 @@ impl Catalog {
     ) -> Result<Response<Body>, Refusal> {
         let call = consul::Call::parse(path, query, datacenter)?;
         let index_of = |directory: &Directory| call.index(directory);
-        self.block(query, index_of).await?;
-        self.need_all_keys()?;
-        let mut index = 0;
+        self.blocking.wait(query, index_of).await?;
+        let (mut index, mut doubt) = (0, None);
         let mut response = self
-            .json(|directory| {
-                index = index_of(directory);
+            .json(call.service(), |directory| {
+                (index, doubt) = (index_of(directory), directory.doubt(call.service()));
                 call.answer(directory)
             })
             .await?;
         let headers = response.headers_mut();
+        if doubt == Some(Unknown::Denied) {
+            headers.insert("x-consul-results-filtered-by-acls", boolean(true));
+        }
         headers.insert("x-consul-index", index.into());
         headers.insert(
             "x-consul-knownleader",
@@ -278,17 +246,13 @@ impl Catalog {
     }
 
     fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
-        let problem = || unavailable(self.mirror.problem().unwrap_or_default());
-        self.mirror.served().ok_or_else(problem)
-    }
-
-    /// These clients would take a missing instance for one that is gone. After an error they keep their last list.
-    fn need_all_keys(&self) -> Result<(), Refusal> {
-        let directory = self.directory()?;
-        match directory.overflow {
-            0 => Ok(()),
-            _ => Err(unavailable(&directory.no_room())),
-        }
+        self.mirror.served().ok_or_else(|| {
+            let problem = self.mirror.problem().unwrap_or_default();
+            match self.mirror.state().is_denied() {
+                true => (StatusCode::FORBIDDEN, problem),
+                false => unavailable(&problem),
+            }
+        })
     }
 
     /// Moves the memory for answers toward the current limit, and returns it. Only free permits
@@ -302,10 +266,11 @@ impl Catalog {
         wanted
     }
 
-    /// An answer that `write` makes of the directory, within the memory for answers.
+    /// An answer that `write` makes of one service or of all, within the memory for answers.
     async fn json(
         &self,
-        mut write: impl FnMut(&Directory) -> String,
+        service: Option<&str>,
+        mut write: impl FnMut(&Directory) -> Result<String, Unknown>,
     ) -> Result<Response<Body>, Refusal> {
         let most = u32::try_from(self.resize_unsent()).unwrap_or(u32::MAX);
         let making = async {
@@ -314,7 +279,7 @@ impl Catalog {
             let mut bytes = 1;
             loop {
                 drop(self.unsent.acquire_many(bytes).await);
-                let text = write(&*self.directory()?);
+                let text = write(&*self.directory()?).map_err(unknown)?;
                 bytes = u32::try_from(text.len()).map_or(most, |size| size.min(most));
                 if let Ok(permit) = self.unsent.clone().try_acquire_many_owned(bytes) {
                     return Ok::<_, Refusal>(Bytes::from_owner(Unsent {
@@ -324,10 +289,17 @@ impl Catalog {
                 }
             }
         };
-        match tokio::time::timeout(BUSY_MAX, making).await {
-            Ok(body) => Ok(respond(StatusCode::OK, "application/json", body?)),
-            Err(_) => Err(unavailable("too many unread responses are pending")),
+        let body = tokio::time::timeout(BUSY_MAX, making).await;
+        let body = body.map_err(|_| unavailable("too many unread responses are pending"))??;
+
+        let mut response = respond(StatusCode::OK, "application/json", body);
+        let service = service.map(str::to_ascii_lowercase);
+        if self.directory()?.doubt(service.as_deref()).is_some() {
+            response
+                .headers_mut()
+                .insert("x-quorate-incomplete", boolean(true));
         }
+        Ok(response)
     }
 }
 
@@ -340,6 +312,15 @@ fn service_name(segment: &str) -> Result<String, Refusal> {
 
 fn boolean(value: bool) -> HeaderValue {
     HeaderValue::from_static(if value { "true" } else { "false" })
+}
+
+/// Clients would take an empty list for instances that are gone. After an error they keep their last one.
+fn unknown(why: Unknown) -> Refusal {
+    let status = match why {
+        Unknown::Denied => StatusCode::FORBIDDEN,
+        Unknown::Full | Unknown::Unread => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, format!("the instances are unknown: {why}"))
 }
 
 fn unavailable(why: &str) -> Refusal {

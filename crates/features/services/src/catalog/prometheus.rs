@@ -1,30 +1,32 @@
 //! The targets for Prometheus's `http_sd_configs`. Source: Prometheus `docs/http_sd.md`.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, json};
 
 use super::{Query, json_list};
-use crate::directory::{Directory, Entry};
+use crate::directory::{Directory, Entry, Unknown};
 
 const LABEL: &str = "__meta_quorate_";
 
 /// One group for each passing instance with a port. `service` and `tag` select; `failing` adds those
 /// that fail or are drained.
-pub(super) fn targets(directory: &Directory, query: &Query) -> String {
-    let is_wanted = |name: &str| {
-        query.get("service").is_none()
-            || query
-                .all("service")
-                .any(|wanted| wanted.eq_ignore_ascii_case(name))
-    };
-    let services = directory.services().filter(|(name, _)| is_wanted(name));
-    let entries = services.flat_map(|(_, service)| service.entries());
+pub(super) fn targets(directory: &Directory, query: &Query) -> Result<String, Unknown> {
     let with_failing = query.is_on("failing");
-    let entries = entries.filter(|Entry { instance, .. }| {
+    let is_wanted = |Entry { instance, .. }: &Entry| {
         (with_failing || instance.is_passing())
             && instance.address.port.is_some()
             && query.all("tag").all(|tag| instance.has_tag(tag))
-    });
-    json_list(entries.map(
+    };
+    let names = BTreeSet::from_iter(query.all("service").map(str::to_ascii_lowercase));
+    let mut entries = match names.is_empty() {
+        true => directory.find_all(is_wanted)?,
+        false => Vec::new(),
+    };
+    for name in &names {
+        entries.extend(directory.find(name, is_wanted)?);
+    }
+    Ok(json_list(entries.into_iter().map(
         |Entry {
              service,
              id,
@@ -47,5 +49,5 @@ pub(super) fn targets(directory: &Directory, query: &Query) -> String {
             address.port = instance.port_for(query.get("tag"));
             json!({ "targets": [address.to_string()], "labels": labels })
         },
-    ))
+    )))
 }

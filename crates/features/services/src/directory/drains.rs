@@ -5,10 +5,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::Serialize;
 
 use super::{Api, Content, Directory, Entry, Key};
-use crate::drain::marker::{self, MarkerKeys};
-use crate::listing::AbsentInstance;
+use crate::marker::{self, MarkerKeys};
+
+/// A drained instance that is not registered now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AbsentInstance {
+    pub service: String,
+    pub id: String,
+    pub reason: String,
+    /// The key that records the drain.
+    pub key: String,
+}
 
 impl Entry {
     pub(crate) fn marker_keys(&self) -> MarkerKeys {
@@ -28,8 +38,9 @@ impl Directory {
 
     /// The drains whose instance is not registered now.
     pub(crate) fn absent(&self) -> Vec<AbsentInstance> {
-        let entries = self.services().flat_map(|(_, service)| service.entries());
-        let drained = entries.filter(|entry| entry.instance.drained.is_some());
+        let drained = self
+            .entries()
+            .filter(|entry| entry.instance.drained.is_some());
         let used: BTreeSet<_> = drained
             .flat_map(|entry| entry.marker_keys().both())
             .collect();

@@ -1,9 +1,11 @@
 //! The copy in memory: keys go in, and services, records and what was left out can be read.
 //!
-//! It asks no clock and opens nothing. Start with [`Directory::put`].
+//! It asks no clock and opens nothing. Start with [`Directory::put`] and [`Directory::find`].
 
+mod budget;
 mod drains;
 mod expiry;
+mod lookup;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
@@ -17,10 +19,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::drain::marker;
 use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
+use crate::{alias, marker};
+use budget::Budget;
+pub use drains::AbsentInstance;
 pub(crate) use expiry::{Expiry, Lifetime};
+pub(crate) use lookup::Gap;
+pub use lookup::Unknown;
 pub(crate) use view::OwnCheck;
 
 /// Estimate of what a key takes beside its own bytes.
@@ -67,6 +73,10 @@ pub(crate) struct Entry {
     pub lease: i64,
     /// For a v2 key with a TTL.
     pub expiry: Option<Rc<Expiry>>,
+    /// The key of which this one is an [`alias`].
+    pub original: Option<Bytes>,
+    /// The directory's index at its last change.
+    pub index: u64,
 }
 
 /// A record of SkyDNS with its key.
@@ -80,14 +90,17 @@ pub(crate) struct SkyEntry {
 
 /// The instances with one name. There is at least one.
 #[derive(Debug, Default)]
-pub(crate) struct Service {
+struct Service {
     entries: BTreeMap<Key, Rc<Entry>>,
     index: u64,
 }
 
 impl Service {
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.values().map(Rc::as_ref)
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        let is_hidden = |entry: &Entry| {
+            (entry.original.clone()).is_some_and(|key| self.entries.contains_key(&Key::v3(key)))
+        };
+        (self.entries.values().map(Rc::as_ref)).filter(move |entry| !is_hidden(entry))
     }
 }
 
@@ -97,8 +110,9 @@ struct Stored {
     value: Bytes,
     lifetime: Lifetime,
     content: Content,
-    /// Its part of [`Directory::bytes`].
+    /// Estimate of its memory, and the name that is charged for it.
     bytes: usize,
+    payer: Rc<str>,
 }
 
 #[derive(Debug)]
@@ -131,12 +145,13 @@ pub(crate) struct Directory {
     index: u64,
     /// The index at which a service last lost its last instance.
     gone_index: u64,
-    /// Estimate of the memory of all keys.
-    bytes: usize,
-    /// Keys beyond this are counted and not kept.
+    /// The index at which a name with a dot last appeared, or the doubt about names last changed.
+    names_index: u64,
+    /// Sorted, so the gravest comes first.
+    gaps: Vec<Gap>,
+    budget: Budget,
+    /// Services are evicted beyond this.
     pub bytes_max: usize,
-    /// Puts that found no room since the last complete read.
-    pub overflow: u64,
 }
 
 impl Directory {
@@ -155,13 +170,14 @@ impl Directory {
             changes: None,
             index,
             gone_index: index,
-            bytes: 0,
+            names_index: index,
+            gaps: Vec::new(),
+            budget: Budget::default(),
             bytes_max,
-            overflow: 0,
         }
     }
 
-    /// Stores a key. Returns the reason if it is left out, unless it was so before.
+    /// Stores a key. Returns the reason if it is invalid, unless it was so before.
     pub(crate) fn put(
         &mut self,
         api: Api,
@@ -187,33 +203,30 @@ impl Directory {
                     expiry.ends_ms.set(ms);
                 }
                 if self.unconfirmed.remove(&key).is_some() {
+                    self.note_change(&key);
                     self.touch(&key);
                 }
                 return None;
             }
             _ => None,
         };
-        // A full directory must still take a new health, or a drain.
-        let is_update =
-            key.bytes.ends_with(marker::SUFFIX.as_bytes()) || self.entry(&key).is_some();
-        let reserve = if is_update { self.bytes_max / 16 } else { 0 };
-        self.remove(&key);
-        // The last key may exceed the limit, by what it takes when it is parsed.
-        if self.used() + KEY_OVERHEAD + key.bytes.len() > self.bytes_max.saturating_add(reserve) {
-            self.overflow += 1;
-            return Some(self.no_room());
+        let payer = self.payer_of(&key)?;
+        if self.budget.skip(&payer, 1) {
+            return None;
         }
+        let was_kept = self.budget.has_account(&payer);
+        self.remove(&key);
         self.index += 1;
         self.note_change(&key);
         let content = self
-            .add(&key, value, lifetime)?
+            .add(&key, &payer, value, lifetime)
             .unwrap_or_else(Content::IgnoredKey);
         let (value, news) = match &content {
             Content::IgnoredKey(why) => (Bytes::new(), Some(why.clone())),
             _ => (Bytes::copy_from_slice(value), None),
         };
         let bytes = size_of_key(&key, &value, &content);
-        self.bytes += bytes;
+        self.budget.charge(&payer, key.clone(), bytes);
         let replaced = self.keys.insert(
             key,
             Stored {
@@ -221,27 +234,12 @@ impl Directory {
                 lifetime,
                 content,
                 bytes,
+                payer: payer.clone(),
             },
         );
         assert!(replaced.is_none(), "the key was removed above");
+        self.make_room(&payer, was_kept);
         news.filter(|why| Some(why) != before.as_ref())
-    }
-
-    fn used(&self) -> usize {
-        self.bytes + TABLE_OVERHEAD * (self.services.len() + self.addresses.len())
-    }
-
-    /// Whether a tenth of its memory is free.
-    pub(crate) fn has_room(&self) -> bool {
-        self.used() < self.bytes_max / 10 * 9
-    }
-
-    /// The reason for [`Directory::overflow`].
-    pub(crate) fn no_room(&self) -> String {
-        format!(
-            "the keys exceed their memory budget of {} KiB; raise the memory limit, or store fewer or smaller keys",
-            self.bytes_max >> 10
-        )
     }
 
     /// Forgets all keys. The index goes on growing.
@@ -252,7 +250,7 @@ impl Directory {
         };
     }
 
-    /// The keys that were put or removed since the last call. `None`: treat all as changed.
+    /// The keys whose value or grace period has changed since the last call. `None`: treat all as changed.
     pub(crate) fn take_changes(&mut self) -> Option<BTreeSet<Key>> {
         self.changes.replace(BTreeSet::new())
     }
@@ -290,49 +288,52 @@ impl Directory {
         self.remove_instance(&old);
         let content = self.add_instance(Entry {
             instance: instance.expect("it was parsed before"),
+            index: self.index,
             ..Entry::clone(&old)
         });
         self.keys.get_mut(key).expect("it was found above").content = content;
     }
 
-    /// Enters a key into the tables. `None`: it is below no prefix.
+    /// Enters a key into the tables.
     fn add(
         &mut self,
         key: &Key,
+        payer: &Rc<str>,
         value: &[u8],
         lifetime: Lifetime,
-    ) -> Option<Result<Content, String>> {
+    ) -> Result<Content, String> {
         let Some(parts) = self.prefixes.split(&key.bytes) else {
-            let place = sky_place(key)?;
-            return Some(SkyRecord::parse(value).map(|record| {
-                let path = key.bytes[SKYDNS.len()..].to_ascii_lowercase().into();
-                self.sky.insert(
-                    place,
-                    SkyEntry {
-                        path,
-                        record,
-                        has_lease: lifetime != Lifetime::Lasting,
-                    },
-                );
-                Content::Sky
-            }));
+            let entry = SkyEntry {
+                path: key.bytes[SKYDNS.len()..].to_ascii_lowercase().into(),
+                record: SkyRecord::parse(value)?,
+                has_lease: lifetime != Lifetime::Lasting,
+            };
+            self.sky
+                .insert(sky_place(key).expect("it has a payer"), entry);
+            return Ok(Content::Sky);
         };
-        Some(parts.and_then(|(name, id)| {
+        parts.and_then(|(name, id)| {
             if key.api == Api::V3
                 && id.ends_with(marker::SUFFIX)
-                && let Some(reason) = marker::parse(value)
+                && let Some(marker) = marker::Marker::parse(value)
             {
-                self.set_drain(&key.bytes, Some(reason));
+                self.set_drain(&key.bytes, Some(marker.reason));
                 return Ok(Content::Drain);
             }
 
             let instance = Instance::parse(value)?;
+            let (original, name, id) = match alias::original(&key.bytes, name, id) {
+                Some((original, name, id)) if key.api == Api::V3 => (Some(original), name, id),
+                _ => (None, name, id),
+            };
             let entry = Entry {
+                original,
                 key: key.clone(),
-                service: name.to_ascii_lowercase().into(),
+                service: payer.clone(),
                 spelling: name.into(),
                 id: id.into(),
                 instance,
+                index: self.index,
                 lease: match lifetime {
                     Lifetime::Lease(id) => id,
                     _ => 0,
@@ -345,7 +346,7 @@ impl Directory {
                 },
             };
             Ok(self.add_instance(entry))
-        }))
+        })
     }
 
     fn add_instance(&mut self, mut entry: Entry) -> Content {
@@ -355,8 +356,8 @@ impl Directory {
         self.apply_own_check(&mut entry);
         let entry = Rc::new(entry);
 
-        if entry.service.contains('.') {
-            self.dotted.insert(reversed(&entry.service));
+        if entry.service.contains('.') && self.dotted.insert(reversed(&entry.service)) {
+            self.names_index = self.index;
         }
         let service = self.services.entry(entry.service.clone()).or_default();
         service.entries.insert(entry.key.clone(), entry.clone());
@@ -373,7 +374,7 @@ impl Directory {
             return;
         };
         self.index += 1;
-        self.bytes -= stored.bytes;
+        self.budget.refund(&stored.payer, key, stored.bytes);
         self.unconfirmed.remove(key);
         self.note_change(key);
         match stored.content {
@@ -437,6 +438,10 @@ impl Directory {
         keys.filter(|key| !is_kept(&key.bytes)).cloned().collect()
     }
 
+    pub(crate) fn prefixes(&self) -> &Prefixes {
+        &self.prefixes
+    }
+
     /// The index of the last change.
     pub(crate) fn index(&self) -> u64 {
         self.index
@@ -444,24 +449,26 @@ impl Directory {
 
     /// An index that grows with each change of one service, also with its end.
     pub(crate) fn index_of(&self, service: &str) -> u64 {
-        self.service(service)
-            .map_or(self.gone_index, |service| service.index)
+        (self.services.get(service)).map_or(self.gone_index, |service| service.index)
     }
 
-    pub(crate) fn service(&self, name: &str) -> Option<&Service> {
-        self.services.get(name)
+    /// An index that grows whenever another service may have taken over a name in DNS.
+    pub(crate) fn names_index(&self) -> u64 {
+        self.names_index
     }
 
-    pub(crate) fn services(&self) -> impl Iterator<Item = (&str, &Service)> {
-        self.services
-            .iter()
-            .map(|(name, service)| (&**name, service))
+    pub(crate) fn has_service(&self, name: &str) -> bool {
+        self.services.contains_key(name)
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.services.keys().map(|name| &**name)
     }
 
     /// Whether the name of a service ends with a dot and `suffix`.
     pub(crate) fn has_service_below(&self, suffix: &str) -> bool {
-        let start = reversed(&format!(".{suffix}"));
-        let next = self.dotted.range(start.clone()..).next();
+        let start = Vec::from_iter(suffix.bytes().rev().chain(*b"."));
+        let next = self.dotted.range::<Vec<u8>, _>(&start..).next();
         next.is_some_and(|name| name.starts_with(&start))
     }
 
@@ -511,7 +518,8 @@ impl Directory {
 fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
     let parsed = match content {
         Content::Instance(entry) => {
-            key.bytes.len() + 2 * entry.service.len() + entry.instance.heap_bytes()
+            let original = entry.original.as_ref().map_or(0, Bytes::len);
+            key.bytes.len() + original + 2 * entry.service.len() + entry.instance.heap_bytes()
         }
         Content::Drain => value.len(),
         Content::Sky => 3 * key.bytes.len() + value.len(),

@@ -3,6 +3,7 @@ use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
 use super::*;
 use crate::listing::Listing;
+use crate::marker::Marker;
 use crate::names::Address;
 
 pub(crate) fn directory(keys: &[(&str, &str)]) -> Directory {
@@ -21,6 +22,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
         "services/a/1",
         "/services/A/1",
         "services/a/2",
+        "/services/a/1@A",
         "services/a/1@10.0.0.1:80",
         "services/a/1@2",
         "services/a/1@drained",
@@ -45,7 +47,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
             directory.sky.len(),
             directory.has_service_below("c"),
         );
-        (Listing::of(directory, None), directory.bytes, counts)
+        (Listing::of(directory, None, None), directory.used(), counts)
     };
     for _ in 0..1_000 {
         let key = keys[pick(keys.len())];
@@ -71,46 +73,131 @@ fn any_history_gives_the_directory_of_its_last_keys() {
     }
 }
 
-#[test]
-fn keys_beyond_the_memory_are_counted_and_the_rest_is_served() {
-    let mut directory = directory(&[("services/a/1", "10.0.0.1:80")]);
-    directory.bytes_max = directory.bytes;
-    assert!(
-        directory
-            .put(Api::V3, b"services/a/2", b"10.0.0.2:80", Lifetime::Lasting)
-            .is_some()
+/// Adds instances with so many bytes of metadata.
+fn fill(directory: &mut Directory, name: &str, ids: std::ops::Range<usize>, bytes: usize) {
+    let value = format!(
+        r#"{{"Addr":"10.0.1.1:80","Meta":{{"a":"{}"}}}}"#,
+        "x".repeat(bytes)
     );
-    let listing = Listing::of(&directory, None);
-    assert_eq!(
-        (listing.services[0].instances.len(), listing.left_out.len()),
-        (1, 1)
-    );
+    for id in ids {
+        let key = format!("services/{name}/{id}");
+        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting);
+    }
+}
+
+fn count(directory: &Directory, name: &str) -> Result<usize, Unknown> {
+    Ok(directory.find(name, |_| true)?.len())
 }
 
 #[test]
-fn a_full_directory_still_takes_a_drain_and_a_change_of_a_known_instance() {
+fn a_full_directory_fails_only_its_largest_service_in_any_order() {
+    let services = [
+        ("a", 3, 0),
+        ("big", 100, 900),
+        ("middle", 20, 900),
+        ("z", 1, 0),
+    ];
+    for first in 0..services.len() {
+        let mut directory = Directory::new(Prefixes::default(), 0, 100_000);
+        let load = |directory: &mut Directory| {
+            directory.begin_retry();
+            for (name, count, bytes) in services.iter().cycle().skip(first).take(services.len()) {
+                fill(directory, name, 0..*count, *bytes);
+                assert!(directory.used() <= directory.bytes_max);
+            }
+            directory.end_retry();
+        };
+        load(&mut directory);
+        if directory.has_room_for_evicted() {
+            load(&mut directory);
+        }
+
+        let counts = ["a", "big", "middle", "z", "none"].map(|name| count(&directory, name));
+        assert_eq!(counts, [Ok(3), Err(Unknown::Full), Ok(20), Ok(1), Ok(0)]);
+        assert!(!directory.has_room_for_evicted());
+        let listing = Listing::of(&directory, None, None);
+        assert_eq!(
+            (listing.services.len(), listing.incomplete),
+            (3, Some(Unknown::Full))
+        );
+        assert!(listing.left_out[0].reason.starts_with("100 more keys"));
+        assert_eq!(Listing::of(&directory, Some("A"), None).left_out, []);
+    }
+}
+
+#[test]
+fn a_service_that_was_evicted_before_a_larger_one_arrived_takes_its_place() {
     let mut directory = Directory::new(Prefixes::default(), 0, 100_000);
-    let mut put = |key: &str, value: &str| {
+    for round in 0..2 {
+        directory.begin_retry();
+        fill(&mut directory, "first", 0..22, 900);
+        fill(&mut directory, "second", 0..35, 900);
+        directory.end_retry();
+        assert_eq!(
+            Vec::from_iter(directory.evicted()),
+            [["first", "second"][round]]
+        );
+        assert_eq!(directory.has_room_for_evicted(), round == 0);
+    }
+}
+
+#[test]
+fn a_flood_of_small_services_displaces_none_and_leaves_room_for_changes() {
+    let mut directory = Directory::new(Prefixes::default(), 0, 1 << 20);
+    let put = |directory: &mut Directory, key: &str, value: &str| {
         directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting)
     };
-    put("services/a/1", "10.0.0.1:80");
-    put("services/a/2", "10.0.0.2:80");
-    let large = format!(
-        r#"{{"Addr":"10.0.1.1:80","Meta":{{"a":"{}"}}}}"#,
-        "x".repeat(900)
-    );
-    let is_skipped = |number| put(&format!("services/big/{number}"), &large).is_some();
-    assert!((0..100).any(is_skipped));
+    put(&mut directory, "services/a/1", "10.0.0.1:80");
+    put(&mut directory, "services/a/2", "10.0.0.2:80");
+    (0..3_000).for_each(|number| fill(&mut directory, &format!("job{number}"), 0..1, 0));
 
-    let marker = r#"{"Drained":{"Reason":"x"}}"#;
-    assert_eq!(put("services/a/1@drained", marker), None);
-    assert_eq!(put("services/a/2", "10.0.0.3:80"), None);
-    assert_eq!(served(&directory), set(["10.0.0.3:80"]));
+    put(
+        &mut directory,
+        "services/a/1@drained",
+        r#"{"Drained":{"Reason":"x"}}"#,
+    );
+    put(&mut directory, "services/a/2", "10.0.0.3:80");
+    put(&mut directory, "services/a/3", "10.0.0.4:80");
+    assert_eq!(served(&directory), set(["10.0.0.3:80", "10.0.0.4:80"]));
+    assert_eq!(directory.evicted().count(), 1_001);
+    for number in 0..3_000 {
+        assert_ne!(count(&directory, &format!("job{number}")), Ok(0));
+    }
+}
+
+#[test]
+fn a_name_is_absent_only_if_all_its_folders_are_readable() {
+    let prefixes = Prefixes::parse("services,user.rpc").expect("prefixes");
+    let readable = |folders: &str| {
+        let mut directory = Directory::new(prefixes.clone(), 0, usize::MAX);
+        fill(&mut directory, "web", 0..1, 0);
+        let spans = folders
+            .split(' ')
+            .map(|start| Span::below(start.as_bytes()));
+        let gaps = Gap::denied(&prefixes.spans(), &Vec::from_iter(spans));
+        directory.set_gaps(|_| true, gaps);
+        ["web", "db", "db2", "user.rpc"].map(|name| count(&directory, name).ok())
+    };
+
+    let [one, none] = [Some(1), Some(0)];
+    assert_eq!(
+        readable("services/ /services/ user.rpc/ /user.rpc/"),
+        [one, none, none, none]
+    );
+    assert_eq!(readable("services/ user.rpc/"), [one, None, None, None]);
+    assert_eq!(
+        readable("services/db/ /services/db/ user.rpc/ /user.rpc/"),
+        [one, none, None, None]
+    );
+    assert_eq!(
+        readable("services/ /services/ user.rpc/user.rpc/ /user.rpc/"),
+        [one, None, None, None]
+    );
 }
 
 #[test]
 fn a_marker_drains_only_the_instances_that_it_names() {
-    let value = marker::value("why");
+    let value = Marker::new("why").to_value();
     for (id, expected) in [
         ("1", &["1", "1@10.0.0.2:80"][..]),
         ("1@10.0.0.1:80", &["1"]),
@@ -122,9 +209,10 @@ fn a_marker_drains_only_the_instances_that_it_names() {
             &directory(&[
                 ("services/a/1", "10.0.0.1:80"),
                 ("services/a/10", "10.0.0.1:80"),
-                (key.as_str(), value.as_str()),
+                (key.as_str(), str::from_utf8(&value).expect("JSON")),
                 ("services/a/1@10.0.0.2:80", "10.0.0.2:80"),
             ]),
+            None,
             None,
         );
         let instances = listing.services[0].instances.iter();
@@ -139,9 +227,9 @@ fn a_marker_drains_only_the_instances_that_it_names() {
 /// The passing addresses of the service `a`. A question mark follows an unconfirmed one.
 fn served(directory: &Directory) -> BTreeSet<String> {
     let entries = directory
-        .service("a")
-        .into_iter()
-        .flat_map(Service::entries);
+        .find("a", |_| true)
+        .expect("it is known")
+        .into_iter();
     let shown = |entry: &Entry| match directory.is_unconfirmed(&entry.key) {
         true => format!("{}?", entry.instance.address),
         false => entry.instance.address.to_string(),
@@ -216,13 +304,8 @@ fn neither_a_lasting_key_nor_a_drained_or_forbidden_one_gets_grace() {
     }
     assert_eq!(served(&directory), set(["10.0.0.2:80?", "10.0.0.3:80?"]));
 
-    let value = marker::value("why");
-    directory.replace(
-        b"services/a/2@drained",
-        value.as_bytes(),
-        Lifetime::Lasting,
-        None,
-    );
+    let value = Marker::new("why").to_value();
+    directory.replace(b"services/a/2@drained", &value, Lifetime::Lasting, None);
     assert_eq!(served(&directory), set(["10.0.0.3:80?"]));
     directory.retain(Api::V3, None, |_| false);
     assert_eq!(directory.next_grace_end_ms(), None);
@@ -279,4 +362,17 @@ fn an_own_check_overrides_the_stored_health_of_its_address_only() {
     assert!(directory.index_of("a") > index);
     directory.set_own_checks(BTreeMap::new());
     assert_eq!(served(&directory), set(["10.0.0.1:80", "10.0.0.9:80"]));
+}
+
+#[test]
+fn an_alias_stands_for_its_original_only_where_that_is_missing() {
+    let alias = ("services/a/1@A", "10.0.0.1:80");
+    for keys in [&[alias][..], &[alias, ("services/A/1", "10.0.0.1:80")]] {
+        let directory = directory(keys);
+        let found = directory.find("a", |_| true).expect("it is known");
+        let found = found
+            .iter()
+            .map(|entry| (&*entry.spelling, &*entry.id, entry.original.is_some()));
+        assert_eq!(Vec::from_iter(found), [("A", "1", keys.len() == 1)]);
+    }
 }

@@ -28,6 +28,7 @@ impl Directory {
             _ if self.is_unconfirmed(key) => {}
             Some(end_ms) if may_return => {
                 self.unconfirmed.insert(key.clone(), end_ms);
+                self.note_change(key);
                 self.touch(key);
             }
             _ => self.remove(key),
@@ -49,14 +50,17 @@ impl Directory {
         }
         let key = Key::v3(Bytes::copy_from_slice(key));
         let grace_end_ms = self.unconfirmed.get(&key).copied().or(grace_end_ms);
-        let old = self.entry(&key).map(|entry| {
-            let stored = &self.keys[&key];
-            (
-                entry.instance.address.clone(),
-                stored.value.clone(),
-                stored.lifetime,
-            )
-        });
+        let old = self
+            .entry(&key)
+            .filter(|entry| entry.original.is_none())
+            .map(|entry| {
+                let stored = &self.keys[&key];
+                (
+                    entry.instance.address.clone(),
+                    stored.value.clone(),
+                    stored.lifetime,
+                )
+            });
         let left_out = self.put(Api::V3, &key.bytes, value, lifetime);
         let Some(address) = self.address_at(&key).cloned() else {
             return left_out;
@@ -84,12 +88,31 @@ impl Directory {
         self.unconfirmed.contains_key(key)
     }
 
-    pub(crate) fn unconfirmed_count(&self) -> usize {
-        self.unconfirmed.len()
+    /// The end of a key's grace period, if it is in one.
+    pub(crate) fn grace_end_ms(&self, key: &Key) -> Option<u64> {
+        self.unconfirmed.get(key).copied()
+    }
+
+    pub(crate) fn unconfirmed(&self) -> impl ExactSizeIterator<Item = &Key> {
+        self.unconfirmed.keys()
     }
 
     pub(crate) fn next_grace_end_ms(&self) -> Option<u64> {
         self.unconfirmed.values().copied().min()
+    }
+
+    /// Extends each grace period by `pause_ms`, but to `latest_ms` at most. So a key that vanished
+    /// during the pause gains only the rest of it.
+    pub(crate) fn postpone_grace(&mut self, pause_ms: u64, latest_ms: u64) {
+        let mut unconfirmed = std::mem::take(&mut self.unconfirmed);
+        for (key, end_ms) in unconfirmed
+            .iter_mut()
+            .filter(|(_, end_ms)| **end_ms < latest_ms)
+        {
+            *end_ms = latest_ms.min(*end_ms + pause_ms);
+            self.note_change(key);
+        }
+        self.unconfirmed = unconfirmed;
     }
 
     /// Removes the keys whose grace period had ended at `confirmed_ms`.

@@ -53,9 +53,8 @@ impl AnswerCache {
             && let Some(Kept { answer, index }) = answers.get(name)
         {
             let service = answer.service.as_deref();
-            if service.map_or(directory.index(), |name| directory.index_of(name)) <= *index
-                && now_ms < answer.expires_ms
-            {
+            let index_of = |name| directory.index_of(name).max(directory.names_index());
+            if service.map_or(directory.index(), index_of) <= *index && now_ms < answer.expires_ms {
                 return answer.clone();
             }
             self.bytes -= size_of_answer(answer);

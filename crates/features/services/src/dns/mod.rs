@@ -145,10 +145,6 @@ impl Responder {
                 };
                 resolve::answer(directory, &self.zones, &name, kind, context).turned(self.turn)
             });
-        // The name may be among the keys that found no room, and resolvers cache a negative answer.
-        if directory.overflow > 0 && answer.code == ResponseCode::NXDomain {
-            return writer.end(ResponseCode::ServFail);
-        }
         self.missing.clone_from(&answer.missing);
         self.note.clone_from(&answer.note);
         let written = writer.answer(&answer, now.ms);

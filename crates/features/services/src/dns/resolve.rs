@@ -14,7 +14,7 @@ use hickory_proto::rr::RecordType;
 use super::external::{Cache, Question};
 use super::record::{self, Answer, Record, Ttl};
 use super::{Now, service, skydns};
-use crate::directory::Directory;
+use crate::directory::{Directory, Unknown};
 use crate::names::{Host, below};
 use crate::settings::Zones;
 
@@ -71,6 +71,7 @@ pub(super) struct Search<'a> {
     /// The last target of a CNAME chain, and whether it exists.
     chain_end: Option<(String, bool)>,
     external_count: usize,
+    /// Whether records may be missing, so that an answer without any would be a guess.
     has_unresolved: bool,
     missing: Vec<Question>,
     expires_ms: u64,
@@ -163,9 +164,9 @@ impl Search<'_> {
         }
         let found = match zone_of(zones, name) {
             Some(Zone::Services) => service::find(self, name, kind),
-            Some(Zone::Sky(zone)) => {
-                skydns::find(self, zone, name, kind).or_else(|| service::reverse(self, name, kind))
-            }
+            Some(Zone::Sky(zone)) => skydns::find(self, zone, name, kind)
+                .or_else(|| service::reverse(self, name, kind))
+                .or_else(|| self.none(skydns::doubt(self.directory, zone))),
             None => return service::reverse(self, name, kind),
         };
         found.or_else(|| {
@@ -183,6 +184,12 @@ impl Search<'_> {
             None => (name, service::SERVER, zones.ttl_s),
         };
         Record::soa(apex, server, self.context.now.unix_s, ttl_s)
+    }
+
+    /// The result for a name without records. If it is in doubt, the answer fails.
+    pub(super) fn none(&mut self, doubt: Option<Unknown>) -> Found {
+        self.has_unresolved |= doubt.is_some();
+        None
     }
 
     /// The records of this name server's own name.
@@ -220,7 +227,7 @@ impl Search<'_> {
             return Vec::new();
         }
         let has_ips = hosts.iter().any(|(host, _)| host.ip().is_some());
-        let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
+        let (mut records, mut seen) = (Vec::with_capacity(hosts.len()), BTreeSet::new());
         let mut all_leave_our_zones = !has_ips;
         let address_kind = if kind.is_ip_addr() {
             kind

@@ -13,7 +13,7 @@ use hickory_proto::rr::RecordType;
 
 use super::record::{Glue, Record, Ttl};
 use super::resolve::{Found, Search};
-use crate::directory::{Entry, Service};
+use crate::directory::Entry;
 use crate::names::{below, is_dns_name};
 
 /// The zone's server, below the domain.
@@ -40,62 +40,76 @@ pub(super) fn find(search: &mut Search<'_>, name: &str, kind: RecordType) -> Fou
     }
     if let Some(hex) = below(labels, "addr") {
         let ip = address_of(hex)?;
-        let entry = search.directory.at(ip).next()?;
+        let Some(entry) = search.directory.at(ip).next() else {
+            return search.none(search.directory.doubt(None));
+        };
         let record = Record::address(ip, ttl(search, entry));
         return Some(Vec::from_iter((record.kind == kind).then_some(record)));
     }
     let inner = below(labels, "service");
     let labels = inner.unwrap_or(labels);
-    let (directory, readings) = (search.directory, readings(labels, inner.is_some()));
-    let entries_of = |service| {
-        directory
-            .service(service)
-            .into_iter()
-            .flat_map(Service::entries)
-    };
-    for (index, &(service, tag)) in readings.iter().enumerate() {
-        let mut entries: Vec<&Entry> = entries_of(service).collect();
-        search.work += entries.len();
-        entries.retain(|entry| tag.is_none_or(|tag| entry.instance.has_tag(tag)));
-        if entries.is_empty() {
-            continue;
+    let (directory, mut readings) = (search.directory, readings(labels, inner.is_some()));
+    let (mut doubt, work) = (None, search.work);
+    for (service, tag) in readings.clone() {
+        let (mut is_registered, is_first_service) = (false, search.work == work);
+        let found = directory.find(service, |Entry { instance, .. }| {
+            search.work += 1;
+            let has_tag = tag.is_none_or(|tag| instance.has_tag(tag));
+            is_registered |= has_tag;
+            has_tag && instance.is_passing()
+        });
+        match found {
+            Ok(entries) if !entries.is_empty() => {
+                search.service = is_first_service.then(|| service.into());
+                return Some(instances(search, name, &entries, tag, kind));
+            }
+            Ok(_) => {}
+            Err(why) if directory.is_evicted(service) => return search.none(Some(why)),
+            Err(why) => doubt = Some(why),
         }
-        entries.retain(|entry| entry.instance.is_passing());
         // A failing service must not send its clients to another reading of the name.
-        if entries.is_empty() {
+        if is_registered {
             break;
         }
-        search.service = (index == 0).then(|| service.into());
-        return Some(instances(search, name, &entries, tag, kind));
     }
     // The name still exists if it is the end of a longer service name or tag.
     let (before, last) = labels.rsplit_once('.').unwrap_or(("", labels));
-    let ends_a_tag = |&(service, end): &(_, Option<&str>)| {
-        let passing = entries_of(service).filter(|entry| entry.instance.is_passing());
-        let mut tags = passing.flat_map(|entry| &entry.instance.tags);
-        end.is_some_and(|end| tags.any(|tag| below(&tag.to_ascii_lowercase(), end).is_some()))
+    let ends_a_tag = |(service, end): (_, Option<&str>)| {
+        end.is_some_and(|end| {
+            let has_tag = |Entry { instance, .. }: &Entry| {
+                let mut tags = instance.tags.iter();
+                instance.is_passing()
+                    && tags.any(|tag| below(&tag.to_ascii_lowercase(), end).is_some())
+            };
+            directory
+                .find(service, has_tag)
+                .is_ok_and(|found| !found.is_empty())
+        })
     };
     let exists = last.starts_with('_')
         && (before.is_empty() || directory.has_service_below(before))
-        || inner.is_some()
-            && (directory.has_service_below(labels) || readings.iter().any(ends_a_tag));
-    exists.then(Vec::new)
+        || inner.is_some() && (directory.has_service_below(labels) || readings.any(ends_a_tag));
+    exists.then(Vec::new).or_else(|| search.none(doubt))
 }
 
-/// The services and tags that `labels` can mean, shortest service name first: both may have dots.
-fn readings(labels: &str, is_below_service: bool) -> Vec<(&str, Option<&str>)> {
+/// The services and tags that `labels` can mean, longest service name first, so that a tag
+/// cannot take the name of another service. Both may have dots.
+fn readings(
+    labels: &str,
+    is_below_service: bool,
+) -> impl Iterator<Item = (&str, Option<&str>)> + Clone {
     let (before, last) = labels.rsplit_once('.').unwrap_or(("", labels));
-    match (before.strip_prefix('_'), last.strip_prefix('_')) {
-        (Some(service), Some("tcp" | "udp")) => vec![(service, None)],
-        (Some(service), Some(tag)) => vec![(service, Some(tag))],
-        _ if is_below_service => {
-            let tagged = labels
-                .rmatch_indices('.')
-                .map(|(at, _)| (&labels[at + 1..], Some(&labels[..at])));
-            tagged.chain([(labels, None)]).collect()
-        }
-        _ => Vec::new(),
-    }
+    let (first, has_more) = match (before.strip_prefix('_'), last.strip_prefix('_')) {
+        (Some(service), Some("tcp" | "udp")) => (Some((service, None)), false),
+        (Some(service), Some(tag)) => (Some((service, Some(tag))), false),
+        _ => (is_below_service.then_some((labels, None)), is_below_service),
+    };
+    let dots = labels
+        .bytes()
+        .enumerate()
+        .filter(move |(_, byte)| has_more && *byte == b'.');
+    let tagged = dots.map(|(at, _)| (&labels[at + 1..], Some(&labels[..at])));
+    first.into_iter().chain(tagged)
 }
 
 fn instances(

@@ -11,7 +11,8 @@ use hickory_proto::rr::RecordType;
 
 use super::record::{Glue, Record, Ttl};
 use super::resolve::{Found, Search};
-use crate::directory::{Directory, SkyEntry};
+use crate::directory::{Directory, SkyEntry, Unknown};
+use crate::layout::SKYDNS;
 use crate::names::{Host, below};
 use crate::settings::Zones;
 
@@ -110,6 +111,14 @@ pub(super) fn find(search: &mut Search<'_>, zone: &str, name: &str, kind: Record
             .collect(),
         _ => Vec::new(),
     })
+}
+
+/// The reason why keys of a zone may be missing.
+pub(super) fn doubt(directory: &Directory, zone: &str) -> Option<Unknown> {
+    let parts = Vec::from_iter(zone.split_terminator('.').rev());
+    let of_keys = directory.sky_doubt(&[SKYDNS, &path(&parts, b'/')].concat());
+    // A reverse zone also has the addresses of instances.
+    of_keys.or_else(|| below(zone, "arpa").and_then(|_| directory.doubt(None)))
 }
 
 /// The target, if these keys are a CNAME: they have one host name, and are neither SRV nor MX records.

@@ -24,14 +24,14 @@ use transport::url::Url;
 
 use super::external::Question;
 use super::{Now, Responder, Via, recursor};
-use crate::metrics::Counters;
-use crate::mirror::Mirror;
+use crate::counters::Counters;
+use crate::limits::ConnectionLimits;
+use crate::problems::Kind;
+use crate::shared_mirror::SharedMirror;
 use crate::throttle::Throttle;
 
 /// Longer queries are malformed.
 const QUERY_BYTES_MAX: usize = 4 << 10;
-/// With more, the longest idle connection of the client that has most is closed.
-const CONNECTIONS_MAX: usize = 256;
 /// Time for a client to send a query and read its answer.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 /// Queries between two turns of the other tasks.
@@ -80,11 +80,13 @@ fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
 
 /// Answers on all ports.
 pub(crate) struct Dns {
-    mirror: Rc<Mirror>,
+    mirror: Rc<SharedMirror>,
     counters: Arc<Counters>,
     responder: RefCell<Responder>,
     notes: Throttle,
     connections: RefCell<BTreeMap<u64, Connection>>,
+    /// With more, the longest idle connection of the client that has most is closed.
+    connections_max: usize,
     waiting: Arc<Semaphore>,
     lookups: RefCell<BTreeSet<Question>>,
     lookup_ended: Notify,
@@ -98,7 +100,7 @@ struct Connection {
 
 impl Dns {
     pub(crate) fn new(
-        mirror: Rc<Mirror>,
+        mirror: Rc<SharedMirror>,
         counters: Arc<Counters>,
         responder: Responder,
     ) -> Rc<Dns> {
@@ -108,6 +110,7 @@ impl Dns {
             responder: responder.into(),
             notes: Throttle::default(),
             connections: RefCell::default(),
+            connections_max: ConnectionLimits::of_process().dns,
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             lookups: RefCell::default(),
             lookup_ended: Notify::new(),
@@ -119,16 +122,28 @@ impl Dns {
         match UdpSocket::from_std(port.udp) {
             Ok(socket) => {
                 let (dns, socket) = (self.clone(), Rc::new(socket));
-                spawn_local(
-                    async move { dns.mirror.host.restarting(|| dns.serve_udp(&socket)).await },
-                );
+                spawn_local(async move {
+                    dns.mirror
+                        .environment
+                        .restarting(|| dns.serve_udp(&socket))
+                        .await
+                });
             }
-            Err(why) => tracing::error!(error = %why, "DNS is not served over UDP"),
+            Err(why) => {
+                let problems = &self.mirror.environment.problems;
+                let problem = problems.reporter(Kind::Lookup, port.tcp.address());
+                let remedy = "restart the process";
+                problem.report("DNS is not served over UDP", &why.to_string(), remedy);
+                spawn_local(async move {
+                    let _lasting = problem;
+                    std::future::pending::<()>().await;
+                });
+            }
         }
         let dns = self.clone();
         spawn_local(async move {
             dns.mirror
-                .host
+                .environment
                 .restarting(|| dns.serve_tcp(&port.tcp))
                 .await
         });
@@ -144,14 +159,14 @@ impl Dns {
     ) -> Vec<Question> {
         let (mirror, mut responder) = (&self.mirror, self.responder.borrow_mut());
         responder.answer_cache.bytes_max = mirror.limits.get().memo_bytes;
-        let ms = mirror.now_ms();
+        let ms = mirror.clock.now_ms();
         let now = Now {
             ms,
-            unix_s: ((mirror.started_unix_ms + ms) / 1_000) as u32,
+            unix_s: (ms / 1_000) as u32,
         };
         let respond =
             || responder.respond(mirror.served().as_deref(), (query, via, local), now, out);
-        if mirror.host.boundary.run(respond).is_err() {
+        if mirror.environment.boundary.run(respond).is_err() {
             responder.fail(query, out);
         }
         if let Some(note) = responder.note.take()
@@ -173,10 +188,10 @@ impl Dns {
             spawn_local(async move {
                 let servers = dns.responder.borrow().zones.recursors.clone();
                 let lookup = recursor::look_up(&servers, &question);
-                let found = dns.mirror.host.boundary.run_async(lookup).await;
+                let found = dns.mirror.environment.boundary.run_async(lookup).await;
                 dns.lookups.borrow_mut().remove(&question);
                 let cache = &mut dns.responder.borrow_mut().external;
-                cache.insert(question, found.ok().flatten(), dns.mirror.now_ms());
+                cache.insert(question, found.ok().flatten(), dns.mirror.clock.now_ms());
                 dns.lookup_ended.notify_waiters();
             });
         }
@@ -250,7 +265,7 @@ impl Dns {
     fn admit(self: &Rc<Self>, accepted: Accepted) {
         let mut connections = self.connections.borrow_mut();
         let number = connections.last_key_value().map_or(0, |(last, _)| last + 1);
-        if connections.len() >= CONNECTIONS_MAX {
+        if connections.len() >= self.connections_max {
             let mut counts = BTreeMap::<Network, usize>::new();
             connections
                 .values()
@@ -276,7 +291,7 @@ impl Dns {
             number,
             Connection {
                 client,
-                used_ms: self.mirror.now_ms(),
+                used_ms: self.mirror.clock.now_ms(),
                 task,
             },
         );
@@ -312,7 +327,7 @@ impl Dns {
             };
             tokio::time::timeout(EXCHANGE_MAX, exchange).await??;
             if let Some(open) = self.connections.borrow_mut().get_mut(&number) {
-                open.used_ms = self.mirror.now_ms();
+                open.used_ms = self.mirror.clock.now_ms();
             }
         }
     }

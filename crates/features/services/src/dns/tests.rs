@@ -5,7 +5,8 @@ use hickory_proto::rr::RecordType::{A, AAAA, ANY, AXFR, CNAME, MX, NS, PTR, SOA,
 
 use super::*;
 use crate::directory::tests::directory;
-use crate::directory::{Api, Lifetime};
+use crate::directory::{Api, Gap, Lifetime};
+use crate::layout::Span;
 use crate::settings::Settings;
 
 const UDP: Via = Via::Udp {
@@ -36,7 +37,8 @@ const KEYS: &[(&str, &str)] = &[
         "services/my.shop.cart/1",
         r#"{"Addr":"10.0.1.1:80","Tags":["V1.2"]}"#,
     ),
-    ("services/blue.web/1", "10.0.1.2:80"),
+    ("services/rpc/1", r#"{"Addr":"10.0.1.3:80","Tags":["pay"]}"#),
+    ("services/pay.rpc/1", "10.0.1.2:80"),
     ("services/inner/1", "in.example.org:80"),
     ("services/outer/1", "out.example.org:80"),
     (
@@ -158,6 +160,8 @@ fn each_form_of_name_has_its_answer() {
         ("web.service.dc1.quorate", AAAA, "NoError; fd00::2"),
         ("blue.web.service.quorate", SRV, one),
         ("_web._blue.service.quorate", SRV, one),
+        ("pay.rpc.service.quorate", A, "NoError; 10.0.1.2"),
+        ("_rpc._pay.service.quorate", A, "NoError; 10.0.1.3"),
         ("_web._tcp.service.quorate", A, "NoError; 10.0.0.1"),
         (
             "blue.web.service.quorate",
@@ -210,7 +214,7 @@ fn each_form_of_name_has_its_answer() {
         ("v1.2.my.shop.cart.service.quorate", A, "NoError; 10.0.1.1"),
         ("3.my.shop.cart.service.quorate", A, "NXDomain; SOA"),
         ("art.service.quorate", A, "NXDomain; SOA"),
-        ("_blue.web._tcp.service.quorate", A, "NoError; 10.0.1.2"),
+        ("_pay.rpc._tcp.service.quorate", A, "NoError; 10.0.1.2"),
     ] {
         let answer = asked.ask(name, kind, UDP);
         let mut parts = vec![format!("{:?}", answer.metadata.response_code)];
@@ -436,4 +440,66 @@ fn changed_queries_get_a_valid_answer_or_none() {
             }
         },
     );
+}
+
+#[test]
+fn a_name_that_may_be_hidden_fails_and_a_readable_one_is_answered() {
+    use ResponseCode::{NXDomain, NoError, ServFail};
+    let mut asked = Asked::new(&[
+        (
+            "services/web/1",
+            r#"{"Addr":"10.0.0.1:80","Tags":["blue"]}"#,
+        ),
+        ("services/a.b/1", "10.0.0.2:80"),
+        ("services/alias/1", "db.service.quorate:80"),
+    ]);
+    let wanted = ["services/", "/skydns/"].map(|start| Span::below(start.as_bytes()));
+    let readable = ["web", "a.b", "alias", "idle"]
+        .map(|name| Span::below(format!("services/{name}/").as_bytes()));
+    asked
+        .directory
+        .set_gaps(|_| true, Gap::denied(&wanted, &readable));
+
+    for (name, kind, code) in [
+        ("web.service.quorate", A, NoError),
+        ("web.service.quorate", AAAA, NoError),
+        ("blue.web.service.quorate", SRV, NoError),
+        ("b.service.quorate", A, NoError),
+        ("_tcp.service.quorate", A, NoError),
+        ("idle.service.quorate", A, NXDomain),
+        ("_web._red.service.quorate", SRV, NXDomain),
+        ("web.quorate", A, NXDomain),
+        ("db.service.quorate", A, ServFail),
+        ("db.service.quorate", ANY, ServFail),
+        ("_db._tcp.service.quorate", SRV, ServFail),
+        ("alias.service.quorate", A, ServFail),
+        ("0a000009.addr.quorate", A, ServFail),
+        ("www.example.org", A, ServFail),
+    ] {
+        assert_eq!(
+            asked.ask(name, kind, UDP).metadata.response_code,
+            code,
+            "{name} {kind}"
+        );
+    }
+}
+
+#[test]
+fn a_cached_answer_for_a_tag_yields_to_a_new_service_of_that_name() {
+    let mut asked = Asked::new(&[]);
+    let put = |asked: &mut Asked, key: &str, value: &str| {
+        (asked.directory).put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting);
+        let response = asked.ask("pay.rpc.service.quorate", A, Via::Tcp);
+        response.answers.len()
+    };
+    for number in 1..=20 {
+        let value = format!(r#"{{"Addr":"10.0.0.{number}:80","Tags":["pay"]}}"#);
+        assert_eq!(
+            put(&mut asked, &format!("services/rpc/{number}"), &value),
+            number
+        );
+    }
+    assert_eq!(put(&mut asked, "services/pay.rpc/1", "10.0.1.1:80"), 1);
+    let failing = r#"{"Failing":{"Addr":"10.0.1.1:80"}}"#;
+    assert_eq!(put(&mut asked, "services/pay.rpc/1", failing), 0);
 }

@@ -1,6 +1,6 @@
 //! Reads the keys that one user may read, and follows their changes.
 //!
-//! Start with [`Follower`] for v3. `v2` feeds the mirror directly.
+//! Start with [`Follower`] for v3, and with [`v2::follow`].
 
 pub(crate) mod alignment;
 mod position;
@@ -10,14 +10,13 @@ pub(crate) mod v2;
 mod v3;
 mod watch;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 pub use position::Position;
 pub use source::Source;
-pub(crate) use source::{CALL_MAX, HEARTBEAT, is_refusal, reason};
-pub use v3::{Follower, Subscriber, Update};
+pub(crate) use source::{CALL_MAX, is_refusal, reason};
+pub use v3::{Follower, Subscriber};
 
 fn random_below(limit: Duration) -> Duration {
-    limit / 1_024 * (RandomState::new().hash_one(()) % 1_024) as u32
+    limit / 1_024 * fastrand::u32(..1_024)
 }

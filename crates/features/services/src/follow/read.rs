@@ -14,7 +14,7 @@ use crate::layout::Span;
 const OVERSIZED: &[u8] = b"\xff";
 
 /// The revision of the server that answers, if the user may read all of `span`.
-pub(super) async fn probe(client: &impl Client, span: &Span) -> Result<i64, Error> {
+pub(crate) async fn probe(client: &impl Client, span: &Span) -> Result<i64, Error> {
     let request = pb::RangeRequest {
         key: span.start.clone(),
         range_end: span.end.clone(),

@@ -18,20 +18,17 @@ use proto::etcdserverpb::{RangeRequest, StatusRequest, TxnRequest};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::{random_below, read, v2};
+use super::random_below;
 use crate::calls::operations;
-use crate::drain::{DrainOutcome, DrainRequest};
-use crate::layout::{Prefixes, Span};
+use crate::layout::Span;
 use crate::limits::Limits;
-use crate::listing::Listing;
+use crate::update::HEARTBEAT;
 
 /// Time limit of one call.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(3);
 /// The same for a lasting source. Its heartbeat ends the calls on a connection that does not work,
 /// and repeating those of a slow cluster would only add load.
 const LASTING_CALL_MAX: Duration = Duration::from_secs(30);
-/// Interval of the reads that confirm the keys and the permissions.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// A heartbeat is repeated on a spare connection after this time.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Operations in one heartbeat, well below the default of `--max-txn-ops`.
@@ -53,6 +50,9 @@ pub struct Source {
 }
 
 impl Source {
+    /// The reason for a wait while a member is connected.
+    pub(crate) const SILENCE: &str = "no member has confirmed the request";
+
     /// For a command that makes a few calls.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Source {
     }
 
     /// The id of the member that the calls go to, and the ids of all that have the alarm CORRUPT. `None`: it
-    /// does not say, or it is in this process, where [`crate::Host::is_wrong`] knows better.
+    /// does not say, or it is in this process, where `Environment::is_wrong` knows better.
     pub(super) async fn corrupt_members(&self) -> Option<(u64, Vec<u64>)> {
         if self.local.is_some() {
             return None;
@@ -131,7 +131,7 @@ impl Source {
     /// The reason why a call has no response yet.
     pub(crate) fn silence(&self) -> String {
         let unreachable = self.channel.unreachable();
-        unreachable.unwrap_or_else(|| "no member has confirmed the request".to_owned())
+        unreachable.unwrap_or_else(|| Source::SILENCE.to_owned())
     }
 
     /// The endpoint that the calls of v3 go to.
@@ -187,57 +187,6 @@ impl Source {
             Err(why) if is_refusal(&why) || self.certified.is_some() => Err(why),
             _ => Ok(()),
         }
-    }
-
-    /// All services that the user may read, of both APIs.
-    ///
-    /// # Errors
-    /// As [`Listing::read`].
-    pub async fn list(&self, prefixes: &Prefixes) -> Result<Listing, Error> {
-        self.log_in().await?;
-        // The first call finds an endpoint that answers.
-        if let Err(why @ Error::DeadlineExceeded { .. }) =
-            read::probe(self, &prefixes.spans()[0]).await
-        {
-            return Err(why);
-        }
-        let limits = Limits::of_process();
-        let (mut bodies, mut budget) = (Vec::new(), limits.v2_bytes);
-        for target in prefixes.v2_targets() {
-            let response = v2::get_once(self, &target, budget).await;
-            let body = response.unwrap_or_default().into_body();
-            budget = budget.saturating_sub(body.len());
-            bodies.push(body);
-        }
-        let mut listing = Listing::read(self, prefixes, &bodies, limits).await?;
-        if listing.stale.is_some()
-            && let Some(version) = v2::get_once(self, "/version", 4 << 10).await
-        {
-            listing.set_age(version.headers());
-        }
-        Ok(listing)
-    }
-
-    /// Drains or undrains an instance.
-    ///
-    /// # Errors
-    /// As [`DrainRequest::apply`].
-    pub async fn drain(
-        &self,
-        prefixes: &Prefixes,
-        request: &DrainRequest,
-    ) -> Result<DrainOutcome, Error> {
-        self.log_in().await?;
-        let outcome = request.apply(self, prefixes, Limits::of_process()).await;
-
-        // A drain reads only v3 keys, but `service list` also shows the instances of the v2 API.
-        if matches!(&outcome, Err(Error::Status(why)) if why.code == proto::error::Code::NotFound)
-            && let Ok(listing) = self.list(prefixes).await
-            && let Some(key) = listing.v2_key(&request.name, &request.id)
-        {
-            return Err(request.in_v2_api(key));
-        }
-        outcome
     }
 
     /// A GET of the v2 API, which has users of its own. Without them it ignores the password.

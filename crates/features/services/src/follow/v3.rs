@@ -15,16 +15,16 @@ use client::cost::{self, Server};
 use client::{Client as _, Error, Sender};
 use proto::error::{self, Code};
 use proto::etcdserverpb::RangeRequest;
-use proto::mvccpb::{Event, KeyValue};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use transport::grpc::status::Status;
 
 use super::position::Position;
-use super::source::{CALL_MAX, HEARTBEAT};
+use super::source::CALL_MAX;
 use super::watch::{Watch, request_progress};
 use super::{Source, is_refusal, random_below, read, reason};
 use crate::layout::Span;
+use crate::update::{HEARTBEAT, Update};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).doubling();
 /// Pauses while the user may read nothing.
@@ -41,38 +41,8 @@ const BACKLOG_MIN: i64 = 10_000;
 /// random time between this and twice this.
 const RELOAD_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
-const LACKS_KEYS: &str = "keys skipped for lack of memory may fit now";
+const LACKS_KEYS: &str = "keys that were discarded can be kept now";
 const CORRUPT: &str = "a member has a CORRUPT alarm";
-
-/// News from the cluster.
-#[derive(Clone, Copy)]
-pub enum Update<'a> {
-    /// The user may read only these keys.
-    Readable(&'a [Span]),
-    /// Pages follow.
-    Loading,
-    /// All keys of a span.
-    Page(&'a Span, &'a [KeyValue]),
-    /// The pages are complete.
-    Loaded {
-        revision: i64,
-    },
-    /// A watch is open again. Changes before it may have been missed, unless it is resumed.
-    Watching {
-        is_resumed: bool,
-    },
-    Events(&'a [Event]),
-    /// Nothing is missing of what a member with a quorum had at this time.
-    Confirmed {
-        at: Instant,
-    },
-    /// A session has ended. The keys stay as they are.
-    Failed(&'a Error),
-    /// The user may read nothing.
-    Refused(&'a Error),
-    /// The keys were read from a member with corrupt data.
-    Corrupt,
-}
 
 /// A user of the keys.
 pub trait Subscriber {
@@ -83,7 +53,7 @@ pub trait Subscriber {
         0
     }
 
-    /// Whether it has skipped keys that may fit now. `is_thorough` is set about twice a minute.
+    /// Whether it has discarded keys that a load may bring back. `is_thorough` is set about twice a minute.
     fn lacks_keys(&self, _is_thorough: bool) -> bool {
         false
     }
@@ -102,8 +72,10 @@ pub struct Follower<'a> {
     /// `None`: the next session loads all keys.
     position: Rc<RefCell<Option<Position>>>,
     advanced: Notify,
-    /// The members that the keys are from.
+    /// The members that have delivered some of the keys.
     read_from: RefCell<BTreeSet<u64>>,
+    /// The last member that has delivered all keys, or has accepted their position.
+    last_source: Cell<Option<u64>>,
     /// The channel's connection count at the last sign of life.
     connection: Cell<u64>,
     reload_at: Cell<Option<Instant>>,
@@ -126,6 +98,7 @@ impl<'a> Follower<'a> {
             position: Rc::default(),
             advanced: Notify::new(),
             read_from: RefCell::default(),
+            last_source: Cell::new(None),
             connection: Cell::new(0),
             reload_at: Cell::new(None),
             backoff: Cell::new((BACKOFF, REFUSED_BACKOFF)),
@@ -184,19 +157,19 @@ impl<'a> Follower<'a> {
     }
 
     async fn session(&self) -> Result<End, Error> {
-        let (mut watch, spans) = tokio::select! {
+        let (mut watch, spans, member) = tokio::select! {
             opened = self.open() => opened?,
             never = self.source.stay_connected() => match never {},
         };
         let (sender, server) = (watch.sender(), watch.server);
         tokio::select! {
-            ended = self.apply(&mut watch) => ended,
+            ended = self.apply(&mut watch, member) => ended,
             ended = self.confirm(&spans, &sender, server) => ended,
             ended = self.review(&spans) => ended,
         }
     }
 
-    async fn open(&self) -> Result<(Watch, Vec<Span>), Error> {
+    async fn open(&self) -> Result<(Watch, Vec<Span>, Option<u64>), Error> {
         self.source.log_in().await?;
         let member = self.check_member().await?;
         let spans = read::readable(self.source, &self.wanted).await?;
@@ -204,7 +177,7 @@ impl<'a> Follower<'a> {
         self.report(Update::Readable(&spans));
 
         let why = match self.resume_or_load(&spans, member).await {
-            Ok(watch) => return Ok((watch, spans)),
+            Ok(watch) => return Ok((watch, spans, member)),
             Err(why) => why,
         };
         // A learner, or a member without a leader, can still be read. One that has never had data is
@@ -222,7 +195,7 @@ impl<'a> Follower<'a> {
     async fn resume_or_load(&self, spans: &[Span], member: Option<u64>) -> Result<Watch, Error> {
         if let Some(revision) = self.resumable_revision(spans).await? {
             let watch = Watch::open(self.source, spans, Some(revision + 1)).await?;
-            self.read_from.borrow_mut().extend(member);
+            self.last_source.set(member);
             let reload_at = || Instant::now() + RELOAD_AFTER + random_below(RELOAD_AFTER);
             self.reload_at
                 .set(Some(self.reload_at.get().unwrap_or_else(reload_at)));
@@ -250,6 +223,9 @@ impl<'a> Follower<'a> {
         let Some(position) = self.position().filter(|position| position.covers(spans)) else {
             return Ok(None);
         };
+        if (self.subscribers.iter()).any(|one| one.lacks_keys(false)) {
+            return Ok(None);
+        }
         let unknown = || Status::new(Code::Unavailable, "the member does not respond");
         let server = self.source.channel.confirmed_server().await;
         let server = server.ok_or_else(unknown)?;
@@ -290,6 +266,7 @@ impl<'a> Follower<'a> {
         let began = Instant::now();
         self.position.take();
         self.read_from.borrow_mut().extend(member);
+        self.last_source.set(None);
         self.report(Update::Loading);
 
         let mut position = Position::new(spans);
@@ -302,31 +279,44 @@ impl<'a> Follower<'a> {
 
         self.position.replace(Some(position));
         self.reload_at.set(None);
+        self.last_source.set(member);
         if let Some(member) = member {
             self.read_from.replace(BTreeSet::from([member]));
         }
         if !serializable {
-            self.report(Update::Confirmed { at: began });
+            self.report(Update::Confirmed {
+                age: began.elapsed(),
+            });
         }
         self.report(Update::Loaded { revision });
         Ok(())
     }
 
-    /// Forgets keys that are from a corrupt member, and fails if the calls go to one. Returns the ID of
-    /// the member that they go to.
+    /// Fails if the calls go to a corrupt member. Returns the ID of the member that they go to.
+    ///
+    /// Keys that a corrupt member has delivered are discarded. If another member has accepted their
+    /// [`Position`] since, they are probably right, and are served until they have been read again.
     async fn check_member(&self) -> Result<Option<u64>, Error> {
         let Some((member, corrupt)) = self.source.corrupt_members().await else {
             return Ok(None);
         };
         let was_read = |id: &&u64| self.read_from.borrow().contains(id);
         if let Some(id) = corrupt.iter().find(was_read) {
+            let is_checked = (self.last_source.get()).is_some_and(|id| !corrupt.contains(&id));
+            let (update, consequence) = match is_checked {
+                true => (Update::Suspect, "reloading them"),
+                false => (
+                    Update::Untrusted,
+                    "none is served until another member responds",
+                ),
+            };
             tracing::warn!(
                 "member-id" = format!("{id:x}"),
-                "the services were read from a member with corrupt data; none is served until another member responds"
+                "the services were read from a member with corrupt data; {consequence}"
             );
             self.read_from.take();
             self.position.take();
-            self.report(Update::Corrupt);
+            self.report(update);
         }
         if corrupt.contains(&member) {
             self.connection.set(self.source.channel.connection_count());
@@ -338,10 +328,10 @@ impl<'a> Follower<'a> {
     async fn failed(&self, why: &Error) {
         if is_refusal(why) {
             self.position.take();
-            return self.report(Update::Refused(why));
+            return self.report(Update::Refused(&reason(why)));
         }
         tracing::debug!(error = reason(why), "failed to follow the services");
-        self.report(Update::Failed(why));
+        self.report(Update::Failed(&reason(why)));
 
         // Slowness is for the heartbeat to judge, and a newer connection has not failed yet.
         let is_of_member = why.is_unavailable()
@@ -352,7 +342,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    async fn apply(&self, watch: &mut Watch) -> Result<End, Error> {
+    async fn apply(&self, watch: &mut Watch, member: Option<u64>) -> Result<End, Error> {
         loop {
             let (span, mut response) = match watch.next().await {
                 Ok(next) => next,
@@ -371,6 +361,7 @@ impl<'a> Follower<'a> {
                 (Some(span), _) => {
                     position.parts[span].apply(&mut response.events, response.fragment);
                     if !response.events.is_empty() {
+                        self.read_from.borrow_mut().extend(member);
                         self.report(Update::Events(&response.events));
                     }
                 }
@@ -397,7 +388,9 @@ impl<'a> Follower<'a> {
                     if server == Server::Quorate {
                         self.catch_up(sender, revision).await?;
                     }
-                    self.report(Update::Confirmed { at: began });
+                    self.report(Update::Confirmed {
+                        age: began.elapsed(),
+                    });
                     self.backoff.set((BACKOFF, REFUSED_BACKOFF));
 
                     let wanted = self.subscribers.iter();
@@ -406,7 +399,7 @@ impl<'a> Follower<'a> {
                     interval = HEARTBEAT;
                 }
                 Err(why) if is_refusal(&why) => return Ok(End::Reload(why.to_string())),
-                Err(why) => self.report(Update::Failed(&why)),
+                Err(why) => self.report(Update::Failed(&reason(&why))),
             }
             sleep_until(next).await;
         }

@@ -2,9 +2,11 @@
 //!
 //! A fault that cuts this host off may cut off the owners of keys too, whose leases then expire. They
 //! return when this host does. So keys that vanish during such a fault, or just after it, get a grace
-//! period.
+//! period. It runs only while the mirror is in sync, because only then can an owner be seen to return.
 
-use crate::follow::HEARTBEAT;
+use serde::Serialize;
+
+use crate::update::HEARTBEAT;
 
 /// The mirror is stale once a heartbeat is a second late.
 pub(super) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
@@ -12,27 +14,40 @@ pub(super) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
 pub(super) const GRACE_MS: u64 = 15_000;
 /// After a fault, leases keep expiring until their owners have reconnected too.
 const SETTLE_MS: u64 = 3_000;
+/// The part of a lapse that counts towards a grace period. Without it, a host that is stale before
+/// each confirmation would serve a dead instance for ever.
+const LAPSE_COST_MS: u64 = 1_000;
 
-/// Times are in milliseconds since the start of the process.
+/// Marks instances that no member with a quorum has confirmed recently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Staleness {
+    /// The time since the last confirmation. etcd does not reveal it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Freshness {
-    /// Negative for a cache from an earlier process. `None`: no keys were ever confirmed.
-    confirmed_ms: Option<i64>,
+    /// `None`: no keys were ever confirmed.
+    confirmed_ms: Option<u64>,
+    /// The time at which that confirmation arrived.
+    arrived_ms: u64,
     settled_ms: u64,
 }
 
 impl Freshness {
-    /// For keys that were confirmed this long before the start.
-    pub(super) fn restored(age_ms: u64) -> Freshness {
+    /// For keys that an earlier process has confirmed.
+    pub(super) fn restored(confirmed_ms: u64) -> Freshness {
         Freshness {
-            confirmed_ms: Some(0_i64.saturating_sub_unsigned(age_ms)),
+            confirmed_ms: Some(confirmed_ms),
+            arrived_ms: confirmed_ms,
             settled_ms: 0,
         }
     }
 
-    /// The time since a member with a quorum confirmed the keys, or else since the start.
-    pub(super) fn age_ms(self, now_ms: u64) -> u64 {
-        now_ms.saturating_add_signed(self.confirmed_ms.unwrap_or(0).saturating_neg())
+    /// The time at which a member with a quorum last confirmed the keys.
+    pub(super) fn confirmed_ms(self) -> Option<u64> {
+        self.confirmed_ms
     }
 
     pub(super) fn is_stale(self, now_ms: u64) -> bool {
@@ -41,7 +56,15 @@ impl Freshness {
 
     /// Whether keys that were confirmed have become stale.
     pub(super) fn has_lapsed(self, now_ms: u64) -> bool {
-        self.confirmed_ms.is_some() && self.age_ms(now_ms) > STALE_AFTER_MS
+        (self.confirmed_ms).is_some_and(|at_ms| now_ms > at_ms + STALE_AFTER_MS)
+    }
+
+    /// The time for which the grace periods have stood still, if a confirmation arrives now. The
+    /// arrivals decide, because a request can wait through an outage and still succeed.
+    pub(super) fn pause_ms(self, now_ms: u64) -> Option<u64> {
+        self.confirmed_ms?;
+        let gap_ms = now_ms - self.arrived_ms;
+        (gap_ms > STALE_AFTER_MS).then(|| gap_ms - LAPSE_COST_MS)
     }
 
     /// Notes that the keys were current at `at_ms`.
@@ -49,7 +72,8 @@ impl Freshness {
         if self.has_lapsed(now_ms) {
             self.unsettle(now_ms);
         }
-        self.confirmed_ms = self.confirmed_ms.max(Some(at_ms as i64));
+        self.confirmed_ms = self.confirmed_ms.max(Some(at_ms));
+        self.arrived_ms = now_ms;
     }
 
     /// Notes that changes were missed until now.
@@ -78,7 +102,7 @@ mod tests {
         }
 
         assert_eq!(freshness.grace_end_ms(30_000), Some(45_000));
-        assert_eq!(freshness.age_ms(30_000), 19_900);
+        assert_eq!(freshness.confirmed_ms(), Some(10_100));
         freshness.confirm(30_000, 30_001);
         assert!(!freshness.is_stale(30_001));
         assert_eq!(freshness.grace_end_ms(33_000), Some(48_000));
@@ -87,8 +111,7 @@ mod tests {
 
     #[test]
     fn the_age_of_a_cache_counts() {
-        assert_eq!(Freshness::restored(60_000).age_ms(5), 60_005);
-        assert!(Freshness::restored(u64::MAX).is_stale(0));
-        assert!(!Freshness::restored(1_000).is_stale(0));
+        assert!(Freshness::restored(0).is_stale(60_000));
+        assert!(!Freshness::restored(59_000).is_stale(60_000));
     }
 }

@@ -2,19 +2,61 @@
 //!
 //! The reason of a failure is stored for all to read. So it has no part of an answer's body, and no query.
 
+mod redirect;
+mod web;
+
+use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::http1::Http;
-use client::{Channel, Endpoint, Options, TlsOptions};
-use http::{Request, Uri, header};
+use client::{Channel, Connections, Endpoint, Options, TlsOptions};
+use http::Uri;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use proto::methods::Method;
+use transport::go_errors;
 
 use crate::names::{Address, quoted};
+use web::WebCheck;
 
 const REASON_CHARS_MAX: usize = 300;
+/// The limit of the whole check ends the connecting.
+const CONNECT_MAX: Option<Duration> = Some(Duration::from_secs(3_600));
+
+/// The options that the checks of an instance share.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    pub tls: TlsOptions,
+    pub method: http::Method,
+    pub follows_redirects: bool,
+    /// Whether requests and their statuses follow Consul's rules.
+    pub is_consul: bool,
+}
+
+/// The result of a check that has not passed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    pub reason: String,
+    /// No process listens at the address, so the check has cost the service nothing.
+    pub is_refused: bool,
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Failure {
+        Failure {
+            reason,
+            is_refused: false,
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(why: io::Error) -> Failure {
+        Failure {
+            reason: go_errors::of_io(&why),
+            is_refused: why.kind() == io::ErrorKind::ConnectionRefused,
+        }
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Check {
@@ -26,11 +68,8 @@ pub(super) struct Check {
 
 #[derive(Clone, Debug)]
 enum Kind {
-    Http {
-        http: Http,
-        target: String,
-    },
-    Tcp(Http),
+    Http(Box<WebCheck>),
+    Tcp(Connections),
     Grpc {
         tls: Option<TlsOptions>,
         service: String,
@@ -39,7 +78,7 @@ enum Kind {
 
 impl Check {
     /// Reads a URL. `tcp`, `grpc` and `/path` stand for one with the instance's own address.
-    pub(super) fn parse(text: &str, own: &Address, tls: &TlsOptions) -> Result<Check, String> {
+    pub(super) fn parse(text: &str, own: &Address, settings: &Settings) -> Result<Check, String> {
         let wrong = |cause: &str| format!("invalid check {}: {cause}", quoted(text));
         let usage = "expected http://HOST:PORT/PATH, tcp://HOST:PORT or grpc://HOST:PORT; script checks are not supported";
         let url = match text.trim() {
@@ -55,26 +94,16 @@ impl Check {
             return Err("a check URL cannot contain a user or password".to_owned());
         }
         let scheme = scheme.to_ascii_lowercase();
-        let tls = Some(tls).filter(|_| scheme.ends_with('s'));
-        // The limit of the whole check ends the connecting.
-        let http = || Http::new(tls, Duration::from_secs(3_600));
+        let tls = Some(&settings.tls).filter(|_| scheme.ends_with('s'));
+        let connections = || Connections::new(tls, &[], CONNECT_MAX);
         let kind = match scheme.as_str() {
-            "http" | "https" => {
-                let query = url
-                    .query()
-                    .map(|query| format!("?{query}"))
-                    .unwrap_or_default();
-                Kind::Http {
-                    http: http()?,
-                    target: format!("{}{query}", url.path()),
-                }
-            }
+            "http" | "https" => Kind::Http(Box::new(WebCheck::new(&url, tls.is_some(), settings)?)),
             "tcp" | "grpc" | "grpcs" if place.port().is_none() => {
                 return Err(wrong("missing port"));
             }
-            "tcp" => Kind::Tcp(http()?),
+            "tcp" => Kind::Tcp(connections()?),
             "grpc" | "grpcs" => {
-                http()?;
+                connections()?;
                 let service = url.path().trim_matches('/').to_owned();
                 Kind::Grpc {
                     tls: tls.cloned(),
@@ -93,49 +122,22 @@ impl Check {
         })
     }
 
-    /// # Errors
-    /// The reason why the check has failed.
-    pub(super) async fn run(&self, limit: Duration) -> Result<(), String> {
-        let late = |_| Err(format!("no answer within {}", go::show_elapsed(limit)));
-        let outcome = tokio::time::timeout(limit, self.ask())
-            .await
-            .unwrap_or_else(late);
-        outcome.map_err(|why| {
-            format!("{}: {why}", self.name)
-                .chars()
-                .take(REASON_CHARS_MAX)
-                .collect()
+    pub(super) async fn run(&self, limit: Duration) -> Result<(), Failure> {
+        let late = |_| Err(format!("no answer within {}", go::show_elapsed(limit)).into());
+        let outcome = tokio::time::timeout(limit, self.ask()).await;
+        outcome.unwrap_or_else(late).map_err(|failure| {
+            let reason = format!("{}: {}", self.name, failure.reason);
+            Failure {
+                reason: reason.chars().take(REASON_CHARS_MAX).collect(),
+                ..failure
+            }
         })
     }
 
-    async fn ask(&self) -> Result<(), String> {
+    async fn ask(&self) -> Result<(), Failure> {
         match &self.kind {
-            Kind::Tcp(http) => http
-                .connect(&self.endpoint)
-                .await
-                .map(drop)
-                .map_err(|why| why.text),
-            Kind::Http { http, target } => {
-                let mut connection = http.connect(&self.endpoint).await.map_err(|why| why.text)?;
-                let request = Request::get(target)
-                    .header(header::USER_AGENT, "quorate-check")
-                    .header(header::CONNECTION, "close");
-                let request = request.body(Bytes::new()).map_err(|why| why.to_string())?;
-                let answer = connection
-                    .send(request.map(http_body_util::Full::new))
-                    .await;
-                let (head, body) = answer.map_err(|why| why.to_string())?.into_parts();
-                // Servers log a connection that breaks while they write. A stream is not waited for.
-                let read = transport::http_client::read_body(body, 64 << 10);
-                let _ = tokio::time::timeout(Duration::from_millis(50), read).await;
-                match head.status {
-                    status if status.is_success() => Ok(()),
-                    status if status.is_redirection() => {
-                        Err(format!("status {status}; a check follows no redirect"))
-                    }
-                    status => Err(format!("status {status}")),
-                }
-            }
+            Kind::Tcp(connections) => Ok(connections.connect(&self.endpoint).await.map(drop)?),
+            Kind::Http(check) => check.ask(&self.endpoint).await,
             Kind::Grpc { tls, service } => {
                 let channel = Channel::new(Options {
                     tls: tls.clone(),
@@ -146,13 +148,23 @@ impl Check {
                     service: service.clone(),
                 };
                 let answer = channel.unary_once(Method::HealthCheck.info().path, &request, None);
-                let answer: HealthCheckResponse = answer.await.map_err(|why| why.to_string())?;
-                match answer.status() {
-                    ServingStatus::Serving => Ok(()),
-                    ServingStatus::NotServing => Err("status NOT_SERVING".to_owned()),
-                    ServingStatus::ServiceUnknown => Err("status SERVICE_UNKNOWN".to_owned()),
-                    ServingStatus::Unknown => Err("status UNKNOWN".to_owned()),
-                }
+                let answer: HealthCheckResponse = answer.await.map_err(|why| {
+                    let reason = why.to_string();
+                    // gRPC has only a text for the cause.
+                    let place = self.endpoint.host_port().unwrap_or_default();
+                    let refusal = format!("{place}: connect: connection refused");
+                    Failure {
+                        is_refused: reason.contains(&refusal),
+                        reason,
+                    }
+                })?;
+                let status = match answer.status() {
+                    ServingStatus::Serving => return Ok(()),
+                    ServingStatus::NotServing => "NOT_SERVING",
+                    ServingStatus::ServiceUnknown => "SERVICE_UNKNOWN",
+                    ServingStatus::Unknown => "UNKNOWN",
+                };
+                Err(format!("status {status}").into())
             }
         }
     }
@@ -172,10 +184,99 @@ mod tests {
     }
 
     async fn outcome(text: &str, own: &Address, limit: Duration) -> Result<(), String> {
-        Check::parse(text, own, &TlsOptions::default())
-            .expect(text)
-            .run(limit)
-            .await
+        let check = Check::parse(text, own, &Settings::default()).expect(text);
+        check.run(limit).await.map_err(|failure| failure.reason)
+    }
+
+    /// Checks `/a/health` of a server that sends these responses. Also returns its requests.
+    async fn exchange(settings: &Settings, heads: &[&str]) -> (Result<(), String>, Vec<String>) {
+        let (server, own) = listener().await;
+        let port = own.port.expect("a port").to_string();
+        let mut requests = Vec::new();
+        let serve = async {
+            for head in heads {
+                let (mut stream, _) = server.accept().await.expect("a check");
+                let mut request = String::new();
+                while !request.ends_with("\r\n\r\n") {
+                    request.push(stream.read_u8().await.expect("a request").into());
+                }
+                requests.push(request.replace(&port, "PORT").to_lowercase());
+                let response = format!("HTTP/1.1 {}\r\n\r\n", head.replace("PORT", &port));
+                stream.write_all(response.as_bytes()).await.expect("sent");
+            }
+            std::future::pending().await
+        };
+        let check = Check::parse("/a/health", &own, settings).expect("a check");
+        let outcome = tokio::select! {
+            outcome = check.run(Duration::from_secs(20)) => outcome,
+            never = serve => never,
+        };
+        let reason = |failure: Failure| failure.reason.replace(&port, "PORT");
+        (outcome.map_err(reason), requests)
+    }
+
+    fn consul() -> Settings {
+        Settings {
+            follows_redirects: true,
+            is_consul: true,
+            ..Settings::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn too_many_requests_passes_only_by_consuls_rules() {
+        let (outcome, requests) = exchange(&consul(), &["429 Slow"]).await;
+        assert_eq!(outcome, Ok(()));
+        assert!(requests[0].contains("accept: text/plain, text/*, */*\r\n"));
+        let (outcome, _) = exchange(&Settings::default(), &["429 Slow"]).await;
+        assert!(outcome.expect_err("failed").contains("status 429"));
+    }
+
+    #[tokio::test]
+    async fn redirects_keep_the_method_and_their_reason_has_no_query() {
+        let settings = Settings {
+            method: http::Method::HEAD,
+            ..consul()
+        };
+        let heads = [
+            "301 Moved\r\nLocation: health/",
+            "303 Other\r\nLocation: http://localhost:PORT/b?key=secret",
+            "503 Busy",
+        ];
+        let (outcome, requests) = exchange(&settings, &heads).await;
+        assert!(requests[1].starts_with("head /a/health/ "));
+        assert!(requests[2].starts_with("head /b?key=secret "));
+        assert!(requests[2].contains("host: localhost:port\r\n"));
+        let expected = "http://127.0.0.1:PORT/a/health: redirected to http://localhost:PORT/b: status 503 Service Unavailable";
+        assert_eq!(outcome, Err(expected.to_owned()));
+    }
+
+    #[tokio::test]
+    async fn malformed_headers_that_go_accepts_pass() {
+        let head = format!("200 OK\r\nA: b\r\n c\r\nD : e{}", "\r\nF: g".repeat(120));
+        assert_eq!(exchange(&Settings::default(), &[&head]).await.0, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn ten_redirects_are_followed_and_no_more() {
+        let mut heads = vec!["302 Found\r\nLocation: /next"; 11];
+        heads.push("200 OK");
+        assert_eq!(exchange(&consul(), &heads[1..]).await.0, Ok(()));
+        let why = exchange(&consul(), &heads).await.0.expect_err("a loop");
+        assert!(why.ends_with("stopped after 10 redirects"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn every_kind_of_check_recognizes_a_refusal() {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let own = socket.local_addr().expect("an address").to_string();
+        let own = Address::parse(&own).expect("an address");
+        for text in ["tcp", "http", "https", "grpc"] {
+            let check = Check::parse(text, &own, &Settings::default()).expect(text);
+            let failure = check.run(Duration::from_secs(5)).await.expect_err(text);
+            assert!(failure.is_refused, "{failure:?}");
+        }
     }
 
     #[tokio::test]
@@ -243,7 +344,7 @@ mod tests {
             "http://u:p@a/",
         ] {
             assert!(
-                Check::parse(text, &own, &TlsOptions::default()).is_err(),
+                Check::parse(text, &own, &Settings::default()).is_err(),
                 "{text}"
             );
         }

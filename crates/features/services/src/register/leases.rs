@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
@@ -13,27 +14,35 @@ use futures_util::stream::FuturesUnordered;
 use proto::error;
 use proto::etcdserverpb as pb;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::remedy::{self, remedy};
+use crate::counters::Counters;
 use crate::follow::{CALL_MAX, Source, is_refusal, reason};
-use crate::metrics::Counters;
+use crate::problems::{Kind, Problems, Reporter};
 
 /// Pause after a server has rejected a renewal.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Two losses of a lease within this time, or within three TTLs, are a problem.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) struct Leases<'a> {
     source: &'a Source,
     counters: &'a Counters,
+    problems: Problems,
     by_ttl: RefCell<BTreeMap<i64, Lease>>,
+    /// By TTL, until a lease with that TTL has proved stable.
+    losses: RefCell<BTreeMap<i64, Reporter>>,
     granted: Notify,
 }
 
-#[derive(Clone, Copy)]
 struct Lease {
     id: i64,
+    granted_at: Instant,
     is_renewing: bool,
     /// No renewal has succeeded for a TTL.
     is_overdue: bool,
+    problem: Reporter,
 }
 
 /// News from [`Leases::renew`].
@@ -45,11 +54,13 @@ pub(super) enum News {
 }
 
 impl<'a> Leases<'a> {
-    pub(super) fn new(source: &'a Source, counters: &'a Counters) -> Self {
+    pub(super) fn new(source: &'a Source, counters: &'a Counters, problems: &Problems) -> Self {
         Leases {
             source,
             counters,
+            problems: problems.clone(),
             by_ttl: RefCell::default(),
+            losses: RefCell::default(),
             granted: Notify::new(),
         }
     }
@@ -70,8 +81,10 @@ impl<'a> Leases<'a> {
             let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
             let lease = Lease {
                 id: self.source.call(&request).await?.id,
+                granted_at: Instant::now(),
                 is_renewing: false,
                 is_overdue: false,
+                problem: self.reporter(ttl_s),
             };
             self.by_ttl.borrow_mut().insert(ttl_s, lease);
             self.granted.notify_one();
@@ -79,17 +92,29 @@ impl<'a> Leases<'a> {
         Ok(())
     }
 
+    fn reporter(&self, ttl_s: i64) -> Reporter {
+        let subject = format!("instances with a TTL of {ttl_s}s");
+        self.problems.reporter(Kind::Registration, subject)
+    }
+
     /// Gives up a lease that has ended.
     pub(super) fn lose(&self, id: i64) {
         let mut by_ttl = self.by_ttl.borrow_mut();
-        let count = by_ttl.len();
-        by_ttl.retain(|_, lease| lease.id != id);
-        if by_ttl.len() < count {
-            self.counters.leases_lost.increment();
-            tracing::warn!(
-                lease = format!("{id:x}"),
-                "the lease has ended; registering again"
-            );
+        let Some((&ttl_s, _)) = by_ttl.iter().find(|(_, lease)| lease.id == id) else {
+            return;
+        };
+        by_ttl.remove(&ttl_s);
+        self.counters.leases_lost.inc();
+        let lease = format!("{id:x}");
+        tracing::warn!(lease, "the lease has ended; registering again");
+
+        match self.losses.borrow_mut().entry(ttl_s) {
+            Entry::Vacant(first) => _ = first.insert(self.reporter(ttl_s)),
+            Entry::Occupied(again) => again.get().report(
+                "their lease keeps ending, so they vanish from lookups for moments",
+                "it expires or is revoked soon after it is granted",
+                "raise ttl, check the network and this host's load, and find out who revokes leases",
+            ),
         }
     }
 
@@ -97,6 +122,7 @@ impl<'a> Leases<'a> {
     pub(super) fn keep_only(&self, is_used: impl Fn(i64, i64) -> bool) {
         let mut by_ttl = self.by_ttl.borrow_mut();
         by_ttl.retain(|ttl_s, lease| is_used(*ttl_s, lease.id));
+        (self.losses.borrow_mut()).retain(|ttl_s, _| is_used(*ttl_s, 0));
     }
 
     /// Revokes all leases, with their keys. Returns whether there were any.
@@ -137,21 +163,23 @@ impl<'a> Leases<'a> {
             let outcome = match timeout(ttl, &mut renewal).await {
                 Ok(outcome) => outcome,
                 Err(_) => {
-                    self.set_overdue(ttl_s, id, Some(&self.source.silence()), report);
+                    self.set_overdue(ttl_s, id, &self.source.silence(), remedy::UNREACHABLE);
+                    report(News::Trouble);
                     renewal.await
                 }
             };
 
             match outcome {
                 Ok(Some(_)) => {
-                    self.counters.renewals.increment();
-                    self.set_overdue(ttl_s, id, None, report);
+                    self.counters.renewals.inc();
+                    self.set_renewed(ttl_s, id);
                     report(News::Renewed);
                     continue;
                 }
                 Ok(None) => self.lose(id),
                 Err(why) => {
-                    self.set_overdue(ttl_s, id, Some(&reason(&why)), report);
+                    self.set_overdue(ttl_s, id, &reason(&why), remedy(&why));
+                    report(News::Trouble);
                     sleep(PAUSE).await;
                     // The user may no longer write one of its keys. A new lease saves the others.
                     if is_refusal(&why) {
@@ -163,17 +191,24 @@ impl<'a> Leases<'a> {
         }
     }
 
-    fn set_overdue(&self, ttl_s: i64, id: i64, error: Option<&str>, report: &impl Fn(News)) {
-        let was_overdue = match self.by_ttl.borrow_mut().get_mut(&ttl_s) {
-            Some(lease) if lease.id == id => {
-                std::mem::replace(&mut lease.is_overdue, error.is_some())
-            }
-            _ => return,
-        };
-        if let Some(error) = error.filter(|_| !was_overdue) {
+    fn set_overdue(&self, ttl_s: i64, id: i64, cause: &str, remedy: &str) {
+        let mut by_ttl = self.by_ttl.borrow_mut();
+        if let Some(lease) = by_ttl.get_mut(&ttl_s).filter(|lease| lease.id == id) {
+            lease.is_overdue = true;
             let text = "the lease was not renewed, so this host's instances may not be registered";
-            tracing::warn!(error, "{text}");
-            report(News::Trouble);
+            lease.problem.report(text, cause, remedy);
+        }
+    }
+
+    fn set_renewed(&self, ttl_s: i64, id: i64) {
+        let mut by_ttl = self.by_ttl.borrow_mut();
+        if let Some(lease) = by_ttl.get_mut(&ttl_s).filter(|lease| lease.id == id) {
+            lease.is_overdue = false;
+            lease.problem.clear();
+            let ttl = Duration::from_secs(ttl_s.unsigned_abs());
+            if lease.granted_at.elapsed() >= STABLE_AFTER.max(3 * ttl) {
+                self.losses.borrow_mut().remove(&ttl_s);
+            }
         }
     }
 }

@@ -13,36 +13,49 @@ mod health;
 mod leases;
 mod observed;
 mod publisher;
-mod reconcile;
+pub(crate) mod reconcile;
 mod registration;
+mod remedy;
+mod slot;
+mod transaction;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::alias::Alias;
+use crate::counters::Counters;
 use crate::follow::{CALL_MAX, Source, is_refusal, reason};
 use crate::layout::Prefixes;
-use crate::metrics::Counters;
+use crate::problems::Problems;
 use crate::value::Instance;
-use health::Health;
+use check::Failure;
+use health::{Health, Rules, Verdict};
 pub use publisher::Publisher;
 pub use registration::{FIELDS, Field, Registration};
 
-/// Until its checks have passed once, an instance is checked this often.
-const STARTING_INTERVAL: Duration = Duration::from_millis(250);
+/// If its first result takes longer, an instance is published without one, before its key expires.
+const FIRST_RESULT_MAX: Duration = Duration::from_millis(250);
 const STARTING: &str = "it is starting";
+const CHECKING: &str = "its first check is still running";
 
 /// The instances that a host wants to have registered, by preferred key.
 #[derive(Clone, Debug, Default)]
-pub struct Instances(BTreeMap<String, Desired>);
+pub struct Instances {
+    by_key: BTreeMap<String, Desired>,
+    /// The keys without a verdict. Each stays passing if it was before, at the same address.
+    undecided: BTreeSet<String>,
+}
 
 #[derive(Clone, Debug)]
-struct Desired {
-    ttl_s: i64,
-    instance: Instance,
+pub(crate) struct Desired {
+    pub ttl_s: i64,
+    pub instance: Instance,
+    pub alias: Option<Alias>,
 }
 
 impl Instances {
@@ -50,64 +63,107 @@ impl Instances {
     pub fn set(&mut self, key: &str, registration: &Registration, failing: Option<&str>) {
         let desired = Desired {
             ttl_s: registration.ttl_s,
+            alias: Alias::of(key, &registration.name, &registration.id),
             instance: Instance {
                 failing: failing.map(str::to_owned),
                 ..registration.instance.clone()
             },
         };
-        self.0.insert(key.to_owned(), desired);
+        self.by_key.insert(key.to_owned(), desired);
+        self.undecided.remove(key);
+    }
+
+    /// `reason` applies unless the instance was passing before a restart or an edit.
+    fn set_undecided(&mut self, key: &str, registration: &Registration, reason: &str) {
+        self.set(key, registration, Some(reason));
+        self.undecided.insert(key.to_owned());
     }
 
     pub(crate) fn remove(&mut self, key: &str) {
-        self.0.remove(key);
+        self.by_key.remove(key);
+        self.undecided.remove(key);
     }
 }
 
 /// Runs the checks of an instance, and keeps its entry in `instances` current.
 ///
-/// The entry first changes with the first result, so that a restart takes no instance away. A new
-/// reason for a failure changes nothing, because clients would do the same.
+/// An existing entry first changes with the first result, so that an edit takes no instance away.
 pub(crate) async fn check_forever(
     key: &str,
     registration: &Registration,
     instances: &watch::Sender<Instances>,
     counters: &Counters,
 ) -> Infallible {
-    let Registration {
-        checks, interval, ..
-    } = registration;
-    let mut health = Health::new(registration.passes, registration.failures);
-    let mut published = None;
-    loop {
-        let results = checks.iter().map(|check| check.run(registration.timeout));
-        let results = futures_util::future::join_all(results).await;
-        let result: Result<(), String> = results.into_iter().collect();
-        match &result {
-            Ok(()) if checks.is_empty() => {}
-            Ok(()) => counters.checks_passed.increment(),
-            Err(_) => counters.checks_failed.increment(),
-        }
-        health.note(result);
+    let start = Instant::now();
+    let mut health = Health::new(Rules {
+        interval: registration.interval,
+        passes: registration.passes,
+        failures: registration.failures,
+    });
 
-        let failing = health.failing();
-        if published.replace(failing.is_none()) != Some(failing.is_none()) {
-            match failing {
-                Some(reason) if health.is_starting() => {
-                    tracing::info!(key, reason, "waiting for the instance's checks to pass");
-                }
-                Some(reason) => tracing::warn!(key, reason, "the instance fails its checks"),
-                None if checks.is_empty() => {}
-                None => tracing::info!(key, "the instance passes its checks"),
+    let mut first = pin!(check_once(registration, counters));
+    let mut result = match timeout(FIRST_RESULT_MAX, &mut first).await {
+        Ok(result) => result,
+        Err(_) => {
+            if !instances.borrow().by_key.contains_key(key) {
+                instances.send_modify(|all| all.set_undecided(key, registration, CHECKING));
             }
-            instances.send_modify(|instances| instances.set(key, registration, failing));
+            first.await
         }
+    };
 
-        let limit = if health.is_starting() {
-            STARTING_INTERVAL
-        } else {
-            *interval
-        };
-        sleep(limit.min(*interval)).await;
+    loop {
+        let step = health.note(result, start.elapsed());
+        if let Some(verdict) = step.publish {
+            publish(key, registration, &verdict, instances);
+        }
+        sleep(step.pause).await;
+        result = check_once(registration, counters).await;
+    }
+}
+
+/// Runs all checks of an instance. The reason is that of the first one that fails.
+async fn check_once(registration: &Registration, counters: &Counters) -> Result<(), Failure> {
+    let checks = registration.checks.iter();
+    let results = checks.map(|check| check.run(registration.timeout));
+    let results = futures_util::future::join_all(results).await;
+
+    let is_refused = |result: &Result<(), Failure>| matches!(result, Err(one) if one.is_refused);
+    let is_refused = results.iter().all(is_refused);
+    match results.into_iter().find_map(Result::err) {
+        Some(Failure { reason, .. }) => {
+            counters.checks_failed.inc();
+            Err(Failure { reason, is_refused })
+        }
+        None if registration.checks.is_empty() => Ok(()),
+        None => {
+            counters.checks_passed.inc();
+            Ok(())
+        }
+    }
+}
+
+fn publish(
+    key: &str,
+    registration: &Registration,
+    verdict: &Verdict,
+    instances: &watch::Sender<Instances>,
+) {
+    match verdict {
+        Verdict::Undecided(reason) => {
+            tracing::info!(key, reason, "waiting for the instance's checks to pass");
+            instances.send_modify(|all| all.set_undecided(key, registration, reason));
+        }
+        Verdict::Failing(reason) => {
+            tracing::warn!(key, reason, "the instance fails its checks");
+            instances.send_modify(|all| all.set(key, registration, Some(reason)));
+        }
+        Verdict::Passing => {
+            if !registration.checks.is_empty() {
+                tracing::info!(key, "the instance passes its checks");
+            }
+            instances.send_modify(|all| all.set(key, registration, None));
+        }
     }
 }
 
@@ -129,24 +185,31 @@ impl<'a> Registrar<'a> {
         registration: Registration,
     ) -> Self {
         let key = prefixes.key(&registration.name, &registration.id);
-        let mut starting = Instances::default();
-        starting.set(&key, &registration, Some(STARTING));
-        let (instances, receiver) = watch::channel(starting);
+        let (instances, receiver) = watch::channel(Instances::default());
         Registrar {
             key,
             registration,
             instances,
             counters,
-            publisher: Publisher::new(source, counters, receiver),
+            publisher: Publisher::new(source, counters, &Problems::default(), receiver),
         }
     }
 
     /// Stores the instance as starting, to find out whether the user may. A cluster that does not answer
     /// is no error: [`Registrar::run`] waits for it.
     ///
+    /// An instance that a killed registrar has left passing stays so, unless `starts_service`.
+    ///
     /// # Errors
     /// The cluster refuses the user.
-    pub async fn begin(&self) -> Result<(), String> {
+    pub async fn begin(&self, starts_service: bool) -> Result<(), String> {
+        self.instances.send_modify(|all| {
+            if starts_service {
+                all.set(&self.key, &self.registration, Some(STARTING));
+            } else {
+                all.set_undecided(&self.key, &self.registration, STARTING);
+            }
+        });
         match timeout(2 * CALL_MAX, self.publisher.write_once()).await {
             Ok(Err(why)) if is_refusal(&why) => Err(format!("cannot write {}: {why}", self.key)),
             _ => Ok(()),

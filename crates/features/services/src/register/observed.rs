@@ -11,7 +11,8 @@ use proto::mvccpb::event::EventType;
 use tokio::sync::Notify;
 
 use super::reconcile::Seen;
-use crate::follow::{Subscriber, Update};
+use crate::follow::Subscriber;
+use crate::update::Update;
 
 #[derive(Default)]
 pub(super) struct Observed {
@@ -21,7 +22,7 @@ pub(super) struct Observed {
 }
 
 impl Seen {
-    pub(super) fn of(kv: Option<&KeyValue>) -> Seen {
+    pub(crate) fn of(kv: Option<&KeyValue>) -> Seen {
         kv.map_or(Seen::Missing, |kv| Seen::Stored {
             // A slice would keep its whole message in memory.
             value: Bytes::copy_from_slice(&kv.value),

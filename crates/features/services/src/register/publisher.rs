@@ -17,24 +17,26 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
+use super::Instances;
 use super::leases::{Leases, News};
 use super::observed::Observed;
-use super::reconcile::{Claim, Seen, Step, Write, Written};
-use super::{Desired, Instances, STARTING};
+use super::reconcile::{Seen, Step, Write};
+use super::remedy::{self, remedy};
+use super::slot::Slot;
+use super::transaction::transaction;
 use crate::calls::{self, operations};
+use crate::counters::Counters;
 use crate::directory::OwnCheck;
 use crate::follow::{Follower, Source, Subscriber, is_refusal, reason};
 use crate::layout::Span;
-use crate::metrics::Counters;
-use crate::mirror::Mirror;
+use crate::mirror::Input;
+use crate::problems::{Kind, Problems, Reporter};
+use crate::shared_mirror::SharedMirror;
 
 /// Pauses between consecutive rounds with calls. They also slow down a fight with another writer.
 const PACE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs(2)).doubling();
-/// Pauses for an instance whose write the cluster has rejected.
-const REJECTED: Backoff =
-    Backoff::new(Duration::from_millis(200), Duration::from_secs(5)).doubling();
 /// A round that takes longer is logged.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Instances in one write and keys in one read, within the default of `--max-txn-ops`.
@@ -52,25 +54,9 @@ pub struct Publisher<'a> {
     slots: RefCell<BTreeMap<String, Slot>>,
     /// The channel's connection count in the last round.
     connection: Cell<u64>,
-    /// Whether the present trouble is in the log.
-    has_warned: Cell<bool>,
-}
-
-struct Slot {
-    /// `None`: the instance is being removed.
-    desired: Option<Desired>,
-    /// The last one that was desired.
-    check: OwnCheck,
-    claim: Claim,
-    /// Whether the log says that it is registered.
-    is_announced: bool,
-    rejection: Option<Rejection>,
-}
-
-struct Rejection {
-    why: Error,
-    retry_at: Instant,
-    backoff: Backoff,
+    /// For rounds that fail as a whole.
+    trouble: Reporter,
+    problems: Problems,
 }
 
 /// Writes with their slots' names.
@@ -80,17 +66,19 @@ impl<'a> Publisher<'a> {
     pub fn new(
         source: &'a Source,
         counters: &'a Counters,
+        problems: &Problems,
         instances: watch::Receiver<Instances>,
     ) -> Self {
         Publisher {
             source,
             counters,
             instances,
-            leases: Leases::new(source, counters),
+            leases: Leases::new(source, counters, problems),
             observed: Observed::default(),
             slots: RefCell::default(),
             connection: Cell::new(0),
-            has_warned: Cell::new(false),
+            trouble: problems.reporter(Kind::Registration, ""),
+            problems: problems.clone(),
         }
     }
 
@@ -125,11 +113,10 @@ impl<'a> Publisher<'a> {
     }
 
     /// Like [`Publisher::run`], and lets `mirror` believe this host's checks.
-    pub(crate) async fn run_beside(&self, mirror: Option<&Mirror>) -> Infallible {
+    pub(crate) async fn run_beside(&self, mirror: Option<&SharedMirror>) -> Infallible {
         let share_checks = || {
             if let Some(mirror) = mirror {
-                let checks = self.own_checks();
-                mirror.change(|directory| directory.set_own_checks(checks));
+                mirror.apply(Input::OwnChecks(self.own_checks()));
             }
         };
         let follow_instances = async {
@@ -180,32 +167,22 @@ impl<'a> Publisher<'a> {
     fn take_instances(&self, instances: &Instances) {
         let mut slots = self.slots.borrow_mut();
         for (key, slot) in slots.iter_mut() {
-            if !instances.0.contains_key(key) {
-                slot.desired = None;
-                slot.check.failing = Some("it is no longer registered".to_owned());
+            if !instances.by_key.contains_key(key) {
+                slot.remove();
             }
         }
-        for (key, desired) in &instances.0 {
-            let check = OwnCheck {
-                address: desired.instance.address.clone(),
-                failing: desired.instance.failing.clone(),
-            };
-            let slot = slots.entry(key.clone()).or_insert_with(|| Slot {
-                desired: None,
-                check: check.clone(),
-                claim: Claim::new(key.clone().into()),
-                is_announced: false,
-                rejection: None,
-            });
-            slot.desired = Some(desired.clone());
-            slot.check = check;
+        for (key, desired) in &instances.by_key {
+            let slot = slots.entry(key.clone());
+            let slot = slot.or_insert_with(|| Slot::new(key, desired));
+            slot.take(desired, instances.undecided.contains(key));
         }
         self.observed.changed.notify_one();
     }
 
     fn own_checks(&self) -> BTreeMap<Bytes, OwnCheck> {
         let mut checks = BTreeMap::new();
-        for Slot { claim, check, .. } in self.slots.borrow().values() {
+        let slots = self.slots.borrow();
+        for Slot { claim, check, .. } in slots.values().filter(|slot| !slot.needs_stored_health) {
             let keys = claim.served_keys(&check.address).into_iter();
             checks.extend(keys.map(|key| (key, check.clone())));
         }
@@ -223,10 +200,10 @@ impl<'a> Publisher<'a> {
                     .is_some_and(|id| self.leases.is_alive(id))
         };
         let registered = desired().filter(is_registered).count();
-        self.counters.registered.set(registered);
+        self.counters.registered.set(registered as u64);
         self.counters
             .unregistered
-            .set(desired().count() - registered);
+            .set((desired().count() - registered) as u64);
     }
 
     async fn write_forever(&self, after_round: impl Fn()) -> Infallible {
@@ -240,14 +217,14 @@ impl<'a> Publisher<'a> {
             match outcome {
                 Ok(false) => {
                     pace = PACE;
-                    self.has_warned.set(false);
+                    self.trouble.clear();
                     self.wait_for_work().await;
                     continue;
                 }
                 Ok(true) => {}
                 Err(why) => {
                     pace = pace.skip(3);
-                    self.warn_once(&reason(&why));
+                    self.report(&reason(&why), remedy(&why));
                 }
             }
             sleep(pace.pause()).await;
@@ -265,11 +242,9 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    fn warn_once(&self, error: &str) {
-        if !self.has_warned.replace(true) {
-            let text = "this host's instances may not be registered; trying again";
-            tracing::warn!(error, "{text}");
-        }
+    fn report(&self, cause: &str, remedy: &str) {
+        let message = "this host's instances may not be registered; trying again";
+        self.trouble.report(message, cause, remedy);
     }
 
     async fn logged_round(&self) -> Result<bool, Error> {
@@ -277,18 +252,13 @@ impl<'a> Publisher<'a> {
         if let Ok(outcome) = timeout(SILENCE_MAX, &mut round).await {
             return outcome;
         }
-        self.warn_once(&self.source.silence());
+        self.report(&self.source.silence(), remedy::UNREACHABLE);
         round.await
     }
 
     /// Takes one step for each instance. Returns whether any was necessary.
     async fn round(&self) -> Result<bool, Error> {
-        let ttls: BTreeSet<i64> = (self.slots.borrow().values())
-            .filter_map(|slot| Some(slot.desired.as_ref()?.ttl_s))
-            .collect();
-        for ttl_s in ttls {
-            self.leases.ensure(ttl_s).await?;
-        }
+        self.grant_leases().await?;
 
         let (reads, mut writes) = self.plan();
         let reads = Vec::from_iter(reads);
@@ -306,6 +276,29 @@ impl<'a> Publisher<'a> {
         Ok(!reads.is_empty() || !writes.is_empty())
     }
 
+    async fn grant_leases(&self) -> Result<(), Error> {
+        let mut by_ttl = BTreeMap::<i64, Vec<String>>::new();
+        for (name, slot) in self.slots.borrow().iter() {
+            if let Some(desired) = &slot.desired
+                && slot.waiting().is_none()
+                && self.leases.id(desired.ttl_s).is_none()
+            {
+                by_ttl.entry(desired.ttl_s).or_default().push(name.clone());
+            }
+        }
+
+        for (ttl_s, names) in by_ttl {
+            match self.leases.ensure(ttl_s).await {
+                // The instances that have a lease must still be withdrawn when they fail.
+                Err(why) if why.is(&error::NO_SPACE) => {
+                    names.iter().for_each(|name| self.reject(name, why.clone()));
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the keys to read and the writes, and forgets what no instance needs any more.
     fn plan(&self) -> (BTreeSet<Bytes>, Vec<(String, Write)>) {
         let connection = self.source.channel.connection_count();
@@ -318,6 +311,19 @@ impl<'a> Publisher<'a> {
             if has_reconnected {
                 slot.claim.doubt();
             }
+            if slot.needs_stored_health {
+                let keys = slot.claim.served_keys(&slot.check.address);
+                relevant.extend(keys.iter().cloned());
+                let states = keys.iter().map(|key| self.observed.get(key));
+                match states.collect::<Option<Vec<Seen>>>() {
+                    Some(states) => slot.adopt(&states),
+                    None => reads.extend(keys),
+                }
+            }
+            if slot.needs_stored_health {
+                return true;
+            }
+
             let desired = slot.desired.as_ref();
             let lease = match desired {
                 Some(desired) => self.leases.id(desired.ttl_s),
@@ -325,8 +331,11 @@ impl<'a> Publisher<'a> {
             };
             // It was lost a moment ago, and the next round replaces it.
             let Some(lease) = lease else { return true };
-            relevant.extend(slot.claim.relevant_keys(desired, lease));
-            let waiting = (slot.rejection.as_ref()).filter(|one| Instant::now() < one.retry_at);
+            relevant.extend(
+                slot.claim
+                    .relevant_keys(desired, lease, &|key| self.observed.get(key)),
+            );
+            let waiting = slot.waiting();
             let desired = match waiting {
                 None => desired,
                 // A full cluster accepts no new health, but still a deletion.
@@ -449,57 +458,9 @@ impl<'a> Publisher<'a> {
     }
 
     fn reject(&self, name: &str, why: Error) {
-        let mut slots = self.slots.borrow_mut();
-        let Some(slot) = slots.get_mut(name) else {
-            return;
-        };
-        if slot.rejection.is_none() {
-            let text = "the instance may not be registered; trying again";
-            tracing::warn!(key = name, error = reason(&why), "{text}");
+        if let Some(slot) = self.slots.borrow_mut().get_mut(name) {
+            slot.reject(why, || self.problems.reporter(Kind::Registration, name));
         }
-        let mut backoff = slot.rejection.take().map_or(REJECTED, |last| last.backoff);
-        slot.is_announced = false;
-        slot.rejection = Some(Rejection {
-            why,
-            retry_at: Instant::now() + backoff.pause(),
-            backoff,
-        });
-    }
-}
-
-impl Slot {
-    fn attempt(&mut self, write: &Write) {
-        let Some(put) = &write.put else { return };
-        self.is_announced &= self.claim.lease() == Some(put.lease);
-        if !self.claim.attempt(put) {
-            return;
-        }
-        let key = &*String::from_utf8_lossy(&put.key);
-        if let Some(rival) = &write.rival {
-            let text = "another instance has this id; using a different key to keep both";
-            tracing::warn!(key, other = %rival, "{text}");
-        }
-        if let Some(reason) = write.drained.as_deref() {
-            let text = "the instance is drained until `quorate service undrain`";
-            tracing::warn!(key, reason, "{text}");
-        }
-    }
-
-    /// Returns whether the slot is still needed.
-    fn settle(&mut self, name: &str, stored: Option<Written>) -> bool {
-        let key = stored.as_ref().map_or(name.as_bytes(), |one| &one.key);
-        let key = String::from_utf8_lossy(key).into_owned();
-        self.claim.settle(stored);
-        self.rejection = None;
-        if self.desired.is_none() {
-            tracing::info!(key, "the instance is no longer registered");
-            return false;
-        }
-        let is_checked = self.check.failing.as_deref() != Some(STARTING);
-        if is_checked && !std::mem::replace(&mut self.is_announced, true) {
-            tracing::info!(key, "the instance is registered");
-        }
-        true
     }
 }
 
@@ -509,27 +470,7 @@ fn own_spans(instances: &Instances) -> Vec<Span> {
         start: key.clone().into(),
         end: Span::below(format!("{key}@").as_bytes()).end,
     };
-    instances.0.keys().map(span).collect()
-}
-
-/// Deletions come first, so that a reader in doubt does not keep the old key of an instance that moves.
-fn transaction<'a>(writes: impl Iterator<Item = &'a Write>) -> pb::TxnRequest {
-    let mut txn = pb::TxnRequest::default();
-    for write in writes {
-        let guards = write.guards.iter().cloned();
-        (txn.compare).extend(guards.map(|(key, revision)| calls::unchanged(key, revision)));
-        let put = write.put.clone().map(|Written { key, value, lease }| {
-            Request::RequestPut(pb::PutRequest {
-                key,
-                value,
-                lease,
-                ..pb::PutRequest::default()
-            })
-        });
-        let deletes = write.deletes.iter().cloned().map(calls::delete);
-        txn.success.extend(operations(deletes.chain(put)));
-    }
-    txn
+    instances.by_key.keys().map(span).collect()
 }
 
 /// Whether the cluster objects to the write itself.

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Desired;
-use crate::drain::marker::{self, MarkerKeys};
+use crate::alias::Alias;
+use crate::marker::{Marker, MarkerKeys};
 use crate::names::Address;
 use crate::value::Instance;
 
 /// The stored state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(crate) enum Seen {
     /// The user may not read it.
     Hidden,
     Missing,
@@ -27,7 +28,7 @@ pub(super) enum Seen {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// The decision needs these keys.
     Read(Vec<Bytes>),
     Write(Write),
@@ -37,18 +38,20 @@ pub(super) enum Step {
 
 /// One transaction's worth of changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Write {
+pub(crate) struct Write {
     /// Keys that must still have this revision, which is 0 for a missing one.
     pub guards: Vec<(Bytes, i64)>,
     pub deletes: Vec<Bytes>,
     pub put: Option<Written>,
+    /// The puts of an alias or a marker.
+    pub more: Vec<Written>,
     /// The instance that has the preferred key, if that is another one.
     pub rival: Option<Address>,
     pub drained: Option<Arc<str>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Written {
+pub(crate) struct Written {
     pub key: Bytes,
     pub value: Bytes,
     pub lease: i64,
@@ -56,8 +59,11 @@ pub(super) struct Written {
 
 /// A host's record of the keys of one instance.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(crate) struct Claim {
     preferred: Bytes,
+    alias: Option<Alias>,
+    /// Whether the alias is left out, because the user may not write it.
+    is_alias_denied: bool,
     /// The last write that is known to have succeeded.
     held: Option<Written>,
     /// Keys that may have this instance, including those of writes that timed out.
@@ -72,9 +78,11 @@ pub(super) struct Claim {
 type Look<'a> = &'a dyn Fn(&[u8]) -> Option<Seen>;
 
 impl Claim {
-    pub(super) fn new(preferred: Bytes) -> Claim {
+    pub(crate) fn new(preferred: Bytes) -> Claim {
         Claim {
             preferred,
+            alias: None,
+            is_alias_denied: false,
             held: None,
             attempted: BTreeSet::new(),
             is_in_doubt: false,
@@ -82,8 +90,22 @@ impl Claim {
         }
     }
 
+    pub(crate) fn with_alias(self, alias: Option<Alias>) -> Claim {
+        Claim { alias, ..self }
+    }
+
+    /// Notes that a write was denied. Returns whether the next one lacks the alias, and so may succeed.
+    pub(crate) fn note_denial(&mut self) -> bool {
+        self.is_alias_denied = self.alias.is_some() && !self.is_alias_denied;
+        self.is_alias_denied
+    }
+
+    fn alias(&self) -> Option<&Alias> {
+        self.alias.as_ref().filter(|_| !self.is_alias_denied)
+    }
+
     /// The next step towards `desired` with this lease, or without it towards the removal.
-    pub(super) fn next_step(&self, desired: Option<&Desired>, lease: i64, look: Look<'_>) -> Step {
+    pub(crate) fn next_step(&self, desired: Option<&Desired>, lease: i64, look: Look<'_>) -> Step {
         let step = match desired {
             Some(desired) => self.registration(&desired.instance, lease, look),
             None => self.cleanup(None, lease, look).map(|write| {
@@ -94,16 +116,29 @@ impl Claim {
                 }
             }),
         };
-        step.unwrap_or_else(Step::Read)
+        let mut step = step.unwrap_or_else(Step::Read);
+        if let (Step::Write(write), Some(alias)) = (&mut step, self.alias()) {
+            let own = write
+                .deletes
+                .iter()
+                .filter(|key| self.attempted.contains(*key));
+            let aliases = Vec::from_iter(own.map(|key| alias.key(key)));
+            write.deletes.extend(aliases);
+            write.more.extend(write.put.clone().map(|put| Written {
+                key: alias.key(&put.key),
+                ..put
+            }));
+        }
+        step
     }
 
     /// Call it before the write is sent. Returns whether its key is a new one.
-    pub(super) fn attempt(&mut self, put: &Written) -> bool {
+    pub(crate) fn attempt(&mut self, put: &Written) -> bool {
         self.attempted.insert(put.key.clone())
     }
 
     /// Notes that the cluster has exactly this for the instance.
-    pub(super) fn settle(&mut self, stored: Option<Written>) {
+    pub(crate) fn settle(&mut self, stored: Option<Written>) {
         self.attempted = stored.iter().map(|stored| stored.key.clone()).collect();
         self.held = stored;
         self.is_in_doubt = false;
@@ -111,29 +146,37 @@ impl Claim {
     }
 
     /// Notes that the cluster may have been restored.
-    pub(super) fn doubt(&mut self) {
+    pub(crate) fn doubt(&mut self) {
         self.is_in_doubt = true;
     }
 
-    pub(super) fn lease(&self) -> Option<i64> {
+    pub(crate) fn lease(&self) -> Option<i64> {
         Some(self.held.as_ref()?.lease)
     }
 
     /// The keys under which other hosts may have read this instance.
-    pub(super) fn served_keys(&self, address: &Address) -> Vec<Bytes> {
+    pub(crate) fn served_keys(&self, address: &Address) -> Vec<Bytes> {
         let mut keys = self.candidates(address, 0)[..2].to_vec();
         keys.extend(self.held.iter().map(|held| held.key.clone()));
         keys
     }
 
     /// All keys that [`Claim::next_step`] may look at.
-    pub(super) fn relevant_keys(&self, desired: Option<&Desired>, lease: i64) -> Vec<Bytes> {
+    pub(crate) fn relevant_keys(
+        &self,
+        desired: Option<&Desired>,
+        lease: i64,
+        look: Look<'_>,
+    ) -> Vec<Bytes> {
         let mut keys = Vec::from_iter(self.attempted.iter().cloned());
         if let Some(Desired { instance, .. }) = desired {
             for key in self.candidates(&instance.address, lease) {
                 keys.extend(MarkerKeys::of(&key, &instance.address, lease).both());
                 keys.push(key);
             }
+            let by_id = MarkerKeys::of(&self.preferred, &instance.address, lease).by_id;
+            let newcomer = look(&by_id).and_then(|seen| seen.marker()?.newcomer);
+            keys.extend(newcomer.map(|address| self.key_at(&address)));
         }
         keys
     }
@@ -141,6 +184,10 @@ impl Claim {
     fn candidates(&self, address: &Address, lease: i64) -> [Bytes; 3] {
         let suffixes = [String::new(), format!("@{address}"), format!("@{lease:x}")];
         suffixes.map(|suffix| [&self.preferred, suffix.as_bytes()].concat().into())
+    }
+
+    fn key_at(&self, address: &Address) -> Bytes {
+        self.candidates(address, 0)[1].clone()
     }
 
     /// `Err`: the keys to read first.
@@ -165,7 +212,7 @@ impl Claim {
         let mut instance = instance.clone();
         instance.is_drainable = !marked.contains(&Seen::Hidden);
         instance.drained = if instance.is_drainable {
-            marked.iter().find_map(|seen| marker::parse(seen.value()?))
+            marked.iter().find_map(|seen| Some(seen.marker()?.reason))
         } else {
             (own.value()).and_then(|value| Instance::parse(value).ok()?.drained)
         };
@@ -181,7 +228,11 @@ impl Claim {
         };
 
         let mut write = self.cleanup(Some(&key), lease, look)?;
-        if is_current && write.deletes.is_empty() {
+        let is_newcomer = self.narrow_drain(&mut write, address, &key, &marked[1], look)?;
+        // A drain rewrites the instance's value, but not its alias.
+        let is_current =
+            is_current && (self.alias().is_none() || self.held.as_ref() == Some(&wanted));
+        if is_current && write.deletes.is_empty() && write.more.is_empty() {
             return Ok(Step::Done(Some(wanted)));
         }
         // A drain changes the marker and the value at once, but their events may arrive apart.
@@ -191,9 +242,64 @@ impl Claim {
         Ok(Step::Write(Write {
             put: Some(wanted),
             rival,
-            drained: instance.drained,
+            drained: instance.drained.filter(|_| !is_newcomer),
             ..write
         }))
+    }
+
+    /// Keeps a drain by ID from taking a second instance: adds the changes that tie it to one address.
+    ///
+    /// A newcomer cannot see whether the holder of the ID still runs, or is its own predecessor. So it
+    /// only names itself in the marker, and the holder does the rest. Returns whether this is a newcomer.
+    fn narrow_drain(
+        &self,
+        write: &mut Write,
+        own: &Address,
+        key: &Bytes,
+        by_id: &Seen,
+        look: Look<'_>,
+    ) -> Result<bool, Vec<Bytes>> {
+        let Some(mut marker) = by_id.marker() else {
+            return Ok(false);
+        };
+        let Some(drained) = marker.address.clone() else {
+            return Ok(false);
+        };
+        let other_in = |key: &Bytes| {
+            let instance = require([key], look)?[0]
+                .value()
+                .and_then(|value| Instance::parse(value).ok());
+            Ok::<_, Vec<Bytes>>(instance.filter(|instance| instance.address != *own))
+        };
+        let has_newcomer = match &marker.newcomer {
+            Some(address) => other_in(&self.key_at(address))?.is_some(),
+            None => false,
+        };
+        let holder = match *key == self.preferred {
+            true => None,
+            false => other_in(&self.preferred)?,
+        };
+
+        let keys = |address| MarkerKeys::of(&self.preferred, address, 0);
+        let target = match &holder {
+            Some(_) if *own == drained => own,
+            // Another program's instance does nothing about it.
+            Some(holder) if !holder.is_drainable => &holder.address,
+            Some(_) => {
+                if !has_newcomer && marker.newcomer.replace(own.clone()).as_ref() != Some(own) {
+                    write.more.push(lasting(keys(own).by_id, &marker));
+                }
+                return Ok(true);
+            }
+            None if has_newcomer && *key == self.preferred => own,
+            None => return Ok(false),
+        };
+        let MarkerKeys { by_address, by_id } = keys(target);
+        write.deletes.push(by_id);
+        write
+            .more
+            .push(lasting(by_address, &Marker::new(&marker.reason)));
+        Ok(target != own)
     }
 
     /// The key to use, and the address in the preferred key if that is another instance's.
@@ -271,12 +377,24 @@ impl Seen {
         }
     }
 
+    fn marker(&self) -> Option<Marker> {
+        Marker::parse(self.value()?)
+    }
+
     fn guard(&self, key: Bytes) -> Option<(Bytes, i64)> {
         match self {
             Seen::Hidden => None,
             Seen::Missing => Some((key, 0)),
             Seen::Stored { mod_revision, .. } => Some((key, *mod_revision)),
         }
+    }
+}
+
+fn lasting(key: Bytes, marker: &Marker) -> Written {
+    Written {
+        key,
+        value: marker.to_value(),
+        lease: 0,
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use client::TlsOptions;
 
-use super::check::Check;
+use super::check::{Check, Settings};
+use crate::marker;
 use crate::names::{self, Address, quoted};
 use crate::value::{Instance, VALUE_BYTES_MAX};
 
@@ -50,6 +51,14 @@ pub const FIELDS: &[Field] = &[
     field("check-skip-tls-verify", "bool", "false", "do not verify the service's certificate"),
 ];
 
+/// The fields that only the translation of Consul's definitions sets.
+#[rustfmt::skip]
+const CONSUL_FIELDS: &[Field] = &[
+    field("consul", "bool", "false", "keep commas in tags, and let the HTTP status 429 pass"),
+    field("check-follow-redirects", "bool", "false", "follow the redirects of HTTP checks"),
+    field("check-method", "string", "GET", "method of HTTP checks: GET or HEAD"),
+];
+
 /// One instance, and how it is checked.
 #[derive(Clone, Debug)]
 pub struct Registration {
@@ -65,7 +74,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Reads names and values: `name`, `address`, and those of [`FIELDS`].
+    /// Reads names and values: `name`, `address`, those of [`FIELDS`], and for Consul's definitions
+    /// `consul`, `check-follow-redirects` and `check-method`.
     ///
     /// # Errors
     /// The first one that is unknown, missing or wrong.
@@ -78,6 +88,7 @@ impl Registration {
         };
         if let Some((name, _)) = pairs
             .iter()
+            .filter(|(name, _)| CONSUL_FIELDS.iter().all(|field| field.name != name))
             .find(|(name, _)| !known().any(|known| known == name))
         {
             let known = known().collect::<Vec<_>>().join(", ");
@@ -96,21 +107,20 @@ impl Registration {
                 "the address {address} has no port: expected host:port"
             ));
         }
-        let tls = TlsOptions {
-            authorities: Some(given.one("check-cacert")?)
-                .filter(|path| !path.is_empty())
-                .map(Into::into),
-            skips_verification: go::read_bool(given.one("check-skip-tls-verify")?)
-                .ok_or("check-skip-tls-verify must be true or false")?,
-            ..TlsOptions::default()
-        };
+        let settings = given.check_settings()?;
         let checks = given
             .all("check")
-            .map(|text| Check::parse(text, &address, &tls));
+            .map(|text| Check::parse(text, &address, &settings));
         Ok(Registration {
             name: name.to_owned(),
             id: match given.one("id")? {
                 "" => address.to_string(),
+                id if id.ends_with(marker::SUFFIX) => {
+                    return Err(format!(
+                        "an ID cannot end with {}, which marks a drain",
+                        marker::SUFFIX
+                    ));
+                }
                 id => id.to_owned(),
             },
             checks: checks.collect::<Result<_, _>>()?,
@@ -136,6 +146,7 @@ impl<'a> Pairs<'a> {
     fn one(self, name: &str) -> Result<&'a str, String> {
         let default = FIELDS
             .iter()
+            .chain(CONSUL_FIELDS)
             .find(|field| field.name == name)
             .map(|field| field.default);
         match self.all(name).collect::<Vec<_>>()[..] {
@@ -143,6 +154,37 @@ impl<'a> Pairs<'a> {
             [value] => Ok(value),
             _ => Err(format!("{name} takes one value")),
         }
+    }
+
+    fn switch(self, name: &str) -> Result<bool, String> {
+        go::read_bool(self.one(name)?).ok_or_else(|| format!("{name} must be true or false"))
+    }
+
+    fn check_settings(self) -> Result<Settings, String> {
+        let tls = TlsOptions {
+            authorities: Some(self.one("check-cacert")?)
+                .filter(|path| !path.is_empty())
+                .map(Into::into),
+            skips_verification: self.switch("check-skip-tls-verify")?,
+            accepts_any_key: true,
+            ..TlsOptions::default()
+        };
+        let method = match self.one("check-method")? {
+            "GET" => http::Method::GET,
+            "HEAD" => http::Method::HEAD,
+            other => {
+                return Err(format!(
+                    "check-method: {} is not GET or HEAD",
+                    quoted(other)
+                ));
+            }
+        };
+        Ok(Settings {
+            tls,
+            method,
+            follows_redirects: self.switch("check-follow-redirects")?,
+            is_consul: self.switch("consul")?,
+        })
     }
 
     fn number(self, name: &str, least: u16) -> Result<u16, String> {
@@ -179,10 +221,13 @@ impl<'a> Pairs<'a> {
             Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
             _ => Err(format!("meta: {} is not NAME=VALUE", quoted(pair))),
         });
-        // The rules of Traefik have commas, so only plain words are a list.
-        let tags = self.all("tag").flat_map(|tag| match tag.contains('=') {
-            true => vec![tag],
-            false => tag.split(',').map(str::trim).collect(),
+        let is_consul = self.switch("consul")?;
+        let tags = self.all("tag").flat_map(|tag| {
+            // The rules of Traefik have commas, so only plain words are a list.
+            if is_consul || tag.contains('=') {
+                return vec![tag];
+            }
+            tag.split(',').map(str::trim).collect()
         });
         let instance = Instance {
             tags: tags
@@ -241,6 +286,12 @@ mod tests {
     }
 
     #[test]
+    fn a_tag_of_consul_keeps_its_commas() {
+        let read = read(&[("tag", "ports:80,81"), ("consul", "true")]).expect("read");
+        assert_eq!(read.instance.tags, ["ports:80,81"]);
+    }
+
+    #[test]
     fn a_mistake_is_named() {
         for (name, value, part) in [
             ("name", "my web", "expected DNS labels"),
@@ -249,6 +300,7 @@ mod tests {
             ("ttl", "0", "ttl: \"0\" is not a duration"),
             ("check-failures", "0", "from 1 to"),
             ("meta", "a", "not NAME=VALUE"),
+            ("check-method", "POST", "is not GET or HEAD"),
             ("script", "true", "unknown field \"script\""),
         ] {
             let why = read(&[(name, value)]).expect_err(name);

@@ -1,16 +1,17 @@
 //! The filters `fromjson`, `tojson`, `fromyaml` and `toyaml`. Their errors quote no value.
 
-use std::collections::BTreeMap;
-
 use minijinja::value::ValueKind;
 use minijinja::{Environment, Error, ErrorKind, Value};
 use serde_json::Value as Json;
-use yaml_events::{Event, Kind, Parser};
+use yaml::{Content, Invalid, Limits, Node, Problem};
 
 use super::{Unknown, invalid};
 
-/// The limit of `serde_json`.
-const DEPTH_MAX: usize = 128;
+/// The depth is that of `serde_json`. The size is four times what a template may read.
+const YAML_LIMITS: Limits = Limits {
+    depth: 128,
+    size: 64 << 20,
+};
 
 pub(super) fn add_to(environment: &mut Environment<'_>) {
     environment.add_filter("fromjson", |value: Value| parse(value, from_json));
@@ -59,20 +60,8 @@ fn check_defined(value: &Value) -> Result<(), Error> {
 }
 
 fn from_yaml(text: &str) -> Result<Value, Error> {
-    let mut reader = YamlReader {
-        parser: Parser::new(text),
-        anchors: BTreeMap::new(),
-    };
-    let mut documents = Vec::new();
-    loop {
-        let event = reader.event()?;
-        match event.kind {
-            Kind::StreamEnd => break,
-            Kind::DocumentStart | Kind::Other => {}
-            _ => documents.push(reader.value(event, 0)?),
-        }
-    }
-
+    let trees = yaml::parse_untyped(text, YAML_LIMITS).map_err(not_yaml)?;
+    let mut documents = Vec::from_iter(trees.iter().map(|root| value_of(root)));
     documents.retain(|document| !document.is_none());
     if documents.len() > 1 {
         return Err(invalid("the value has several YAML documents"));
@@ -80,90 +69,21 @@ fn from_yaml(text: &str) -> Result<Value, Error> {
     Ok(documents.pop().into())
 }
 
-struct YamlReader<'a> {
-    parser: Parser<'a>,
-    anchors: BTreeMap<String, Value>,
-}
-
-impl YamlReader<'_> {
-    fn event(&mut self) -> Result<Event, Error> {
-        let event = self.parser.event();
-        event.map_err(|why| not_yaml(&why.problem, why.place.line))
-    }
-
-    /// The first event of the next item. `None` at the end of a sequence or mapping.
-    fn item(&mut self) -> Result<Option<Event>, Error> {
-        let event = self.event()?;
-        Ok((!matches!(event.kind, Kind::Other | Kind::StreamEnd)).then_some(event))
-    }
-
-    fn value(&mut self, event: Event, depth: usize) -> Result<Value, Error> {
-        let line = event.start.line;
-        let value = match event.kind {
-            _ if depth > DEPTH_MAX => return Err(not_yaml("nested too deeply", line)),
-            Kind::Alias => {
-                let value = event.anchor.and_then(|name| self.anchors.get(&name));
-                return value
-                    .cloned()
-                    .ok_or_else(|| not_yaml("unknown alias", line));
-            }
-            Kind::Scalar {
-                text,
-                tag: None,
-                is_plain: true,
-            } => plain_scalar(text),
-            Kind::Scalar { text, .. } => text.into(),
-            Kind::SequenceStart => {
-                let mut items = Vec::new();
-                while let Some(event) = self.item()? {
-                    items.push(self.value(event, depth + 1)?);
-                }
-                items.into()
-            }
-            _ => self.mapping(depth + 1)?,
-        };
-
-        if let Some(name) = event.anchor {
-            self.anchors.insert(name, value.clone());
-        }
-        Ok(value)
-    }
-
-    fn mapping(&mut self, depth: usize) -> Result<Value, Error> {
-        let mut entries = BTreeMap::new();
-        let mut merged = Vec::new();
-        while let Some(key) = self.item()? {
-            let line = key.start.line;
-            let Kind::Scalar { text, is_plain, .. } = key.kind else {
-                return Err(not_yaml("a key is not text", line));
-            };
-            let event = self.event()?;
-            let value = self.value(event, depth)?;
-
-            match (is_plain && text == "<<", value.kind()) {
-                (true, ValueKind::Seq) => merged.extend(value.try_iter()?),
-                (true, _) => merged.push(value),
-                _ if entries.contains_key(&text) => return Err(not_yaml("duplicate key", line)),
-                _ => _ = entries.insert(text, value),
-            }
-        }
-
-        for mapping in merged {
-            if mapping.kind() != ValueKind::Map {
-                return Err(invalid("the value is not YAML: << needs a mapping"));
-            }
-            for key in mapping.try_iter()? {
-                let value = mapping.get_item(&key)?;
-                entries.entry(key.to_string()).or_insert(value);
-            }
-        }
-        Ok(Value::from_iter(entries))
+fn value_of(node: &Node) -> Value {
+    match &node.content {
+        Content::Scalar(scalar) if scalar.is_implicit => plain_scalar(&scalar.text),
+        Content::Scalar(scalar) => scalar.text.as_str().into(),
+        Content::Sequence(items) => items.iter().map(|item| value_of(item)).collect(),
+        Content::Mapping(entries) => entries
+            .iter()
+            .map(|entry| (entry.key.as_str(), value_of(&entry.value)))
+            .collect(),
     }
 }
 
 /// A number stays text unless it prints as it was written, which `1.10` and `0755` would not.
-fn plain_scalar(text: String) -> Value {
-    match &*text {
+fn plain_scalar(text: &str) -> Value {
+    match text {
         "" | "~" | "null" | "Null" | "NULL" => ().into(),
         "true" | "True" | "TRUE" => true.into(),
         "false" | "False" | "FALSE" => false.into(),
@@ -174,7 +94,15 @@ fn plain_scalar(text: String) -> Value {
     }
 }
 
-fn not_yaml(problem: &str, line: usize) -> Error {
+fn not_yaml(why: Invalid) -> Error {
+    let problem = match &why.problem {
+        Problem::TooDeep(_) => "nested too deeply",
+        Problem::UnknownAnchor(_) => "unknown alias",
+        Problem::KeyNotScalar => "a key is not text",
+        Problem::MergeNotMapping => return invalid("the value is not YAML: << needs a mapping"),
+        Problem::Other(text) => text,
+    };
+    let line = why.place.line;
     invalid(format!("the value is not YAML: {problem} at line {line}"))
 }
 

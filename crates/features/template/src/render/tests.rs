@@ -107,6 +107,47 @@ fn yaml_keeps_its_types_and_the_spelling_of_its_numbers() {
     }
 }
 
+#[test]
+fn yaml_in_a_value_does_not_follow_the_rules_of_configuration_files() {
+    let convert = |yaml: &str| with_value("{{ key('/v') | fromyaml | tojson }}", yaml);
+    for (yaml, expected) in [
+        ("{a: 1, <<: {a: 2, b: 2}}", r#"{"a":1,"b":2}"#),
+        ("<<: {a: 1, <<: {a: 2}}", r#"{"a":1}"#),
+        ("{<<: [{a: 1}, {a: 2}], <<: {a: 3}}", r#"{"a":1}"#),
+        ("'<<': 1", r#"{"<<":1}"#),
+        ("[!!int x, !!binary YQ==, !a 1]", r#"["x","YQ==","1"]"#),
+        ("\u{fffd}", "\"\u{fffd}\""),
+        ("---\n---\na\n---\n", r#""a""#),
+    ] {
+        assert_eq!(convert(yaml), expected, "{yaml}");
+    }
+
+    let nested = |depth| format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
+    assert_eq!(convert(&nested(128)), nested(128));
+    for (yaml, expected) in [
+        (&*nested(129), "nested too deeply at line 1"),
+        ("a: 1\nb: *secret", "unknown alias at line 2"),
+        ("[a]: 1", "a key is not text at line 1"),
+        ("<<:\n  a: 1\n  a: 2", "duplicate key at line 3"),
+        ("<<: a", "<< needs a mapping"),
+        ("\"\\'\"", "found unknown escape character at line 1"),
+    ] {
+        let result = convert(yaml);
+        assert!(result.ends_with(expected), "{yaml}: {result}");
+    }
+}
+
+#[test]
+fn yaml_may_be_larger_than_a_configuration_file_but_aliases_are_limited() {
+    let length = |yaml: &str| with_value("{{ key('/v') | fromyaml | length }}", yaml);
+    let line = format!("- {}\n", "x".repeat(1 << 20));
+    assert_eq!(length(&line.repeat(3)), "3");
+
+    let doubled = (1..64).map(|n| format!("- &{n} [*{0}, *{0}]\n", n - 1));
+    let result = length(&format!("- &0 x\n{}", String::from_iter(doubled)));
+    assert!(result.contains("excessive aliasing"), "{result}");
+}
+
 fn random_text(random: &mut ChaCha8Rng) -> String {
     let pieces = "a|1|no| |\n|\"|\\|: |- |#|<<|&a |*a|[|]|{|}|,|\0|\u{85}|\u{2028}|\u{ffff}|é|😀";
     let pieces: Vec<_> = pieces.split('|').collect();

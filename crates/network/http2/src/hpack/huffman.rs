@@ -49,7 +49,7 @@ static CODES: LazyLock<Codes> = LazyLock::new(|| {
 });
 
 /// Decodes a text and appends it to `text`.
-pub fn decode(coded: &[u8], text: &mut Vec<u8>) -> Result<(), Malformed> {
+pub(crate) fn decode(coded: &[u8], text: &mut Vec<u8>) -> Result<(), Malformed> {
     let codes = &*CODES;
     // The last `count` bits of `bits` are not decoded yet.
     let (mut bits, mut count) = (0u64, 0usize);

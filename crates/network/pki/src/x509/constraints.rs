@@ -11,10 +11,10 @@ use super::extensions::{AlternativeNames, DNS, EMAIL, IP, URI, address, ascii};
 use go::quote;
 
 /// Limit of names times constraints in one verification, as in Go until 1.25.
-pub const COMPARISONS_MAX: usize = 250_000;
+pub(crate) const COMPARISONS_MAX: usize = 250_000;
 
 #[derive(Debug, Default)]
-pub struct NameConstraints<'a> {
+pub(crate) struct NameConstraints<'a> {
     permitted: Vec<Subtree<'a>>,
     excluded: Vec<Subtree<'a>>,
     /// Whether a constraint concerns another kind of name, such as a directory name.
@@ -44,7 +44,10 @@ enum Base<'a> {
 ///
 /// # Errors
 /// A name is not allowed or cannot be compared, or the comparisons are used up.
-pub fn check(chain: &[&Certificate<'_>], comparisons_left: &mut usize) -> Result<(), String> {
+pub(crate) fn check(
+    chain: &[&Certificate<'_>],
+    comparisons_left: &mut usize,
+) -> Result<(), String> {
     for (at, certificate) in chain.iter().enumerate() {
         let above = chain[at + 1..].iter();
         for constraints in above.filter_map(|above| above.extensions.constraints.as_ref()) {
@@ -98,7 +101,7 @@ fn comparable<'a>(names: &AlternativeNames<'a>) -> Result<Vec<Subtree<'a>>, Stri
 }
 
 impl<'a> NameConstraints<'a> {
-    pub fn parse(mut value: Reader<'a>) -> Result<Self, String> {
+    pub(crate) fn parse(mut value: Reader<'a>) -> Result<Self, String> {
         let invalid = "x509: invalid NameConstraints extension";
         let mut fields = value.enter(SEQUENCE).ok_or(invalid)?;
         let mut next = |number| fields.optional(constructed(number)).ok_or(invalid);
@@ -261,7 +264,7 @@ fn mailbox(text: &str) -> Option<Base<'_>> {
 }
 
 /// The host in a URI, without the port. Empty if there is none; `None` if the URI is malformed.
-pub fn host_of(uri: &str) -> Option<&str> {
+pub(crate) fn host_of(uri: &str) -> Option<&str> {
     if uri.contains(|c: char| c.is_ascii_control()) {
         return None;
     }

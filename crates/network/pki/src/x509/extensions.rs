@@ -13,10 +13,10 @@ use super::policy::Policies;
 use go::quote;
 
 /// Tags of the kinds of `GeneralName` that Go knows.
-pub const EMAIL: u8 = primitive(1);
-pub const DNS: u8 = primitive(2);
-pub const URI: u8 = primitive(6);
-pub const IP: u8 = primitive(7);
+pub(crate) const EMAIL: u8 = primitive(1);
+pub(crate) const DNS: u8 = primitive(2);
+pub(crate) const URI: u8 = primitive(6);
+pub(crate) const IP: u8 = primitive(7);
 
 const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
 
@@ -193,11 +193,11 @@ impl<'a> AlternativeNames<'a> {
     }
 }
 
-pub fn ascii(bytes: &[u8]) -> Option<&str> {
+pub(crate) fn ascii(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| text.is_ascii())
 }
 
-pub fn address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

@@ -17,7 +17,7 @@ type Level<'a> = BTreeSet<&'a [u8]>;
 /// The four extensions about policies. A number counts the certificates after which its rule
 /// begins.
 #[derive(Debug, Default)]
-pub struct Policies<'a> {
+pub(crate) struct Policies<'a> {
     asserted: Level<'a>,
     /// A policy of the issuer, and the subject's name for it.
     mappings: Vec<(&'a [u8], &'a [u8])>,
@@ -27,13 +27,13 @@ pub struct Policies<'a> {
 }
 
 impl<'a> Policies<'a> {
-    pub fn read_asserted(&mut self, mut value: Reader<'a>) -> Option<()> {
+    pub(crate) fn read_asserted(&mut self, mut value: Reader<'a>) -> Option<()> {
         let listed = value.list(|list| list.enter(SEQUENCE)?.oid())?;
         self.asserted.extend(&listed);
         (self.asserted.len() == listed.len()).then_some(())
     }
 
-    pub fn read_mappings(&mut self, mut value: Reader<'a>) -> Option<()> {
+    pub(crate) fn read_mappings(&mut self, mut value: Reader<'a>) -> Option<()> {
         self.mappings = value.list(|list| {
             let mut pair = list.enter(SEQUENCE)?;
             pair.read(OID).zip(pair.read(OID))
@@ -41,7 +41,7 @@ impl<'a> Policies<'a> {
         Some(())
     }
 
-    pub fn read_constraints(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(crate) fn read_constraints(&mut self, mut value: Reader<'_>) -> Option<()> {
         let mut fields = value.enter(SEQUENCE)?;
         for (tag, count) in [
             (primitive(0), &mut self.require_explicit),
@@ -54,7 +54,7 @@ impl<'a> Policies<'a> {
         Some(())
     }
 
-    pub fn read_inhibit_any(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(crate) fn read_inhibit_any(&mut self, mut value: Reader<'_>) -> Option<()> {
         self.inhibit_any = value.i64(INTEGER)?.try_into().ok();
         Some(())
     }
@@ -91,7 +91,7 @@ impl<'a> Policies<'a> {
 
 /// Whether a chain, from the leaf to the root, satisfies its policies. Those of the root don't
 /// count.
-pub fn is_valid(chain: &[&Certificate<'_>]) -> bool {
+pub(crate) fn is_valid(chain: &[&Certificate<'_>]) -> bool {
     let [leaf, intermediates @ .., _root] = chain else {
         return true;
     };

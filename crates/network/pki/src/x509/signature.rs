@@ -8,7 +8,7 @@ use super::certificate::Certificate;
 use super::der::{INTEGER, NULL, OID, Reader, SEQUENCE, constructed};
 
 /// Signature algorithms of the cryptographic library, each for one kind of key.
-pub type Algorithms<'a> = &'a [&'a dyn SignatureVerificationAlgorithm];
+pub(crate) type Algorithms<'a> = &'a [&'a dyn SignatureVerificationAlgorithm];
 
 /// The library verifies no signature of a shorter key. Go's limit is 1024.
 const RSA_BITS_MIN: usize = 2048;
@@ -102,7 +102,7 @@ fn modulus_bits(key: &[u8]) -> Option<usize> {
 }
 
 /// Checks that `issuer` may sign certificates, and has signed this one.
-pub fn check(
+pub(crate) fn check(
     certificate: &Certificate<'_>,
     issuer: &Certificate<'_>,
     algorithms: Algorithms<'_>,

@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 8;
 ///
 /// # Errors
 /// `why`, or another fault of the message.
-pub fn decode_rest<M: Message + Default>(
+pub(crate) fn decode_rest<M: Message + Default>(
     message: &Bytes,
     why: DecodeError,
 ) -> Result<M, DecodeError> {

@@ -24,7 +24,7 @@ use super::identity::TlsIdentity;
 use super::loaded::{Loaded, TlsSettings};
 use super::review::{Review, Reviewed};
 use super::suites::CryptoPolicy;
-use super::verify::with_refusal;
+use super::verify::{NoVerifier, with_refusal};
 use super::{Anonymous, Role};
 use crate::dial::Stream;
 use crate::url::Url;
@@ -118,6 +118,9 @@ pub struct ToolOptions {
     pub authorities: Option<PathBuf>,
     /// Accepts any certificate.
     pub skips_verification: bool,
+    /// With `skips_verification`, also accepts any key, such as RSA with 1,024 bits, and does not
+    /// check the handshake's signature. Only for health checks, which never use the certificate.
+    pub accepts_any_key: bool,
     /// Offered protocols, in ALPN's names.
     pub protocols: Vec<Vec<u8>>,
 }
@@ -156,7 +159,13 @@ impl ToolOptions {
 
     fn config(&self, contents: &Contents) -> Result<Arc<ClientConfig>, String> {
         let mut config = self.load(contents)?.client;
-        Arc::make_mut(&mut config).alpn_protocols = self.protocols.clone();
+        let own = Arc::make_mut(&mut config);
+        own.alpn_protocols = self.protocols.clone();
+        if self.skips_verification && self.accepts_any_key {
+            let algorithms = own.crypto_provider().signature_verification_algorithms;
+            let verifier = Arc::new(NoVerifier(algorithms.supported_schemes()));
+            own.dangerous().set_certificate_verifier(verifier);
+        }
         Ok(config)
     }
 

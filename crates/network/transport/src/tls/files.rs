@@ -20,7 +20,7 @@ const LIST_BYTES_MAX: u64 = 64 << 20;
 
 /// Purpose of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Certificate to serve with.
     Certificate,
     /// Key of that certificate.
@@ -37,7 +37,7 @@ pub enum Kind {
 
 impl Kind {
     /// Name in messages and metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Certificate => "certificate",
             Kind::Key => "key",
@@ -58,21 +58,21 @@ impl Kind {
 
 /// Paths of the files of one identity, each [`Kind`] at most once.
 #[derive(Clone, Debug, Default)]
-pub struct Files(pub Vec<(Kind, PathBuf)>);
+pub(crate) struct Files(pub Vec<(Kind, PathBuf)>);
 
 /// Metadata that changes when a file is replaced or written: device, inode, length, time of
 /// modification and time of change. `None`: it cannot be read.
-pub type Stamp = Option<(u64, u64, u64, i128, i128)>;
+pub(crate) type Stamp = Option<(u64, u64, u64, i128, i128)>;
 
 /// Content of all files, read at one time.
 #[derive(Clone, Debug)]
-pub struct Contents {
+pub(crate) struct Contents {
     files: Vec<(Kind, PathBuf, Vec<u8>)>,
 }
 
 impl Files {
     /// Metadata of the files, to detect changes cheaply: one system call per file.
-    pub fn stamps(&self) -> Vec<Stamp> {
+    pub(crate) fn stamps(&self) -> Vec<Stamp> {
         self.0.iter().map(|(_, path)| stamp(path)).collect()
     }
 
@@ -80,7 +80,7 @@ impl Files {
     ///
     /// # Errors
     /// A file cannot be read, with Go's text: `open FILE: no such file or directory`.
-    pub fn read(&self) -> Result<Contents, String> {
+    pub(crate) fn read(&self) -> Result<Contents, String> {
         let mut files = Vec::with_capacity(self.0.len());
         for (kind, path) in &self.0 {
             let bytes = read_bounded(path, kind.bytes_max())
@@ -91,7 +91,7 @@ impl Files {
     }
 
     /// Path of the file of a kind.
-    pub fn path(&self, kind: Kind) -> Option<&Path> {
+    pub(crate) fn path(&self, kind: Kind) -> Option<&Path> {
         let found = self.0.iter().find(|(known, _)| *known == kind);
         found.map(|(_, path)| path.as_path())
     }
@@ -99,7 +99,7 @@ impl Files {
 
 impl Contents {
     /// Hash of all files, to detect changes of their content.
-    pub fn digest(&self) -> [u8; 32] {
+    pub(crate) fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
         for (kind, _, bytes) in &self.files {
             hash.update([*kind as u8]);
@@ -111,7 +111,7 @@ impl Contents {
 
     /// A certificate with its intermediates, and its key. `None` if one of the two files is not
     /// configured.
-    pub fn pair(&self, certificate: Kind, key: Kind) -> Result<Option<Pair>, String> {
+    pub(crate) fn pair(&self, certificate: Kind, key: Kind) -> Result<Option<Pair>, String> {
         let (Some((path, chain_bytes)), Some((key_path, key))) =
             (self.get(certificate), self.get(key))
         else {
@@ -134,7 +134,7 @@ impl Contents {
     }
 
     /// Certificates of the trusted authorities, at least one. `None` if no such file is configured.
-    pub fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
+    pub(crate) fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
         let Some((path, bytes)) = self.get(Kind::Authorities) else {
             return Ok(None);
         };
@@ -149,7 +149,9 @@ impl Contents {
     }
 
     /// The revocation lists. `None` if no such file is configured.
-    pub fn lists(&self) -> Result<Option<Vec<CertificateRevocationListDer<'static>>>, String> {
+    pub(crate) fn lists(
+        &self,
+    ) -> Result<Option<Vec<CertificateRevocationListDer<'static>>>, String> {
         let Some((path, bytes)) = self.get(Kind::Revoked) else {
             return Ok(None);
         };
@@ -163,7 +165,7 @@ impl Contents {
     }
 
     /// Path of the file of a kind, for messages about it.
-    pub fn path(&self, kind: Kind) -> String {
+    pub(crate) fn path(&self, kind: Kind) -> String {
         self.get(kind)
             .map_or(String::new(), |(path, _)| path.display().to_string())
     }
@@ -179,7 +181,7 @@ impl Contents {
     }
 
     /// Content that is in no file.
-    pub fn of(files: &[(Kind, &[u8])]) -> Self {
+    pub(crate) fn of(files: &[(Kind, &[u8])]) -> Self {
         let file = |(kind, bytes): &(Kind, &[u8])| (*kind, PathBuf::from("/f"), bytes.to_vec());
         Contents {
             files: files.iter().map(file).collect(),
@@ -215,7 +217,7 @@ fn missing(path: &Path, bytes: &[u8], wanted: &str) -> String {
 }
 
 /// A certificate with its intermediates, and its key.
-pub type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(crate) type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(bytes)

@@ -47,7 +47,7 @@ impl From<&Certificate<'_>> for Names {
 ///
 /// # Errors
 /// The text of Go's `HostnameError`.
-pub fn check_host(certificate: &Certificate<'_>, host: &str) -> Result<(), String> {
+pub(crate) fn check_host(certificate: &Certificate<'_>, host: &str) -> Result<(), String> {
     let names = Names::from(certificate);
     if names.include(host) {
         return Ok(());

@@ -24,7 +24,7 @@ use crate::client_id::Network;
 
 /// Limits of a listener, in total and for each address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub(crate) struct Bounds {
     /// Handshakes computed at once.
     active: usize,
     active_per_source: usize,
@@ -38,7 +38,7 @@ impl Bounds {
     /// Limits for a listener that may have `connections_max` connections. At most half of them may
     /// be unfinished, and at most a quarter may be unfinished and of one address, which leaves room
     /// for others.
-    pub fn of(connections_max: usize) -> Self {
+    pub(crate) fn of(connections_max: usize) -> Self {
         let pending = (connections_max / 2).clamp(8, 8192);
         let active = pending.min(512);
         Bounds {
@@ -52,7 +52,7 @@ impl Bounds {
 
 /// The limiter of one listener.
 #[derive(Debug)]
-pub struct HandshakeLimiter {
+pub(crate) struct HandshakeLimiter {
     bounds: Bounds,
     /// Held for a few operations on a map and a queue, never across an await.
     state: Mutex<State>,
@@ -92,7 +92,7 @@ pub struct Permit {
 }
 
 impl HandshakeLimiter {
-    pub fn new(bounds: Bounds) -> Arc<Self> {
+    pub(crate) fn new(bounds: Bounds) -> Arc<Self> {
         Arc::new(HandshakeLimiter {
             bounds,
             state: Mutex::default(),
@@ -101,7 +101,7 @@ impl HandshakeLimiter {
     }
 
     /// Waits until the listener may accept one more connection.
-    pub async fn room(&self) {
+    pub(crate) async fn room(&self) {
         loop {
             let freed = self.room.notified();
             if self.lock().pending < self.bounds.pending {
@@ -112,7 +112,7 @@ impl HandshakeLimiter {
     }
 
     /// Counts an accepted connection. `None` if its address has too many pending ones.
-    pub fn admit(self: &Arc<Self>, from: Option<IpAddr>) -> Option<PendingHandshake> {
+    pub(crate) fn admit(self: &Arc<Self>, from: Option<IpAddr>) -> Option<PendingHandshake> {
         let source = Network::of(from);
         let mut state = self.lock();
         let share = state.sources.entry(source).or_default();
@@ -133,7 +133,7 @@ impl HandshakeLimiter {
     }
 
     #[cfg(test)]
-    pub fn counts(&self) -> (usize, usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize, usize) {
         let state = self.lock();
         (state.pending, state.active, state.sources.len())
     }

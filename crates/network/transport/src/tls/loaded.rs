@@ -18,7 +18,7 @@ use pki::x509::{Certificate, Roots};
 
 /// TLS settings that are fixed while the member runs, unlike the reloadable files.
 #[derive(Clone, Debug)]
-pub struct TlsSettings {
+pub(crate) struct TlsSettings {
     pub role: Role,
     pub crypto: CryptoPolicy,
     /// Whether a client must present a certificate.
@@ -36,7 +36,7 @@ pub struct TlsSettings {
 
 /// TLS settings made from the files.
 #[derive(Debug)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// Settings for incoming connections. `None` if there is no certificate to serve with.
     pub server: Option<Arc<ServerConfig>>,
     /// The same for callers that offer only its ALPN protocol. They need no certificate.
@@ -56,7 +56,7 @@ pub struct Loaded {
 impl Loaded {
     /// # Errors
     /// A file is unusable. The message names it and the fault.
-    pub fn new(settings: &TlsSettings, contents: &Contents) -> Result<Self, String> {
+    pub(crate) fn new(settings: &TlsSettings, contents: &Contents) -> Result<Self, String> {
         let provider = &settings.crypto.provider;
         let own = contents.pair(Kind::Certificate, Kind::Key)?;
         let as_client = contents.pair(Kind::ClientCertificate, Kind::ClientKey)?;

@@ -26,7 +26,7 @@ pub const CIPHER_SUITES: &[&str] = &[
 
 /// The permitted TLS versions and cipher suites.
 #[derive(Clone, Debug)]
-pub struct CryptoPolicy {
+pub(crate) struct CryptoPolicy {
     pub provider: Arc<CryptoProvider>,
     pub versions: Vec<&'static SupportedProtocolVersion>,
 }
@@ -37,7 +37,7 @@ impl CryptoPolicy {
     ///
     /// # Errors
     /// Nothing would be left to offer.
-    pub fn new(
+    pub(crate) fn new(
         suites: &[String],
         (min, max): (Option<TlsVersion>, Option<TlsVersion>),
     ) -> Result<Self, String> {

@@ -30,7 +30,7 @@ tokio::task_local! {
 }
 
 /// Runs a handshake. Also returns the reason, if we have refused the other end's certificate.
-pub async fn with_refusal<T>(handshake: impl Future<Output = T>) -> (T, Option<DialError>) {
+pub(crate) async fn with_refusal<T>(handshake: impl Future<Output = T>) -> (T, Option<DialError>) {
     let run = async { (handshake.await, REFUSAL.with(Cell::take)) };
     REFUSAL.scope(Cell::new(None), run).await
 }
@@ -44,7 +44,7 @@ fn refuse(alert: CertificateError, why: impl Into<DialError>) -> Error {
 /// Rules for a certificate in addition to its chain. If names or hosts are given, one of them must
 /// match.
 #[derive(Debug, Default)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// Accepted common names.
     pub common_names: Vec<String>,
     /// Accepted hosts: the certificate must be valid for one of them.
@@ -87,7 +87,7 @@ impl Rules {
 /// operator's own file. If a file has several lists, which etcd cannot read, a number counts only
 /// for certificates of that list's issuer.
 #[derive(Debug)]
-pub struct Revoked {
+pub(crate) struct Revoked {
     /// Sorted.
     entries: Vec<Entry>,
     /// Earliest time at which one of the lists should be replaced, in seconds since 1970.
@@ -99,7 +99,7 @@ type Entry = (Box<[u8]>, Box<[u8]>);
 
 impl Revoked {
     /// Reads the lists.
-    pub fn new(lists: &[CertificateRevocationListDer<'_>]) -> Result<Self, String> {
+    pub(crate) fn new(lists: &[CertificateRevocationListDer<'_>]) -> Result<Self, String> {
         let (mut entries, mut next_update) = (Vec::new(), None);
         for list in lists {
             let (rest, list) = CertificateRevocationList::from_der(list)
@@ -146,7 +146,7 @@ fn without_zeros(serial: &[u8]) -> &[u8] {
 
 /// Authorities that a connection trusts.
 #[derive(Debug)]
-pub enum Trust {
+pub(crate) enum Trust {
     /// The given certificates.
     Given(Arc<Roots>),
     /// Those of this system, loaded when first needed.
@@ -156,7 +156,7 @@ pub enum Trust {
 }
 
 /// Loads the authorities that this system trusts.
-pub fn of_this_system() -> Result<Roots, String> {
+pub(crate) fn of_this_system() -> Result<Roots, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = Roots::default();
     for certificate in found.certs {
@@ -176,7 +176,7 @@ pub fn of_this_system() -> Result<Roots, String> {
 
 /// Verifies the certificates of clients, and of members that connect to us.
 #[derive(Debug)]
-pub struct ClientVerifier {
+pub(crate) struct ClientVerifier {
     pub roots: Arc<Roots>,
     /// Whether each must send one.
     pub is_mandatory: bool,
@@ -248,7 +248,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 /// Verifies the certificates of servers and members that we connect to.
 #[derive(Debug)]
-pub struct ServerVerifier {
+pub(crate) struct ServerVerifier {
     pub trust: Trust,
     pub rules: Arc<Rules>,
     pub provider: Arc<CryptoProvider>,
@@ -314,6 +314,45 @@ impl ServerCertVerifier for ServerVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let algorithms = &self.provider.signature_verification_algorithms;
         algorithms.supported_schemes()
+    }
+}
+
+/// Accepts every server, and offers these schemes. A signature proves nothing where any key would do.
+#[derive(Debug)]
+pub(crate) struct NoVerifier(pub Vec<SignatureScheme>);
+
+impl ServerCertVerifier for NoVerifier {
+    fn verify_server_cert(
+        &self,
+        _leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
     }
 }
 

@@ -94,7 +94,7 @@ impl<'a> Pages<'a> {
 
 fn read(view: &ReadView, request: &RangeRequest) -> Result<RangeResponse, String> {
     let found = view.range(request).map_err(|error| match error {
-        ReadError::Fault(fault) => super::source::local(&fault),
+        ReadError::Fault(fault) => crate::repository::source::local(&fault),
         ReadError::Rejected(why) => why.to_string(),
     })?;
     let pairs = found.kvs.into_iter().map(KeyValue::decode);

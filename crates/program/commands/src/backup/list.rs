@@ -7,18 +7,10 @@ use cli::{CommandError, say};
 use serde_json::{Value, json};
 use storage::human::size;
 
-use super::source::{self, Source};
-use super::times::show;
+use crate::repository;
+use crate::repository::source::{self, Source};
 use crate::table::{Action, Connection, Row};
-
-/// Renamed JSON keys, each with the former name that existing scripts read.
-const LEGACY_KEYS: [(&str, &str); 5] = [
-    ("timelines", "lines"),
-    ("timeline", "line"),
-    ("fullBackups", "bases"),
-    ("lastRestoreTest", "proof"),
-    ("corruption", "damage"),
-];
+use crate::times::show;
 
 pub(super) const ROW: Row = Row {
     name: "list",
@@ -27,7 +19,7 @@ pub(super) const ROW: Row = Row {
     description: "\
 Shows each timeline with its restorable ranges, last full backup and last restore test. It reads
 only object names, so encrypted backups need no key.",
-    flags: super::source_flags,
+    flags: repository::source_flags,
     connection: Connection::Unused(&["write-out"]),
     examples: &[
         (
@@ -81,7 +73,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     if is_json {
         say!(
             "{}",
-            with_legacy_keys(json!({ "timelines": timelines.map(to_json).collect::<Vec<_>>() }))
+            json!({ "timelines": timelines.map(to_json).collect::<Vec<_>>() })
         );
     } else {
         say!(
@@ -189,7 +181,7 @@ fn to_json((timeline, history, spans): (&Timeline, &History, Vec<Span>)) -> Valu
     let spans = spans.into_iter();
     let spans = spans.map(|span| json!({ "from": point(span.from), "to": point(span.to) }));
     let problems = history.problems().into_iter();
-    with_legacy_keys(json!({
+    json!({
         "timeline": timeline.number,
         "cluster": format!("{:x}", timeline.cluster_id),
         "bytes": history.bytes(),
@@ -204,16 +196,7 @@ fn to_json((timeline, history, spans): (&Timeline, &History, Vec<Span>)) -> Valu
         "verifiedBeforeMismatch": history.trial_mismatch().and_then(|mismatch| mismatch.verified),
         "stale": history.is_stale(),
         "corruption": problems.map(|problem| problem.text(&show)).collect::<Vec<_>>(),
-    }))
-}
-
-fn with_legacy_keys(mut object: Value) -> Value {
-    for (current, legacy) in LEGACY_KEYS {
-        if let Some(value) = object.get(current).cloned() {
-            object[legacy] = value;
-        }
-    }
-    object
+    })
 }
 
 #[cfg(test)]
@@ -221,24 +204,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_has_the_current_and_the_legacy_keys() {
+    fn json_has_the_documented_keys() {
         let timeline = Timeline {
             number: 3,
             cluster_id: 1,
         };
         let item = to_json((&timeline, &History::default(), Vec::new()));
-        for (current, legacy, value) in [
-            ("timeline", "line", json!(3)),
-            ("fullBackups", "bases", json!([])),
-            ("lastRestoreTest", "proof", Value::Null),
-            ("corruption", "damage", json!([])),
+        for (key, value) in [
+            ("timeline", json!(3)),
+            ("fullBackups", json!([])),
+            ("lastRestoreTest", Value::Null),
+            ("corruption", json!([])),
         ] {
-            assert_eq!(item.get(current), Some(&value));
-            assert_eq!(item.get(legacy), Some(&value));
+            assert_eq!(item.get(key), Some(&value));
         }
-        assert_eq!(
-            with_legacy_keys(json!({ "timelines": [item] })),
-            json!({ "timelines": [item], "lines": [item] })
-        );
     }
 }

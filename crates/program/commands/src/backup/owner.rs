@@ -12,7 +12,7 @@ use config::Env;
 use machine::user::User;
 use rustix::fs::{Dir, FileType, Mode, OFlags, fchown, fstat, open, openat};
 
-use crate::unit::Unit;
+use crate::local::unit::Unit;
 
 /// The user of `etcd.service` if `data_dir` is among its directories, and otherwise the owner of the
 /// nearest existing directory. `None` unless root runs this for another user.

@@ -19,7 +19,10 @@ use storage::disk::OsDisk;
 use super::new_cluster::{flags, refuse_late, say_bump};
 use super::owner::{Destination, member_user};
 use super::snapshot;
-use super::source::{self, Source, is_given, local};
+use crate::repository;
+use crate::repository::source::{self, Source, local};
+use crate::shared_flags::is_given;
+use crate::snapshot_file;
 use crate::table::{Action, Connection, Row};
 
 const PEER_URL: &str = "http://localhost:2380";
@@ -35,7 +38,14 @@ the first restore prints the flags for the others.
 
 The restored cluster starts a new timeline in the same repository. Use `--timeline` to restore from
 an older one.",
-    flags: || [super::source_flags(), super::point_flags(), own_flags()].concat(),
+    flags: || {
+        [
+            repository::source_flags(),
+            repository::point_flags(),
+            own_flags(),
+        ]
+        .concat()
+    },
     connection: Connection::Unused(&[]),
     examples: &[
         (
@@ -149,7 +159,9 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
                 )
             })?
         }
-        (None, Some(file)) if !is_given(given, "initial-cluster") => snapshot::refuse_used(file)?,
+        (None, Some(file)) if !is_given(given, "initial-cluster") => {
+            snapshot_file::refuse_used(file)?
+        }
         (None, None) if is_dry => {}
         _ => {
             return Err(CommandError::bad_args(
@@ -186,7 +198,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
             } else {
                 "at most:"
             };
-            say!("{word} {}", plan.until.text(&super::times::show));
+            say!("{word} {}", plan.until.text(&crate::times::show));
             say!("Nothing was written, because of --dry-run.");
             Ok(())
         }

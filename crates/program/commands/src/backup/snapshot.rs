@@ -1,34 +1,16 @@
-//! Writes a restored point in the file format of `etcdctl snapshot save`.
+//! `backup restore` into a snapshot file.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use backup::Plan;
-use cli::{Progress, say};
+use cli::say;
 use cluster::restore::Request;
-use ctl::backend::{self, Visit};
-use machine::atomic_file;
-use sha2::{Digest as _, Sha256};
-use state::ReadView;
-use storage::bolt::Planner;
 use storage::disk::{OsDiskUnsynced, parent_of};
-use storage::fault::Fault;
 
-use super::scratch::Scratch;
-use super::source::{Source, local, share};
-
-pub(crate) fn refuse_used(file: &Path) -> Result<(), String> {
-    match file.symlink_metadata() {
-        Ok(_) => Err(format!(
-            "{} exists; remove it, or choose another file",
-            file.display()
-        )),
-        Err(_) => Ok(()),
-    }
-}
+use crate::repository::source::Source;
+use crate::scratch::Scratch;
+use crate::snapshot_file::write_view;
 
 pub(super) fn write(
     source: &Source,
@@ -47,64 +29,4 @@ pub(super) fn write(
         file.display()
     );
     Ok(())
-}
-
-/// Builds the file in `scratch`, which must be on the same file system, and then renames it.
-pub(crate) fn write_view(
-    view: &ReadView,
-    bump: u64,
-    scratch: &Scratch,
-    file: &Path,
-) -> Result<(), String> {
-    let new = scratch.dir.join("snapshot");
-    write_rows(view, bump, &new).map_err(|fault| local(&fault))?;
-
-    refuse_used(file)?;
-    let finish = || {
-        let mut new_file = File::options().read(true).append(true).open(&new)?;
-        let mut hash = Sha256::new();
-        io::copy(&mut new_file, &mut hash)?;
-        new_file.write_all(&hash.finalize())?;
-        new_file.sync_all()?;
-        atomic_file::rename(&new, file).map_err(io::Error::from)
-    };
-    finish().map_err(|error| local(&Fault::write_failed(file.display(), &error)))
-}
-
-fn write_rows(view: &ReadView, bump: u64, path: &Path) -> Result<(), Fault> {
-    let planner = Planner::new(&view.snapshot_buckets());
-    let mut progress = Progress::new();
-    let mut written = |done, total| {
-        progress.show(|| share("writing", done, total));
-        Ok(())
-    };
-    backend::write(path, planner, |visit| rows(view, bump, visit), &mut written)
-}
-
-/// Visits the rows of the file, each with its bucket's number. Omits alarms, and adds the two rows
-/// of a revision bump.
-fn rows(view: &ReadView, bump: u64, visit: Visit<'_>) -> Result<(), Fault> {
-    let buckets = view.snapshot_buckets();
-    let mut visit = |bucket, key: &[u8], value: &[u8]| {
-        let number = buckets.iter().position(|name| *name == bucket);
-        visit(number.expect("it is listed"), key, value)
-    };
-
-    // Merge the bump's rows in order. Both sort before the last row, the term, so none is left
-    // over.
-    let mut added = state::bump_rows(view.revision(), bump)?
-        .into_iter()
-        .peekable();
-    view.snapshot_rows(|bucket, key, value| {
-        let mut is_left_out = bucket == "alarm";
-        while let Some(row) = added.next_if(|row| (row.0, &row.1[..]) <= (bucket, key)) {
-            is_left_out |= (row.0, &row.1[..]) == (bucket, key);
-            visit(row.0, &row.1, &row.2)?;
-        }
-        if is_left_out {
-            ControlFlow::Continue(())
-        } else {
-            visit(bucket, key, value)
-        }
-    })
 }

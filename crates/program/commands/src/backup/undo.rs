@@ -21,9 +21,11 @@ use storage::disk::OsDiskUnsynced;
 
 use self::selection::{Selection, Span};
 use super::changes::{KeySource, Pages};
-use super::scratch::Scratch;
-use super::source::{self, Source};
 use crate::changes::{self, Cluster, SHOWN_MAX, failure};
+use crate::local::connection;
+use crate::repository;
+use crate::repository::source::{self, Source};
+use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Invocation, Row};
 
 const LEASES_MAX: usize = 100_000;
@@ -67,7 +69,7 @@ for confirmation. It skips any key that changes in the meantime.
 
 fn flags() -> Vec<Arg> {
     let own = [
-        crate::admin::dir_flag(),
+        connection::dir_flag(),
         switch(
             "only-deleted",
             "restore deleted keys, and change no existing key",
@@ -80,8 +82,8 @@ fn flags() -> Vec<Arg> {
     [
         &selection::flags()[..],
         &kubernetes::flags(),
-        &super::point_flags(),
-        &super::source_flags(),
+        &repository::point_flags(),
+        &repository::source_flags(),
         &own,
     ]
     .concat()
@@ -98,7 +100,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let selection = Selection::from_flags(given)?;
     let range = selection.probe_range();
 
-    let (runtime, cluster) = Cluster::connect(crate::admin::session(call)?)?;
+    let (runtime, cluster) = Cluster::connect(connection::session(call)?)?;
     let (header, revision) = runtime.block_on(probe(&cluster, given, restore_target, &range))?;
     let scratch = Scratch::temporary()?;
     let restored = match revision {
@@ -234,7 +236,7 @@ fn restore(
                 "the backups are behind: they end at {}, and the cluster is at revision {}. An undo from them would also revert \
                  changes from before that time. Retry after one --backup-upload-interval, or \
                  find the last good revision with `etcdctl get --rev`, and pass it as --revision",
-                newest.text(&super::times::show),
+                newest.text(&crate::times::show),
                 live.revision
             )
             .into());

@@ -8,10 +8,11 @@ use clap::ArgMatches;
 use cli::{CommandError, say};
 use storage::disk::OsDiskUnsynced;
 
-use super::scratch::Scratch;
-use super::source::{self, Source, progress};
-use super::times::show;
+use crate::repository;
+use crate::repository::source::{self, Source, progress};
+use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Row};
+use crate::times::show;
 
 pub(super) const ROW: Row = Row {
     name: "verify",
@@ -20,7 +21,7 @@ pub(super) const ROW: Row = Row {
     description: "\
 Restores every backup to a temporary directory and compares the result with the hashes that were
 recorded from the live data. It needs free space for the data in `$TMPDIR` or `/var/tmp`.",
-    flags: super::source_flags,
+    flags: repository::source_flags,
     connection: Connection::Unused(&[]),
     examples: &[(
         "Run a restore test of encrypted backups",

@@ -16,7 +16,8 @@ use proto::authpb::permission::Type;
 use proto::{authpb, error, etcdserverpb as pb};
 
 use super::BASE;
-use crate::admin::{self, dir_flag, send, show_time};
+use crate::admin::{self, send, show_time};
+use crate::local::connection::{self, dir_flag};
 use crate::runtime::block_on;
 use crate::table::{Action, Invocation, Row};
 
@@ -101,7 +102,7 @@ struct Order {
 impl Order {
     /// Fails before any change if the cluster has no CA, or if the caller is not root.
     async fn new(call: &Invocation<'_>) -> Result<Order, CommandError> {
-        let (session, name) = (admin::session(call)?, admin::argument(call, "name")?);
+        let (session, name) = (connection::session(call)?, admin::argument(call, "name")?);
         check_name(&name).map_err(CommandError::bad_args)?;
         let out = Some(call.given.text("out")).filter(|out| !out.is_empty());
         let files = ClientFiles::at(out.unwrap_or(&name).as_ref());
@@ -317,7 +318,7 @@ fn permissions(given: &ArgMatches) -> Result<Vec<authpb::Permission>, CommandErr
                     "--{flag} needs a prefix; --role root allows all keys"
                 )));
             }
-            warn_about_wildcards(flag, prefix);
+            admin::warn_about_wildcards(flag, prefix);
             all.push(authpb::Permission {
                 perm_type: kind as i32,
                 key: prefix.to_owned().into(),
@@ -326,15 +327,6 @@ fn permissions(given: &ArgMatches) -> Result<Vec<authpb::Permission>, CommandErr
         }
     }
     Ok(all)
-}
-
-pub(crate) fn warn_about_wildcards(flag: &str, prefix: &str) {
-    if prefix.contains(['*', '?', ',', '"', '\'']) || prefix.contains(char::is_whitespace) {
-        eprintln!(
-            "warning: --{flag} allows only the keys that begin with exactly {prefix:?}. A prefix has \
-             no wildcards; for several prefixes, repeat the flag"
-        );
-    }
 }
 
 /// Each step may have been taken by an earlier run.

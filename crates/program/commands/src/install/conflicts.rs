@@ -8,13 +8,13 @@ use std::process::Output;
 
 use cli::harmless;
 
-use super::contents::{
-    BINARY, HOME, LINK_TARGET, LINKS, MEMBER_UNIT, SERVER_LINK, UNITS, unit_path,
-};
 use super::dpkg::DEBIAN_OPTIONS;
 use super::plan::{has_data, has_own_data};
 use super::step::tool;
-use crate::unit::Unit;
+use crate::local::contents::{
+    BINARY, HOME, LINK_TARGET, LINKS, MEMBER_UNIT, SERVER_LINK, UNITS, unit_path,
+};
+use crate::local::unit::Unit;
 
 /// The other places that can define `etcd.service`.
 const OTHER_DEFINITIONS: [&str; 5] = [

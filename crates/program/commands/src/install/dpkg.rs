@@ -8,8 +8,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::contents::LINKS;
 use super::step::{Step, run};
+use crate::local::contents::LINKS;
 
 const DIVERT: &str = "/usr/bin/dpkg-divert";
 /// dpkg's error shows this path, so it names the remedy. Debian Policy 9.2.3 reserves its root.

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use machine::user::{User, group};
 
 use super::conflicts::Conflict;
-use super::contents::{
+use super::dpkg;
+use super::step::{Step, run, temporary};
+use crate::local::contents::{
     BINARY, DIRECTORIES, HOME, LINKS, LOCAL_UNITS, MEMBER_UNIT, UNITS, USER, default_conf,
     unit_path,
 };
-use super::dpkg;
-use super::step::{Step, run, temporary};
-use crate::rejoin::local::is_unused;
-use crate::setup::SERVICE_CONF;
-use crate::unit::has_systemd;
+use crate::local::installation::SERVICE_CONF;
+use crate::local::unit::has_systemd;
+use crate::local::user::is_unused;
 
 /// The data directory of Debian's package, in [`HOME`].
 const DEBIAN_DATA: &str = "default";

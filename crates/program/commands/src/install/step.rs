@@ -11,8 +11,8 @@ use cli::harmless;
 use machine::atomic_file;
 use machine::user::{User, group};
 
-use super::contents::{Directory, HOME, LINK_TARGET, USER};
 use super::dpkg;
+use crate::local::contents::{Directory, HOME, LINK_TARGET, USER};
 
 /// The status with which `timeout` reports that its command is still running.
 const TIMED_OUT: i32 = 124;

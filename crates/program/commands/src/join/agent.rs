@@ -27,14 +27,14 @@ use health::shell_quote;
 use machine::executable::Executable;
 use machine::user::User;
 
-use super::contact::{Contact, Failure};
-use crate::agent::enrollment::{Enrollment, SERVICE_DIR};
-use crate::agent::report;
-use crate::rejoin::local::{as_user, make_directories};
+use crate::local::agent::enrollment::{Enrollment, SERVICE_DIR};
+use crate::local::agent::{DNS, UNIT, report};
+use crate::local::contact::{Contact, Failure};
+use crate::local::installation::has_begun;
+use crate::local::unit::{self, Unit};
+use crate::local::user::{as_user, make_directories};
 use crate::runtime::block_on;
-use crate::unit::{self, Unit};
 
-const UNIT: &str = "quorate-agent.service";
 const MEMBER_FLAGS: [&str; 8] = [
     "read-replica",
     "replace",
@@ -58,28 +58,6 @@ struct Place {
     unit: Option<Unit>,
     /// `None`: the user of this process.
     user: Option<User>,
-}
-
-/// Whether a `join` without a token means the agent: there is one, and no member.
-pub(super) fn is_meant(given: &ArgMatches) -> bool {
-    let dir = given.get_one::<String>("dir").map(Path::new);
-    Enrollment::exists(dir.unwrap_or(SERVICE_DIR.as_ref())) && !crate::setup::has_begun(dir)
-}
-
-/// Keeps `init` from creating a stray cluster, which this host's commands would then use.
-pub(crate) fn refuse_application_host(given: &ArgMatches) -> Result<(), String> {
-    if !is_meant(given) {
-        return Ok(());
-    }
-    Err(match given.get_one::<String>("dir") {
-        Some(dir) => format!("{dir} belongs to an agent; choose another --dir"),
-        None => format!(
-            "this is an application host of an existing cluster; see `quorate status`. To create \
-             a separate cluster here anyway, first run `systemctl disable --now quorate-agent`, and \
-             delete {} and the files in {SERVICE_DIR}",
-            agent_conf::OF_SERVICE
-        ),
-    })
 }
 
 /// With `--dir`, it returns only on an error.
@@ -158,7 +136,7 @@ impl Place {
                 "the path {path:?} cannot be written to agent.conf; choose another"
             ));
         }
-        if dir.is_some() && crate::setup::has_begun(Some(&path)) {
+        if dir.is_some() && has_begun(Some(&path)) {
             return Err(format!("{named} belongs to a member; choose another --dir"));
         }
         Ok(Place {
@@ -265,7 +243,7 @@ async fn ask(
         };
         match contact.send(&contact.url, &request).await {
             Ok(response) => Ok((name, response)),
-            Err(Failure::Refused(why)) => Err(Failure::Refused(format!(
+            Err(Failure::Refused(why) | Failure::Ended(why)) => Err(Failure::Refused(format!(
                 "the member at {} refused: {}",
                 contact.url,
                 harmless(&why)
@@ -293,7 +271,7 @@ async fn until_ready(conf: &AgentConf, enrollment: &Enrollment) -> Result<(), St
     for url in enrollment.endpoints()? {
         match enrollment.poll(&url, None).await {
             Ok(_) => break,
-            Err(Failure::Refused(why)) => return Err(harmless(&why)),
+            Err(Failure::Refused(why) | Failure::Ended(why)) => return Err(harmless(&why)),
             Err(_) => {}
         }
     }
@@ -305,6 +283,12 @@ async fn until_ready(conf: &AgentConf, enrollment: &Enrollment) -> Result<(), St
     let mut progress = Progress::new();
     loop {
         let why = match report::served(&address, Duration::from_secs(2)).await {
+            Ok(served) if served.problem.is_none() => {
+                for problem in served.describe("`journalctl -u quorate-agent`") {
+                    eprintln!("warning: {problem}");
+                }
+                None
+            }
             Ok(served) => served.problem,
             Err(why) => Some(why),
         };
@@ -361,7 +345,7 @@ fn summary(
         let path = shell_quote(&place.conf.to_string_lossy());
         text += &format!("  export QUORATE_ETCDCTL_CONF={path}\n");
     }
-    let dns = conf.flag("listen-dns").unwrap_or(crate::agent::DNS);
+    let dns = conf.flag("listen-dns").unwrap_or(DNS);
     if let Some((host, port)) = dns.split(',').next().and_then(|one| one.rsplit_once(':')) {
         let domain = conf.flag("dns-domain").unwrap_or("quorate");
         let host = host.trim_matches(['[', ']']);

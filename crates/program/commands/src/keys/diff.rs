@@ -11,8 +11,8 @@ use keys::error::{Error, show_path};
 use keys::files::{Comparison, Patch, PatchStyle, Snapshot, Source, Tally};
 
 use super::files::{self, Arguments};
-use crate::backup::scratch::Scratch;
 use crate::changes::{Cluster, failure};
+use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Invocation, Row};
 
 pub(super) const ROW: Row = Row {

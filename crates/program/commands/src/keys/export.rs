@@ -6,8 +6,8 @@ use keys::error::show_path;
 use keys::files::Destination;
 
 use super::files::{self, Arguments};
-use crate::backup::scratch::Scratch;
 use crate::changes::{count_of_keys, failure};
+use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Invocation, Row};
 
 const KEPT: &str = "kept files that have no key, because no export has listed them";

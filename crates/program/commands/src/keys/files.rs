@@ -11,8 +11,9 @@ use keys::diff::printable;
 use keys::files::{Comparison, Pair, Placement, Snapshot, Source, Tally, VALUE_BYTES_MAX};
 use tokio::runtime::Runtime;
 
-use crate::backup::scratch::Scratch;
 use crate::changes::{Cluster, failure};
+use crate::local::connection;
+use crate::scratch::Scratch;
 use crate::table::Invocation;
 
 pub(super) const USAGE: &str = "PREFIX {DIR | FILE.json | FILE.yaml} [flags]";
@@ -26,7 +27,7 @@ pub(super) fn flags_with(own: &[Arg]) -> Vec<Arg> {
             "exact-prefix",
             "append no slash to PREFIX, and allow an empty one",
         ),
-        crate::admin::dir_flag(),
+        connection::dir_flag(),
         flags::rest(),
     ];
     [own, &common].concat()

@@ -16,10 +16,12 @@ use ctl::session::Session;
 use storage::disk::OsDiskUnsynced;
 
 use self::live::Live;
-use crate::backup::scratch::Scratch;
-use crate::backup::source::{self, Source, is_given};
-use crate::backup::times;
+use crate::local::connection;
+use crate::repository::source::{self, Source};
+use crate::scratch::Scratch;
+use crate::shared_flags::is_given;
 use crate::table::{Action, Connection, Invocation, Row};
+use crate::times;
 
 const RESULT_BYTES: usize = 32 << 20;
 /// The wait for the upload of the newest changes, which have no time or user until then.
@@ -80,9 +82,9 @@ fn flags() -> Vec<Arg> {
             "scan",
             "search all of etcd's history; this can block its writes and exhaust a member's memory",
         ),
-        crate::admin::dir_flag(),
+        connection::dir_flag(),
     ];
-    flags.extend(crate::backup::source_flags());
+    flags.extend(crate::repository::source_flags());
     flags
 }
 
@@ -131,7 +133,7 @@ fn since(text: &str) -> Result<u64, String> {
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let given = call.given;
-    crate::backup::check_repeated_flags(call.line)?;
+    crate::repository::check_repeated_flags(call.line)?;
     let query = query(given)?;
     let session = super::session(call)?;
     let is_json = match session.format() {

@@ -9,8 +9,8 @@ use keys::files::{Action, Comparison, Import, ImportOptions, Loss, Pair};
 use keys::plan::{Mode, Plan};
 
 use super::files::{self, Arguments};
-use crate::backup::scratch::Scratch;
 use crate::changes::{self, Cluster, SHOWN_MAX, failure};
+use crate::scratch::Scratch;
 use crate::table::{self, Connection, Invocation, Row};
 
 pub(super) const ROW: Row = Row {

@@ -9,6 +9,7 @@ mod import;
 use cli::CommandError;
 use ctl::session::Session;
 
+use crate::local::connection;
 use crate::table::{Action, Connection, Invocation, Row};
 
 pub(crate) const ROW: Row = Row {
@@ -28,9 +29,9 @@ Shows who changed a key, and keeps configuration in files. These commands also w
 /// Refuses the flags that `--dir` would override, so that an import cannot reach another cluster,
 /// or have more permissions, than its command line says. Variables and defaults are overridden.
 fn session(call: &Invocation<'_>) -> Result<Session, CommandError> {
-    if let Some(flag) = crate::admin::flag_overridden_by_dir(call) {
+    if let Some(flag) = connection::flag_overridden_by_dir(call) {
         let why = format!("--dir conflicts with --{flag}: it connects as root to its own member");
         return Err(CommandError::from(why).with_code(files::EXIT_TROUBLE));
     }
-    crate::admin::session(call)
+    connection::session(call)
 }

@@ -9,8 +9,8 @@ use cluster::recover::Facts;
 use config::Config;
 
 use super::report::CommandLine;
-use crate::backup::source::Source;
-use crate::backup::times::show;
+use crate::repository::source::Source;
+use crate::times::show;
 
 /// The backups are watched for one upload interval and this margin, but no longer than the limit.
 const WATCH_MARGIN: Duration = Duration::from_secs(2);
@@ -178,10 +178,10 @@ fn numbered(inventory: &Inventory, number: u32, facts: &Facts) -> Result<Timelin
     let timeline = *timeline.ok_or_else(|| Refusal::NoTimeline(number).text(&show))?;
 
     let is_allowed = facts.ignores_local || facts.rewinds && is_in_history(timeline, facts);
-    let is_other_history = !inventory.timelines[&timeline].may_belong_to(facts.history_id());
+    let is_other_lineage = !inventory.timelines[&timeline].may_belong_to(facts.lineage_id());
     match facts.cluster_id() {
-        Some(own) if own == timeline.cluster_id && is_other_history && !is_allowed => Err(format!(
-            "timeline {number} has another history than this member. To restore it anyway, add --from-backup"
+        Some(own) if own == timeline.cluster_id && is_other_lineage && !is_allowed => Err(format!(
+            "timeline {number} has another lineage than this member. To restore it anyway, add --from-backup"
         )),
         Some(own) if own != timeline.cluster_id && !is_allowed => Err(format!(
             "timeline {number} belongs to cluster {:x}, not to {own:x}. To restore it anyway, add \
@@ -200,13 +200,13 @@ fn current(
     line: &CommandLine,
 ) -> Result<Option<Timeline>, String> {
     let cluster_id = facts.cluster_id();
-    // A member that restarted empty has a new history, and `--from-backup` asks for the former one.
-    let history_id = facts.history_id().filter(|_| !facts.ignores_local);
+    // A member that restarted empty has a new lineage, and `--from-backup` asks for the former one.
+    let lineage_id = facts.lineage_id().filter(|_| !facts.ignores_local);
     let mut own = inventory.clone();
     own.timelines.retain(|timeline, history| {
         cluster_id.is_none_or(|id| id == timeline.cluster_id)
-            && history.may_belong_to(history_id)
-            && (history_id.is_some() || !history.is_discarded())
+            && history.may_belong_to(lineage_id)
+            && (lineage_id.is_some() || !history.is_discarded())
     });
 
     let restore_target = RestoreTarget {

@@ -1,7 +1,6 @@
 //! Creates the only member of the recovered cluster, from the local data or from the backups.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use backup::{Inventory, RestoreTarget, Restored, TargetPoint, Timeline};
@@ -17,10 +16,12 @@ use storage::fault::{Fault, FaultKind};
 
 use super::backups::Backups;
 use super::{Assessment, Recovery, report, snapshot};
-use crate::backup::scratch::Scratch;
-use crate::backup::source::requested_bump;
-use crate::backup::times::show;
-use crate::rejoin::texts;
+use crate::local::new_data::random;
+use crate::local::surroundings::has_diverged;
+use crate::local::texts;
+use crate::repository::source::requested_bump;
+use crate::scratch::Scratch;
+use crate::times::show;
 
 /// The cluster that a recovery has replaced.
 pub(super) struct Former {
@@ -97,7 +98,7 @@ pub(super) fn member(
     let mut origin = Origin {
         revision,
         is_in_place,
-        has_diverged: crate::rejoin::target::has_diverged(config),
+        has_diverged: has_diverged(config),
         peer_urls: BTreeSet::from_iter(urls).into_iter().collect(),
         ..origin(&facts, backups.as_ref())
     };
@@ -186,7 +187,7 @@ pub(super) fn keep_revocations(
         .restore(&plan, Arc::new(OsDiskUnsynced), &scratch.dir, 0)?;
 
     let mut records = dir.load_records()?;
-    records.extend(member::managed::records(&restored.view()));
+    records.extend(member::certificates::managed::records(&restored.view()));
     records.sort();
     records.dedup();
     let registry = ca::registry::Registry::of(&dir.load()?, records);
@@ -248,7 +249,7 @@ fn origin(facts: &Facts, backups: Option<&Backups>) -> Origin {
         .rfind(|timeline| {
             facts.rewinds
                 && timeline.cluster_id == old
-                && inventory.timelines[timeline].may_belong_to(facts.history_id())
+                && inventory.timelines[timeline].may_belong_to(facts.lineage_id())
         })
         .max(source)
         .or_else(|| timelines().rfind(|timeline| timeline.is_related_to(old)))
@@ -265,14 +266,10 @@ fn origin(facts: &Facts, backups: Option<&Backups>) -> Origin {
         revision_max: inventory.revision_max(),
         used_ids: timelines().map(|timeline| timeline.cluster_id).collect(),
         cluster_ids,
-        history_ids: Vec::from_iter(facts.history_id()),
+        lineage_ids: Vec::from_iter(facts.lineage_id()),
         ancestry: facts.ancestry(),
         ..Origin::default()
     }
-}
-
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(0).max(1)
 }
 
 /// Replaces the fault's own advice, which is meant for a running member.

@@ -17,9 +17,11 @@ use super::Assessment;
 use super::backups::Backups;
 use super::build::Former;
 use super::snapshot::Contents;
-use crate::backup::times::show;
-use crate::rejoin::local::LocalMember;
-use crate::rejoin::texts;
+use crate::local::installation::dir_argument;
+use crate::local::member::LocalMember;
+use crate::local::surroundings::has_diverged;
+use crate::local::texts;
+use crate::times::show;
 
 /// The operator's arguments, for a refusal that prints the next command.
 pub(super) struct CommandLine(Vec<String>);
@@ -83,12 +85,12 @@ pub(super) fn members(config: &Config, facts: &Facts) {
                 format!("belongs to another cluster, {:x}", reply.id)
             }
             PeerStatus::Member(reply) if !facts.is_peer(reply) => {
-                "has the same cluster ID, but another history".to_owned()
+                "has the same cluster ID, but another lineage".to_owned()
             }
             PeerStatus::Member(reply) => match reply.log {
                 Some(log) if log.is_corrupt => "running, with corrupt data".to_owned(),
                 Some(log) => format!("running, log ends at {}", log.last),
-                None => "running etcd or an earlier release, log position unknown".to_owned(),
+                None => "running etcd, log position unknown".to_owned(),
             },
         };
         say!("  {}: {}", label(facts, url), harmless(&state));
@@ -108,14 +110,14 @@ pub(super) fn backups(config: &Config, backups: Option<&Backups>) {
 }
 
 pub(super) fn snapshot(facts: &Facts, contents: &Contents) {
-    let history = match contents.history.as_ref().map(|history| history.id) {
-        None => "no history ID".to_owned(),
-        Some(id) if Some(id) == facts.history_id() => "this cluster's history".to_owned(),
-        Some(id) => format!("history {id:x}"),
+    let lineage = match contents.lineage.as_ref().map(|lineage| lineage.id) {
+        None => "no lineage ID".to_owned(),
+        Some(id) if Some(id) == facts.lineage_id() => "this cluster's lineage".to_owned(),
+        Some(id) => format!("lineage {id:x}"),
     };
     let noun = if contents.keys == 1 { "key" } else { "keys" };
     say!(
-        "  snapshot: revision {}, {} {noun}, {history}",
+        "  snapshot: revision {}, {} {noun}, {lineage}",
         contents.revision,
         contents.keys
     );
@@ -205,7 +207,7 @@ pub(super) fn plan(
     if let Some(witness) = witness {
         say!("  {}", harmless(&witness.losses(end)));
     }
-    if used.is_none() && crate::rejoin::target::has_diverged(config) {
+    if used.is_none() && has_diverged(config) {
         say!("  The writes that only this member has, because it has diverged from its cluster.");
     }
     if let Some(stored) = stored.filter(|stored| stored.last.index > end) {
@@ -253,7 +255,7 @@ pub(super) fn unshared_writes(
     backups: Option<&Backups>,
     choice: &Choice,
 ) -> Option<&'static str> {
-    if crate::rejoin::target::has_diverged(config) {
+    if has_diverged(config) {
         return Some(
             "All writes that the other members have accepted since they were rolled back.",
         );
@@ -261,11 +263,11 @@ pub(super) fn unshared_writes(
 
     let backups = backups?;
     let timeline = backups.history()?;
-    let own = facts.process()?.history.filter(|own| !own.is_pending())?;
+    let own = facts.process()?.lineage.filter(|own| !own.is_pending())?;
     let mut related = own.parents.iter().map(|parent| parent.id).chain([own.id]);
     if *choice != Choice::Local && !related.any(|id| timeline.may_belong_to(Some(id))) {
         return Some(
-            "All writes of the current cluster, because the backups are of another history.",
+            "All writes of the current cluster, because the backups are of another lineage.",
         );
     }
 
@@ -287,9 +289,9 @@ fn losses_after_point(facts: &Facts, point: TargetPoint) {
         );
     }
     for (url, reply) in facts.survivors() {
-        if reply.process().incarnation == 0 {
+        if reply.log.is_none() {
             say!(
-                "  {} runs etcd or an earlier release, and keeps serving until you stop it.",
+                "  {} runs etcd, and keeps serving until you stop it.",
                 label(facts, url)
             );
         }
@@ -319,11 +321,11 @@ pub(super) fn refusal(local_member: &LocalMember, facts: &Facts, why: &Refusal) 
             let flag = config
                 .managed_dir
                 .as_ref()
-                .map(|dir| crate::setup::dir_argument(dir, local_member.has_service()));
+                .map(|dir| dir_argument(dir, local_member.has_service()));
             format!(
                 "a quorum may be alive: a majority of the voters is running, but some are starting or \
                  reject this member. {}. {ANYWAY}",
-                crate::setup::change::how_to_renew_keys(config, &flag.unwrap_or_default())
+                crate::local::setup::change::how_to_renew_keys(config, &flag.unwrap_or_default())
             )
         }
         Refusal::QuorumPossible => format!(

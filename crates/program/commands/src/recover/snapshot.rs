@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use cli::path_error;
-use cluster::identity::History;
+use cluster::identity::Lineage;
 use cluster::recover::Facts;
 use prost::Message as _;
 use proto::mvccpb::KeyValue;
@@ -18,7 +18,7 @@ use storage::catalog::{Catalog, Table};
 use storage::datadir::Layout;
 use storage::disk::OsDisk;
 
-use crate::backup::scratch::Scratch;
+use crate::scratch::Scratch;
 
 /// The length of a revision's key in a snapshot, if it records a deletion.
 const TOMBSTONE_KEY_BYTES: usize = 18;
@@ -30,7 +30,7 @@ pub(super) struct Contents {
     pub(super) revision: i64,
     pub(super) keys: usize,
     pub(super) members: Vec<Member>,
-    pub(super) history: Option<History>,
+    pub(super) lineage: Option<Lineage>,
 }
 
 impl Contents {
@@ -66,8 +66,8 @@ impl Contents {
                     ..
                 } => contents.members.extend(Member::from_json(value)),
                 Entry::Row { bucket, key, value } => {
-                    contents.history =
-                        History::in_snapshot(bucket, key, value).or(contents.history.take());
+                    contents.lineage =
+                        Lineage::in_snapshot(bucket, key, value).or(contents.lineage.take());
                 }
                 Entry::Bucket(_) => {}
             }

@@ -4,9 +4,10 @@ use client::Url;
 use config::Config;
 use ctl::quorum::Listing;
 use lifecycle::data_dir::Found;
-use proto::etcdserverpb::Member;
 
-use super::error::{Content, Error};
+use crate::local::error::{Content, Error};
+use crate::local::membership::{own_member, urls_of};
+use crate::local::texts;
 
 /// Where a run begins.
 #[derive(Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ pub(super) fn choose(
     }
 
     if answers {
-        let urls = super::texts(&config.urls.advertise_peer).join(",");
+        let urls = texts(&config.urls.advertise_peer).join(",");
         return Err(Error::Alive(urls));
     }
     if found.is_in_use {
@@ -78,32 +79,6 @@ pub(super) fn choose(
     let old = own.map(|own| own.id);
     may_be_added(config, old, listing)?;
     Ok(Step::Replace(old))
-}
-
-/// The member with the peer URLs of `config`.
-pub(crate) fn own_member<'a>(
-    config: &Config,
-    listing: &'a Listing,
-) -> Result<Option<&'a Member>, Error> {
-    let sharing = |resolve: &dyn Fn(&str) -> Option<String>| -> Vec<&'a Member> {
-        let is_own = |url: Url| {
-            let mut own = config.urls.advertise_peer.chunks(1);
-            own.any(|own| config::same_urls(own, std::slice::from_ref(&url), resolve).is_ok())
-        };
-        let shares = |member: &&Member| urls_of(member).any(is_own);
-        listing.members.iter().filter(shares).collect()
-    };
-
-    // Resolve host names only if no URL matches without that.
-    let mut found = sharing(&|_| None);
-    if found.is_empty() {
-        found = sharing(&config::resolve);
-    }
-    match found[..] {
-        [] => Ok(None),
-        [own] => Ok(Some(own)),
-        [one, other, ..] => Err(Error::AmbiguousUrls(one.id, other.id)),
-    }
 }
 
 /// Refuses an addition that comes from a wrong configuration.
@@ -130,13 +105,9 @@ fn may_be_added(config: &Config, old: Option<u64>, listing: &Listing) -> Result<
     Ok(())
 }
 
-fn urls_of(member: &Member) -> impl Iterator<Item = Url> {
-    let urls = member.peer_ur_ls.iter();
-    urls.filter_map(|url| Url::parse(url).ok())
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::etcdserverpb::Member;
     use storage::wal::Identity;
 
     use super::*;

@@ -6,10 +6,10 @@ use config::Config;
 use lifecycle::data_dir::{self, Found};
 use lifecycle::pod::Hold;
 
-use super::cluster::Arguments;
-use super::steps::Peers;
-use super::target::Surroundings;
-use super::texts;
+use crate::local::membership::Arguments;
+use crate::local::peers::Peers;
+use crate::local::surroundings::Surroundings;
+use crate::local::texts;
 
 pub(super) fn rejoin(arguments: &Arguments, config: &Config) -> Result<(), String> {
     if data_dir::is_prepared(config) {

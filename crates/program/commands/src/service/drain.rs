@@ -7,6 +7,7 @@ use ctl::session::Session;
 use services::{DrainRequest, Source};
 
 use crate::runtime::block_on;
+use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
 
 pub(super) const DRAIN: Row = Row {
@@ -20,7 +21,7 @@ program has registered needs --force, and leaves only DNS and the catalog.",
     flags: || {
         vec![
             flags::rest(),
-            super::prefix_flag(),
+            services_prefix_flag(),
             flags::text("reason", "explanation that `service list` shows"),
             flags::switch("force", "drain an instance that another program has registered"),
         ]
@@ -54,7 +55,7 @@ pub(super) const UNDRAIN: Row = Row {
     description: "\
 Ends a drain, even if the instance is not running. The instance is published again if it passes its
 health checks.",
-    flags: || vec![flags::rest(), super::prefix_flag()],
+    flags: || vec![flags::rest(), services_prefix_flag()],
     examples: &[(
         "Return an instance after maintenance",
         "quorate service undrain web 10.0.0.7:8080",
@@ -82,7 +83,7 @@ fn request(given: &ArgMatches) -> Result<DrainRequest, CommandError> {
 
 async fn run(given: &ArgMatches, request: DrainRequest) -> Result<(), CommandError> {
     request.validate().map_err(CommandError::bad_args)?;
-    let prefixes = super::prefix(given)?;
+    let prefixes = services_prefixes(given)?;
     let source = Source::new(Session::new(given)?.options)?;
 
     let outcome = source.drain(&prefixes, &request).await;

@@ -11,6 +11,7 @@ use services::{Counters, Source};
 
 use super::child::Child;
 use crate::runtime::with_log;
+use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
 
 pub(super) const ROW: Row = Row {
@@ -58,7 +59,7 @@ fn flags() -> Vec<Arg> {
                 .default_value(default),
         });
     fields
-        .chain([flags::rest(), super::prefix_flag()])
+        .chain([flags::rest(), services_prefix_flag()])
         .collect()
 }
 
@@ -85,11 +86,11 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
     let registration = Registration::new(&pairs).map_err(CommandError::bad_args)?;
     let source = Source::lasting(Session::new(given)?.options)?;
     let counters = Counters::default();
-    let registrar = Registrar::new(&source, &counters, &super::prefix(given)?, registration);
+    let registrar = Registrar::new(&source, &counters, &services_prefixes(given)?, registration);
     let mut child = Child::catch_signals()?;
     let lasting = async {
         tokio::select! {
-            begun = registrar.begin() => begun?,
+            begun = registrar.begin(!program.is_empty()) => begun?,
             ended = child.wait() => return ended,
         }
         child.start(program)?;

@@ -12,7 +12,7 @@ use ctl::session::Session;
 use health::Health;
 
 use super::{CLEAR_SCREEN, TIMEOUT, WATCH_INTERVAL};
-use crate::agent::report::Report;
+use crate::local::agent::report::Report;
 use crate::runtime::block_on;
 use crate::table::Invocation;
 

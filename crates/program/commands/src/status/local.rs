@@ -18,11 +18,13 @@ use member::peer::client::survey::{Query, urls_of};
 use storage::disk::OsDisk;
 
 use super::probe::Prober;
-use crate::rejoin::local::as_user;
-use crate::rejoin::steps::Peers;
-use crate::rejoin::target::Surroundings;
-use crate::setup::read_config;
-use crate::unit::Unit;
+use crate::local::address::local_url;
+use crate::local::connection::own_tls;
+use crate::local::installation::read_config;
+use crate::local::peers::Peers;
+use crate::local::surroundings::Surroundings;
+use crate::local::unit::Unit;
+use crate::local::user::as_user;
 
 /// With less time left, healthy peers would be reported as unreachable.
 const TIME_MIN: Duration = Duration::from_secs(1);
@@ -59,7 +61,7 @@ pub(super) fn leave_default_endpoint(session: &mut Session) -> String {
 }
 
 fn connect_to(session: &mut Session, config: &Config) -> String {
-    let url = crate::setup::local_url(config);
+    let url = local_url(config);
     let mut flags = format!(" --endpoints={}", shell_quote(&url));
     session.options = session
         .options
@@ -71,7 +73,7 @@ fn connect_to(session: &mut Session, config: &Config) -> String {
     let mut add_flag = |name: &str, path: &Path| {
         flags += &format!(" --{name}={}", shell_quote(&path.to_string_lossy()));
     };
-    let own = crate::rejoin::own_tls(config);
+    let own = own_tls(config);
     let tls = session.options.tls.get_or_insert_default();
     if let (None, Some(ca)) = (&tls.authorities, own.authorities) {
         add_flag("cacert", &ca);
@@ -208,7 +210,7 @@ fn is_recovered(config: &Config) -> bool {
     !ancestry.replaced.is_empty()
 }
 
-/// Reports a conflict of two histories, if a rejoin would need `--discard-writes`. The member may
+/// Reports a conflict of two lineages, if a rejoin would need `--discard-writes`. The member may
 /// not know of it: `--force-new-cluster` on a stale peer looks like an ordinary removal, and the
 /// old cluster can resume while a recovered member is stopped.
 fn conflict(
@@ -236,7 +238,7 @@ fn conflict(
             .filter(|loss| loss.needs_consent)?;
         let members = target.members.iter();
         let urls = members.flat_map(|it| dialable(&it.client_urls, it.peer_urls(), Vantage::Peer));
-        let cause = Cause::new(Reason::OtherHistory, format!("{context}, and {loss}"));
+        let cause = Cause::new(Reason::OtherLineage, format!("{context}, and {loss}"));
         Some(cause.with_endpoints(urls.collect()))
     }))
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use cli::harmless;
 use health::{Assessed, Diagnosis, Finding, Health, Member, Remedy, Report, Severity};
 
-use crate::help::wrap_within;
-use crate::top::terminal_width;
+use crate::page::wrap_within;
+use crate::terminal;
 use crate::units::size;
 
 // SGR parameters.
@@ -54,7 +54,7 @@ impl Page {
 
     fn paragraph(&self, style: &str, label: &str, text: &str) -> String {
         self.paint(style, label)
-            + &wrap_within(terminal_width(), "", MARGIN, &harmless(text))[label.len()..]
+            + &wrap_within(terminal::width(), "", MARGIN, &harmless(text))[label.len()..]
     }
 
     fn headline(&self, Diagnosis { cluster, state, .. }: &Diagnosis) -> String {
@@ -95,7 +95,7 @@ impl Page {
             Some(1) => line += " Tolerates 1 member failure.",
             Some(count) => line += &format!(" Tolerates {count} member failures."),
         }
-        if width(&line) > terminal_width() {
+        if width(&line) > terminal::width() {
             line = line.replace(" Losing", "\nLosing");
         }
         line + "\n"
@@ -128,18 +128,20 @@ impl Page {
             let cells = rows.iter().map(|row| width(&row[column].1));
             cells.max().unwrap_or(0)
         });
-        let tables = divide(widths, terminal_width()).into_iter().map(|columns| {
-            let mut table = String::new();
-            for row in &rows {
-                let cells = columns.iter().map(|column| {
-                    let (style, text) = &row[*column];
-                    self.paint(style, text) + &" ".repeat(widths[*column] - width(text) + GAP)
-                });
-                table += cells.collect::<String>().trim_end();
-                table.push('\n');
-            }
-            table
-        });
+        let tables = divide(widths, terminal::width())
+            .into_iter()
+            .map(|columns| {
+                let mut table = String::new();
+                for row in &rows {
+                    let cells = columns.iter().map(|column| {
+                        let (style, text) = &row[*column];
+                        self.paint(style, text) + &" ".repeat(widths[*column] - width(text) + GAP)
+                    });
+                    table += cells.collect::<String>().trim_end();
+                    table.push('\n');
+                }
+                table
+            });
         Vec::from_iter(tables).join("\n")
     }
 
@@ -197,7 +199,7 @@ impl Page {
             ("Cluster", Some(data.join(", "))),
             (
                 "History",
-                reports().find_map(|it| Some(it.history?.to_string())),
+                reports().find_map(|it| Some(it.lineage?.to_string())),
             ),
             ("Witness", witness),
             ("Alarms", alarms.or(Some("none".into()))),

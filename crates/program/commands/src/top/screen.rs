@@ -11,12 +11,6 @@ use tokio::sync::mpsc;
 const ALTERNATE_SCREEN: &str = "\x1b[?1049h";
 const NORMAL_SCREEN: &str = "\x1b[?1049l";
 
-/// The rows and columns of the terminal at standard output.
-pub(super) fn size() -> Option<(usize, usize)> {
-    let size = termios::tcgetwinsize(io::stdout()).ok()?;
-    (size.ws_row > 0 && size.ws_col > 0).then(|| (size.ws_row.into(), size.ws_col.into()))
-}
-
 enum Input {
     Quit,
     Signal(i32),

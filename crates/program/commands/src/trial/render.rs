@@ -5,8 +5,8 @@ use cli::output::columns;
 use storage::human::size;
 use trial::{BackupReport, Outcome, Report};
 
-use crate::backup::source::TRIAL_LIMITS;
-use crate::top::render::space_table;
+use crate::repository::source::TRIAL_LIMITS;
+use crate::top_tables::space_table;
 
 const PREFIXES_MAX: usize = 10;
 

@@ -13,14 +13,14 @@ use migrate::Salvaged;
 use storage::datadir::Layout;
 use storage::disk::{Disk, OsDiskUnsynced, parent_of};
 
-use crate::backup::scratch::Scratch;
-use crate::backup::snapshot;
+use crate::scratch::Scratch;
+use crate::snapshot_file;
 
 /// The most lines of the list that are printed, if a file can take the whole list.
 const LINES_MAX: usize = 1000;
 
 pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
-    snapshot::refuse_used(file)?;
+    snapshot_file::refuse_used(file)?;
     refuse_inside(layout, file)?;
     let scratch = Scratch::new(parent_of(file))?;
     let disk: Arc<dyn Disk> = Arc::new(OsDiskUnsynced);
@@ -28,7 +28,7 @@ pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
         .map_err(|fault| format!("nothing was saved: {}", fault.facts()))?;
 
     let view = state.view();
-    snapshot::write_view(&view, 0, &scratch, file)?;
+    snapshot_file::write_view(&view, 0, &scratch, file)?;
 
     print_list(&report::list(&report, &view), file);
     for line in report::rules(&report, view.revision()) {

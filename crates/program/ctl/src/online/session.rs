@@ -394,7 +394,7 @@ pub(super) fn tls(given: &ArgMatches, prefix: &str) -> Result<Option<TlsOptions>
         certificate,
         authorities,
         skips_verification,
-        protocols: Vec::new(),
+        ..TlsOptions::default()
     }))
 }
 

@@ -54,7 +54,7 @@ fn with_flags(flags: &[&str]) -> Config {
 
 #[test]
 fn options_come_from_the_container_and_paths_from_the_node() {
-    let documents = crate::read_documents("pod", MANIFEST.as_bytes()).expect("YAML");
+    let documents = yaml::read_documents("pod", MANIFEST.as_bytes()).expect("YAML");
     for manifest in [MANIFEST.to_owned(), documents[0].to_string()] {
         let config = read(&manifest).expect("it is valid");
         assert_eq!(config.name, "n1");

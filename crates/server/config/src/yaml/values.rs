@@ -1,8 +1,8 @@
 //! Converts the values of the configuration file to those of options.
 
 use go::{quote, read_duration_with_days};
+use yaml::{Content, Node, ScalarType};
 
-use super::document::{Content, Node, ScalarType};
 use crate::finding::{Finding, Position, Source};
 use crate::given::default_of;
 use crate::table::Row;
@@ -181,7 +181,7 @@ pub(super) fn source(path: &str, key: &str, row: &Row, node: &Node) -> Source {
             "variables are not expanded in this file; write the value itself".to_owned(),
         )
     });
-    let lint = value_diagnostics::strange_character(&text)
+    let lint = machine::text_file::strange_character(&text)
         .or(variable)
         .filter(|_| !row.secret);
     Source {

@@ -87,12 +87,12 @@ pub(super) fn report(config: &Config, notices: &Notices, notice: Notice) {
         ),
         Notice::EarlierCluster {
             peer_urls,
-            has_same_history,
+            has_same_lineage,
         } => {
-            let outlook = if has_same_history {
+            let outlook = if has_same_lineage {
                 "If they regain a quorum, this member stops"
             } else {
-                "They have another history, so this member continues. Run `quorate status` on their hosts"
+                "They have another lineage, so this member continues. Run `quorate status` on their hosts"
             };
             let message = format!("members of an earlier cluster still list this one. {outlook}");
             notices.report(Topic::EARLIER_CLUSTER, &message, &peer_urls.join(","));

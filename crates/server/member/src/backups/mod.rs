@@ -70,9 +70,7 @@ fn wall_ms() -> u64 {
 }
 
 pub(crate) fn random() -> u32 {
-    let mut bytes = [0; 4];
-    aws_lc_rs::rand::fill(&mut bytes).expect("the system has random numbers");
-    u32::from_le_bytes(bytes)
+    u32::from_le_bytes(machine::host::random())
 }
 
 fn sizes(memory: &Memory) -> Sizes {

@@ -4,8 +4,8 @@ use proto::error::{self, RpcError};
 use replica::Request;
 use state::auth::{Caller, ROOT};
 
-use super::managed;
 use crate::Member;
+use crate::certificates::revocations;
 
 /// The caller of a command. Log entries carry `user`, so every member checks it when it applies
 /// them.
@@ -19,14 +19,14 @@ pub struct Administrator {
 
 impl Administrator {
     /// The identity under which the member makes changes of its own.
-    pub(super) fn member() -> Administrator {
+    pub(crate) fn member() -> Administrator {
         Administrator {
             user: ROOT.to_owned(),
             serial: None,
         }
     }
 
-    pub(super) fn caller(&self, member: &Member) -> Caller<'_> {
+    pub(crate) fn caller(&self, member: &Member) -> Caller<'_> {
         Caller {
             user: &self.user,
             revision: member.view.load().auth().revision(),
@@ -43,7 +43,7 @@ impl Administrator {
         permitted.map_err(|rejected| rejected.0)?;
 
         if let (Some(certificates), Some(serial)) = (&member.settings().managed, &self.serial) {
-            managed::learn(member, certificates);
+            revocations::learn(member, certificates);
             if certificates.is_revoked(serial) {
                 return Err(&error::PERMISSION_DENIED);
             }
@@ -53,7 +53,7 @@ impl Administrator {
 
     /// Checks against all that the cluster has committed. Call it before an effect that carries no
     /// user, such as a membership change.
-    pub(super) async fn confirm(&self, member: &Member) -> Result<(), &'static RpcError> {
+    pub(crate) async fn confirm(&self, member: &Member) -> Result<(), &'static RpcError> {
         let barrier = || contain::core_async(member.ask(Request::ReadBarrier));
         match barrier().await {
             Err(why) if *why == error::LEADER_CHANGED => barrier().await?,

@@ -96,7 +96,7 @@ pub(crate) async fn admit_applicant(
 }
 
 /// The next step for a candidate, by this member's view.
-pub(super) fn next_step(member: &Member, candidate: Candidate) -> Result<Step, admission::Refusal> {
+pub(crate) fn next_step(member: &Member, candidate: Candidate) -> Result<Step, admission::Refusal> {
     let view = member.view.load();
     let capacity = Capacity {
         members: &view.members().list(),
@@ -108,7 +108,7 @@ pub(super) fn next_step(member: &Member, candidate: Candidate) -> Result<Step, a
 }
 
 /// Adds an authorized candidate as a learner.
-pub(super) async fn admit(
+pub(crate) async fn admit(
     member: &Member,
     roster: &Roster,
     candidate: Candidate,

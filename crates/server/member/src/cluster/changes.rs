@@ -308,7 +308,7 @@ async fn check(member: &Member, change: &ConfChange) -> Result<Option<u64>, Chan
     members::may_change(&known, change, MemberId(member.member_id), link)?;
     let survey = confirm_quorum(member, &known, change).await?;
 
-    // etcd and earlier releases report no incarnation. Without a leader, any member may be the next.
+    // etcd ignores the index, and sends no report. Without a leader, any member may be the next.
     let leader = member.raft.get().leader;
     let mut leaders = known
         .members
@@ -316,7 +316,7 @@ async fn check(member: &Member, change: &ConfChange) -> Result<Option<u64>, Chan
         .filter(|other| leader == 0 || other.id == leader);
     let is_ignored = leaders.any(|other| {
         let mut found = survey.of(other).flat_map(|status| status.member());
-        found.any(|found| found.log.is_none_or(|log| log.incarnation == 0))
+        found.any(|found| found.log.is_none())
     });
     Ok((!is_ignored).then_some(index))
 }

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::DowngradeInfoSetRequest;
 use state::membership::{self, id_to_hex};
@@ -18,16 +19,21 @@ use crate::Member;
 /// upstream `MinClusterVersion`.
 const UNDECIDED: Version = Version::new(3, 0, 0);
 
-/// Checks the versions and the history ID, periodically and when the leader changes.
+/// Maintains the cluster's version, and reports peers that are too old. Never returns.
 pub async fn run(member: Arc<Member>) {
+    join(maintain(&member), super::old_peers::monitor(&member)).await;
+}
+
+/// Checks the versions and the lineage ID, periodically and when the leader changes.
+async fn maintain(member: &Arc<Member>) {
     let mut leaders = member.raft.leaders();
-    let mut adoption = super::history::Adoption::default();
+    let mut adoption = super::lineage::Adoption::default();
     loop {
         leaders.borrow_and_update();
         if member.raft.get().is_leader {
-            look(&member).await;
+            look(member).await;
         }
-        adoption.attempt(&member).await;
+        adoption.attempt(member).await;
         let _ =
             tokio::time::timeout(member.settings().waits.version_check, leaders.changed()).await;
     }

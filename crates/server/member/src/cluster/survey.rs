@@ -19,5 +19,5 @@ pub(crate) async fn of(member: &Member, members: &[ClusterMember]) -> Survey {
     for url in urls_of(own) {
         survey.0.insert(url, PeerStatus::Member(own_status(member)));
     }
-    survey.within_history(&own_status(member).process())
+    survey.within_lineage(&own_status(member).process())
 }

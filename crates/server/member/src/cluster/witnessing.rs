@@ -4,7 +4,6 @@
 pub(crate) mod guard;
 
 use std::fmt::Display;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use proto::error::{Code, RpcError};
@@ -149,7 +148,7 @@ async fn check_support(member: &Member) -> Result<(), Error> {
         });
         let why = match connected.await {
             Ok(true) => continue,
-            Ok(false) => "runs etcd or a Quorate release without witness support; upgrade it",
+            Ok(false) => "runs etcd, which has no witness support; migrate it to Quorate",
             Err(()) => "is not connected, so its witness support is unknown; start or remove it",
         };
         return Err(refused(format!("{} {why}", label(other))));
@@ -163,7 +162,7 @@ async fn create(
     partner: &ClusterMember,
     url: String,
 ) -> Result<Store, Error> {
-    let id = RandomState::new().hash_one(member.ids.next()).max(1);
+    let id = u64::from_le_bytes(machine::host::random()).max(1);
     let witness = Witness { id, url };
     let unusable = |why| refused(format!("cannot use {}: {why}", witness.url));
 

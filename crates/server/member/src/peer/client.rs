@@ -91,7 +91,7 @@ pub struct PeerClient {
     http: Client,
     proofs: Proofs,
     own_urls: Option<HeaderValue>,
-    history: super::history::Source,
+    lineage: super::lineage::Source,
 }
 
 impl PeerClient {
@@ -100,7 +100,7 @@ impl PeerClient {
             http: Client::new(dialer),
             proofs: Proofs::default(),
             own_urls: None,
-            history: super::history::Source(Arc::new(Tag::default)),
+            lineage: super::lineage::Source(Arc::new(Tag::default)),
         }
     }
 
@@ -111,15 +111,15 @@ impl PeerClient {
         self
     }
 
-    /// Announces this history in each request.
+    /// Announces this lineage in each request.
     #[must_use]
-    pub fn of_history(mut self, history: impl Fn() -> Tag + Send + Sync + 'static) -> Self {
-        self.history = super::history::Source(Arc::new(history));
+    pub fn of_lineage(mut self, lineage: impl Fn() -> Tag + Send + Sync + 'static) -> Self {
+        self.lineage = super::lineage::Source(Arc::new(lineage));
         self
     }
 
-    fn with_history(&self, mut request: Request<Bytes>) -> Request<Bytes> {
-        super::history::announce((self.history.0)(), request.headers_mut());
+    fn with_lineage(&self, mut request: Request<Bytes>) -> Request<Bytes> {
+        super::lineage::announce((self.lineage.0)(), request.headers_mut());
         request
     }
 
@@ -407,7 +407,7 @@ impl PeerClient {
         let head = head.header(CONFIRMED_ONLY, confirmed_only.to_string());
         let (request, _proof) = self.as_member(me, head);
         let request = self
-            .with_history(request)
+            .with_lineage(request)
             .map(|_| http_body_util::Empty::new());
 
         let (head, body) = connection.send(request).await?.into_parts();
@@ -458,7 +458,7 @@ impl PeerClient {
     ) -> Result<Response<Bytes>, RequestError> {
         let url = Url::parse(url).map_err(RequestError::Url)?;
         let limits = Limits { timeout, bytes_max };
-        let request = self.with_history(request);
+        let request = self.with_lineage(request);
         expect_ok(self.http.fetch(&url, request, limits).await?)
     }
 
@@ -473,7 +473,7 @@ impl PeerClient {
     ) -> Result<Option<Response<Bytes>>, RequestError> {
         let url = Url::parse(url).map_err(RequestError::Url)?;
         let limits = Limits { timeout, bytes_max };
-        let request = self.with_history(request);
+        let request = self.with_lineage(request);
         let response = self.http.fetch_idempotent(&url, request, limits).await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -525,11 +525,11 @@ impl RequestError {
         self.refused_with(StatusCode::SERVICE_UNAVAILABLE) == Some(&starting(cluster_id))
     }
 
-    /// Whether the other member has another cluster ID or history.
+    /// Whether the other member has another cluster ID or lineage.
     pub fn is_foreign(&self) -> bool {
         matches!(
             self.refused_with(StatusCode::PRECONDITION_FAILED),
-            Some("cluster ID mismatch" | super::history::MISMATCH)
+            Some("cluster ID mismatch" | super::lineage::MISMATCH)
         )
     }
 
@@ -671,6 +671,28 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_member_whose_report_lacks_fields_is_rejected_with_the_step_to_take() {
+        let head = |fields| {
+            format!(
+                "X-Etcd-Cluster-Id: 1\r\nX-Quorate-Log: id=2 term=3 index=9 leader=1 corrupt=0 \
+                 exempt=0 learners=1 blocked=0 incarnation=7{fields}\r\n"
+            )
+        };
+        let query = survey::Query::within(TIMEOUT);
+        let url = member(&[ok(&head(" applied=9 revision=4"), "[]")]).await;
+        let status = peer_client().status(&url, query).await;
+        assert_eq!(status.member().unwrap().log.unwrap().applied, 9);
+
+        let url = member(&[ok(&head(""), "[]")]).await;
+        let status = peer_client().status(&url, query).await;
+        let step = format!("first upgrade every member to {}", cluster::release::LAST);
+        assert!(
+            matches!(&status, cluster::PeerStatus::Rejected(why) if why.contains(&step)),
+            "{status:?}"
+        );
+    }
+
+    #[tokio::test]
     async fn an_answer_without_end_is_cut_and_one_that_never_comes_is_given_up() {
         let endless = "HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n".to_owned();
         let chunk = format!("ffff\r\n{}\r\n", "x".repeat(0xffff));
@@ -724,8 +746,8 @@ mod tests {
             br#"[{"id":1,"peerURLs":["http://a:1"],"name":"a","clientURLs":["http://b:2"]}]"#;
         let hash = br#"{"header":{"revision":7},"hash":5,"compact_revision":3,"hash_revision":7}"#;
         fuzz::target("peer-answers", &[members, hash, b"8/7/105"], |body| {
-            let tag = state::history::Tag::parse(body);
-            assert_eq!(state::history::Tag::parse(tag.to_string().as_bytes()), tag);
+            let tag = state::lineage::Tag::parse(body);
+            assert_eq!(state::lineage::Tag::parse(tag.to_string().as_bytes()), tag);
             let _ = (read_members(body), read_hash(body, 7));
         });
     }

@@ -17,15 +17,15 @@ use serde_json::Value;
 use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 
 use super::client::placement::Query;
-use super::client::survey::{ANCESTRY, HISTORY, REMOVED, REPORT};
+use super::client::survey::{ANCESTRY, LINEAGE, REMOVED, REPORT};
 use super::client::witness_check::Check;
 use super::client::{CLUSTER_ID, Coverage};
 use super::response::{Rejection, allow, not_found, refuse, with_type};
 use super::routes::{self, Route};
 use crate::Member;
+use crate::certificates::service::rotation;
 use crate::cluster::changes;
 use crate::cluster::forward;
-use crate::cluster::managed::rotation;
 use crate::cluster::placement;
 use crate::cluster::witnessing;
 use crate::cluster::{admission, survey};
@@ -231,7 +231,7 @@ fn members(member: &Member) -> PeerResponse {
     for (name, text) in [
         (REPORT, status.log.map(|log| log.encode())),
         (ANCESTRY, ancestry),
-        (HISTORY, status.history.map(|history| history.encode())),
+        (LINEAGE, status.lineage.map(|lineage| lineage.encode())),
     ] {
         if let Some(text) = text {
             response

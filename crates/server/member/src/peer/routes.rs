@@ -1,5 +1,5 @@
-//! The routes of the peer port, and who may use each. `joining` serves the only route that
-//! needs no managed certificate.
+//! The routes of the peer port, and who may use each. `certificates::enrollment` serves the
+//! only route that needs no managed certificate.
 //!
 //! The `peer_access` suite includes this file to try every route, so it must import nothing.
 

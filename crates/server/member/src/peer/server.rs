@@ -28,14 +28,14 @@ use transport::url::Url;
 
 use super::client::{PeerClient, UNKNOWN_SENDER, proof};
 use super::handlers;
-use super::history;
-use super::joining::Joining;
+use super::lineage;
 use super::rafthttp::{self, Body};
 use super::repair::protocol::{CLUSTER_ID, RepairRequest, SERVER_FROM};
 use super::repair::serve as repair;
 use super::response::{Rejection, TEXT, not_found, refuse, with_type};
 use super::routes::{self, Route};
 use crate::Member;
+use crate::certificates::enrollment::Joining;
 
 mod binding;
 mod starting;
@@ -261,13 +261,13 @@ impl Port {
             self.raft.note_sender(request.headers());
         }
         if access != routes::Access::Any
-            && history::is_mismatch(member.history_tag(), member.cluster_id, request.headers())
+            && lineage::is_mismatch(member.lineage_tag(), member.cluster_id, request.headers())
         {
-            return Err(refuse(StatusCode::PRECONDITION_FAILED, history::MISMATCH));
+            return Err(refuse(StatusCode::PRECONDITION_FAILED, lineage::MISMATCH));
         }
 
         // The caller relies on this member's list, which is outdated during the replay.
-        if route == Route::History && member.own_history.is_replaying(&member.view.load()) {
+        if route == Route::History && member.own_lineage.is_replaying(&member.view.load()) {
             return Err(refuse(
                 StatusCode::SERVICE_UNAVAILABLE,
                 &super::client::starting(member.cluster_id),
@@ -340,8 +340,8 @@ async fn identify(
         let id = id_to_hex(named.id);
         let urls = named.peer_urls().join(",");
         let text = format!(
-            "member {id} has not confirmed this request at {urls} ({why}); it must run this release \
-             or a later one, at these peer URLs"
+            "member {id} has not confirmed this request at {urls} ({why}); it must run Quorate \
+             at these peer URLs"
         );
         refuse(status, &text)
     })

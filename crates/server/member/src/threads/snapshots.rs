@@ -192,12 +192,12 @@ impl SnapshotReceiver {
             return Err(SnapshotError::Stopping);
         }
 
-        // etcd keeps the row with the history ID even through a restore.
+        // etcd keeps the row with the lineage ID even through a restore.
         if let Form::File {
             sender: PeerVersion::EtcdWithV2 | PeerVersion::EtcdWithoutV2,
         } = form
         {
-            incoming.importer().forget_history();
+            incoming.importer().forget_lineage();
         }
         incoming.finish_file().map_err(|fault| self.judge(fault))
     }

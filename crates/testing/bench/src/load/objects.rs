@@ -23,7 +23,7 @@ static TEXT: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Replaces the content of `out` with a value of `bytes` bytes.
-pub fn write(bytes: usize, random: &mut Random, out: &mut Vec<u8>) {
+pub(crate) fn write(bytes: usize, random: &mut Random, out: &mut Vec<u8>) {
     out.clear();
     while out.len() < bytes {
         let rest = &TEXT.as_bytes()[random.below(TEXT_BYTES as u64) as usize..];

@@ -95,7 +95,7 @@ const HEADLINES: [([&str; 3], [&str; 2]); 12] = [
 ];
 
 /// Rewrites every generated block, so that no figure of an earlier run remains.
-pub fn write(results: &Results, root: &Path) -> Result<()> {
+pub(crate) fn write(results: &Results, root: &Path) -> Result<()> {
     let page = root.join("docs/reference/performance.md");
     replace(&page, "setup", &setup(results))?;
     for name in suite::published().filter(|name| !WITHOUT_TABLE.contains(name)) {

@@ -15,7 +15,7 @@ const TOP: f64 = 40.0;
 const BOTTOM: f64 = 250.0;
 
 /// Returns `None` if the section `sweep` has no results.
-pub fn svg(results: &Results) -> Option<String> {
+pub(crate) fn svg(results: &Results) -> Option<String> {
     let mut out = String::from(r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 960 330" "#);
     out += r#"font-family="sans-serif" font-size="11">"#;
     out += r#"<rect width="960" height="330" fill="white"/>"#;

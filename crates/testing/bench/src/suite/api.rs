@@ -13,7 +13,7 @@ const GET: Workload = Workload::Range {
 };
 const THIRD_OF_THE_CPU: Metrics = &[(Throughput, None), (Cpu, Some(0.33))];
 
-pub fn requests(trial: &mut Trial) -> Result<()> {
+pub(crate) fn requests(trial: &mut Trial) -> Result<()> {
     let server = trial.server("")?;
     let mut options = trial.options_for(&server);
     let watch = Workload::Watch {
@@ -51,7 +51,7 @@ pub fn requests(trial: &mut Trial) -> Result<()> {
     Ok(())
 }
 
-pub fn listing(trial: &mut Trial) -> Result<()> {
+pub(crate) fn listing(trial: &mut Trial) -> Result<()> {
     let server = trial.server("")?;
     let options = Options {
         value_bytes: 5_000,
@@ -69,7 +69,7 @@ pub fn listing(trial: &mut Trial) -> Result<()> {
     )
 }
 
-pub fn auth(trial: &mut Trial) -> Result<()> {
+pub(crate) fn auth(trial: &mut Trial) -> Result<()> {
     let server = trial.server("")?;
     let user = User {
         name: "root".into(),
@@ -101,7 +101,7 @@ pub fn auth(trial: &mut Trial) -> Result<()> {
     )
 }
 
-pub fn v2(trial: &mut Trial) -> Result<()> {
+pub(crate) fn v2(trial: &mut Trial) -> Result<()> {
     let server = trial.server("--enable-v2")?;
     let options = trial.options_for(&server);
     trial.run("v2-get", Workload::V2Get, &options, THIRD_OF_THE_CPU)?;

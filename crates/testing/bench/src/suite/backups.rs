@@ -31,11 +31,11 @@ fn wait_uploaded(server: &Server) -> Result<()> {
     })
 }
 
-pub fn latency(trial: &mut Trial) -> Result<()> {
+pub(crate) fn latency(trial: &mut Trial) -> Result<()> {
     compare(trial, "2,000 puts/s", Some(2_000.0), 1.1)
 }
 
-pub fn overhead_and_loss(trial: &mut Trial) -> Result<()> {
+pub(crate) fn overhead_and_loss(trial: &mut Trial) -> Result<()> {
     compare(trial, "Saturation", None, 1.2)
 }
 
@@ -111,7 +111,7 @@ fn restore_command(trial: &Trial, repository: &Path) -> Result<Command> {
     Ok(tool)
 }
 
-pub fn restores(trial: &mut Trial) -> Result<()> {
+pub(crate) fn restores(trial: &mut Trial) -> Result<()> {
     let keys = trial.many_keys().count;
     let (small, large) = (restore(trial, keys / 10)?, restore(trial, keys)?);
     for (at, metric) in ["upload, s", "restore, s"].into_iter().enumerate() {
@@ -194,7 +194,7 @@ fn refill(server: &mut Server, tool: &mut Command) -> Result<(f64, u64)> {
 }
 
 /// Runs a tool. Returns its seconds and its peak memory.
-pub fn measure(tool: &mut Command) -> Result<(f64, u64)> {
+pub(crate) fn measure(tool: &mut Command) -> Result<(f64, u64)> {
     let begun = Instant::now();
     let mut child = tool.stderr(Stdio::null()).spawn()?;
     let mut peak = 0;
@@ -208,7 +208,7 @@ pub fn measure(tool: &mut Command) -> Result<(f64, u64)> {
 
 /// Compares one key's history with a restore of the same log. The key has the first and the last
 /// write, so the search can skip nothing.
-pub fn key_history(trial: &mut Trial) -> Result<()> {
+pub(crate) fn key_history(trial: &mut Trial) -> Result<()> {
     let (dir, with_backups) = repository(trial)?;
     let flags = "--backup-verify=false --quota-backend-bytes=8589934592";
     let mut server = Server::start(&with_backups.with(flags), trial.dir)?;

@@ -7,7 +7,7 @@ use crate::servers::Server;
 use crate::workload::{self, Options, Workload};
 use anyhow::{Result, ensure};
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     let (small, _) = loaded(trial, 1_000)?;
     let (large, puts) = loaded(trial, trial.many_keys().count)?;
     trial.settle(&puts.pids)?;

@@ -9,7 +9,7 @@ use anyhow::Result;
 /// A wait that ends the series of kills, because further ones could only raise the maximum.
 const WAIT_LIMIT_MS: f64 = 5_000.0;
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     let (mut cluster, mut longest) = (trial.cluster()?, 0.0);
     let kills = trial.size(20).max(2);
     for _ in 0..kills {

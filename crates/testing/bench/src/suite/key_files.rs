@@ -9,7 +9,7 @@ use anyhow::Result;
 use std::process::{Command, Stdio};
 
 /// Measures `1 / divisor` of a large store, with values of 1 KiB and 1,000 files in each folder.
-pub fn run(trial: &mut Trial, divisor: u64) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial, divisor: u64) -> Result<()> {
     let quorate = trial.spec.program()?;
     let etcdctl = match &trial.settings.etcdctl {
         Some(path) => path.clone(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const STREAMS_PER_CONNECTION: u64 = 100;
 
-pub fn footprint(trial: &mut Trial) -> Result<()> {
+pub(crate) fn footprint(trial: &mut Trial) -> Result<()> {
     let connection = growth_kb(trial, trial.size(5_000), |client| {
         client
             .call(Method::Range, |o| messages::range(o, b"x", &[], false))
@@ -90,7 +90,7 @@ fn growth_kb(
 }
 
 /// Large puts and a restart in a small cgroup. The kernel may kill the server at any time.
-pub fn limited(trial: &mut Trial) -> Result<()> {
+pub(crate) fn limited(trial: &mut Trial) -> Result<()> {
     let group = MemoryCgroup::create(192 << 20)?;
     // Declared after the group, so it exits before the group is removed.
     let mut server = Server::start(&group.contain(trial.spec), trial.dir)?;

@@ -9,7 +9,7 @@ use crate::servers::{Server, Spec};
 use crate::workload::{self, Options, Workload};
 use anyhow::Result;
 
-pub fn v2(trial: &mut Trial) -> Result<()> {
+pub(crate) fn v2(trial: &mut Trial) -> Result<()> {
     let member = trial.server("--enable-v2")?;
     let proxy = member.start_proxy(trial.dir)?;
     let polls = Polls::open(
@@ -25,7 +25,7 @@ pub fn v2(trial: &mut Trial) -> Result<()> {
 }
 
 /// Every proxy runs in front of a Quorate member.
-pub fn grpc(trial: &mut Trial) -> Result<()> {
+pub(crate) fn grpc(trial: &mut Trial) -> Result<()> {
     for (title, watchers, watched, target) in [
         (
             "Watchers of one prefix",

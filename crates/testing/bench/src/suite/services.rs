@@ -19,7 +19,7 @@ const MANY: u64 = 100_000;
 const PER_NAME: u32 = 4;
 const CHANGES: u32 = 300;
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     let (folder, instances) = (tempfile::tempdir_in(trial.dir)?, trial.size(MANY) as u32);
     let load = Load {
         file: folder.path().join("questions"),

@@ -21,7 +21,7 @@ const QUIET_BYTES: u64 = 128 << 10;
 /// It may also scrub, which takes at least this long to read the store.
 const SCRUB_S_MIN: u64 = 3600;
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     one_member(trial)?;
     follower_restart(trial)?;
     compression(trial)

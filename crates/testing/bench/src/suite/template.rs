@@ -18,7 +18,7 @@ const SOURCE: &str = r#"{% for i in service("s0") %}server {{ i.address }} weigh
 {% endfor %}client_max_body_size {{ key("/config/max-body", "1m") }};
 "#;
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     let instances = trial.size(INSTANCES) as u32;
     let server = trial.server("")?;
     let key = |instance| format!("services/s{}/{instance}", instance / PER_SERVICE);

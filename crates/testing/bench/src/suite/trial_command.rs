@@ -12,7 +12,7 @@ use anyhow::Result;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-pub fn run(bench: &mut Trial) -> Result<()> {
+pub(crate) fn run(bench: &mut Trial) -> Result<()> {
     for members in [3, 1] {
         lag_and_cpu(bench, members)?;
     }

@@ -52,7 +52,7 @@ impl Cost {
     }
 }
 
-pub fn run(bench: &mut Trial) -> Result<()> {
+pub(crate) fn run(bench: &mut Trial) -> Result<()> {
     let theirs = scenario(bench, false).context(BASELINE)?;
     let ours = scenario(bench, true).context("with the trial")?;
     for (phase, name) in PHASES.into_iter().enumerate() {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 
-pub fn run(trial: &mut Trial) -> Result<()> {
+pub(crate) fn run(trial: &mut Trial) -> Result<()> {
     let (store, healthy) = (trial.server("")?, pair(trial)?);
     let _route = add(trial, &healthy, &store)?;
     let requests = || gauges(&healthy, "quorate_witness_requests_total");

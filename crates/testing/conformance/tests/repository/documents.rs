@@ -66,6 +66,16 @@ fn every_guarantee_names_a_test_that_exists() {
 }
 
 #[test]
+fn the_manual_and_the_members_name_the_last_release() {
+    let last = conformance::releases::last();
+    for page in ["docs/reference/stability.md", "docs/operate/upgrading.md"] {
+        assert!(read(page).contains(&format!("currently {last}")), "{page}");
+    }
+    let source = read("crates/core/cluster/src/release.rs");
+    assert!(source.contains(&format!("LAST: &str = \"{last}\"")));
+}
+
+#[test]
 fn the_simulators_readme_names_every_planted_defect() {
     let readme = "crates/testing/sim/README.md";
     let document = read(readme);

@@ -1,5 +1,5 @@
-//! The rules of the repository: permitted dependencies between crates, forbidden calls in core
-//! crates, and requirements for every file.
+//! The rules of the repository: permitted dependencies between crates and between modules,
+//! forbidden calls in core crates, and requirements for every file.
 //!
 //! These tests scan the sources as text. They run on any machine, and name the file and line that
 //! breaks a rule. The `clippy.toml` of each core crate forbids the same calls, checked by the
@@ -8,6 +8,9 @@
 mod advice;
 mod costs;
 mod documents;
+mod layers;
+mod lints;
+mod problems;
 mod sources;
 
 use conformance::programs::repository;
@@ -38,41 +41,6 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &str, &str)] = &[
     ("sim", "transport", "it simulates the network"),
 ];
 
-/// The modules of `member` from top to bottom. A module names only modules of lower layers.
-/// Those of `peer` count one by one: the member holds some, and the others use the member.
-const MEMBER_LAYERS: &[&[&str]] = &[
-    &["peer::thread", "testing"],
-    &["peer::server"],
-    &["peer::repair::serve", "peer::repair::fetch"],
-    &["peer::handlers", "peer::joining", "peer::rafthttp"],
-    &["cluster"],
-    &["threads"],
-    &[
-        "backend_file",
-        "defragment",
-        "events",
-        "overview",
-        "reads",
-        "top_report",
-    ],
-    &["own_status"],
-    &["read_replicas", "verdict"],
-    &["member"],
-    &["backups", "witness_state"],
-    &["managed", "peer_versions", "recent_digests"],
-    &["peer::client", "peer::dial", "peer::queues"],
-    &["peer::history"],
-    &[
-        "peer::codec",
-        "peer::repair::protocol",
-        "peer::metrics",
-        "peer::response",
-        "peer::routes",
-    ],
-    &["calls", "neighbors", "notices", "placement"],
-    &["intent", "published_state", "roster"],
-];
-
 /// Crates whose results depend only on their inputs.
 const CORE: &[&str] = &[
     "cluster",
@@ -100,6 +68,7 @@ const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
     ("thread_rng", "randomness comes in as an argument"),
     ("rand::rng", "randomness comes in as an argument"),
     ("rand::random", "randomness comes in as an argument"),
+    ("fastrand", "randomness comes in as an argument"),
     ("getrandom", "randomness comes in as an argument"),
     ("Backoff::new", "randomness comes in as an argument"),
     ("OsRng", "randomness comes in as an argument"),
@@ -176,61 +145,6 @@ fn used_crates<'a>(crates: &'a BTreeMap<String, Manifest>, name: &'a str) -> BTr
         pending.extend(used.filter(|used| crates.contains_key(*used) && found.insert(*used)));
     }
     found
-}
-
-/// The module of `member` that a path begins with, as [`MEMBER_LAYERS`] names it.
-fn module_of(path: &str) -> &str {
-    let rest = path.strip_prefix("peer::").unwrap_or(path);
-    let rest = rest.strip_prefix("repair::").unwrap_or(rest);
-    let rest = rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
-    &path[..path.len() - rest.len()]
-}
-
-#[test]
-fn modules_of_the_member_name_only_lower_layers() {
-    let layer_of = |module: &str| {
-        MEMBER_LAYERS
-            .iter()
-            .position(|layer| layer.contains(&module))
-    };
-    let mut wrong = Vec::new();
-    for file in rust_files("crates/server/member/src") {
-        let path = file.name.strip_prefix("crates/server/member/src/");
-        let path = path.expect("a file of the crate").trim_end_matches(".rs");
-        let path = path.trim_end_matches("/mod").replace('/', "::");
-        let module = module_of(&path);
-        // These only declare and export.
-        if ["lib", "peer", "peer::repair"].contains(&module) || file.is_test() {
-            continue;
-        }
-        let Some(own) = layer_of(module) else {
-            wrong.push(format!("{module} has no layer"));
-            continue;
-        };
-        for (number, line) in file.code_lines() {
-            let line = if module.starts_with("peer::") {
-                let up_to_peer = "super::".repeat(path.matches("::").count());
-                line.replace(&up_to_peer, "crate::peer::")
-            } else {
-                line
-            };
-            for (at, prefix) in line.match_indices("crate::") {
-                let named = module_of(&line[at + prefix.len()..]);
-                // `lib.rs` exports the types of `member`.
-                let is_type = named.is_empty() || named.starts_with(char::is_uppercase);
-                let named = if is_type { "member" } else { named };
-                let is_below = layer_of(named).is_some_and(|layer| layer > own);
-                if named != module && !is_below {
-                    wrong.push(format!("{}:{number}: {named}", file.name));
-                }
-            }
-        }
-    }
-    assert!(
-        wrong.is_empty(),
-        "imports that do not lead down:\n{}",
-        wrong.join("\n")
-    );
 }
 
 #[test]

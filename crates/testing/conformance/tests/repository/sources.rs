@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The dependencies in a manifest: crate names, by kind.
 #[derive(Default)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     /// The folder of `crates/` that contains the crate.
     pub group: String,
     pub dependencies: BTreeSet<String>,
@@ -14,7 +14,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    pub fn all(self) -> BTreeSet<String> {
+    pub(crate) fn all(self) -> BTreeSet<String> {
         self.dependencies
             .into_iter()
             .chain(self.dev_dependencies)
@@ -23,7 +23,7 @@ impl Manifest {
 }
 
 /// The crates of the workspace, by folder name.
-pub fn crates() -> BTreeMap<String, Manifest> {
+pub(crate) fn crates() -> BTreeMap<String, Manifest> {
     let manifest = |folder: &str| Manifest {
         group: folder.split('/').nth(1).expect("a group").to_owned(),
         ..parse_manifest(&read(&format!("{folder}/Cargo.toml")))
@@ -51,7 +51,7 @@ fn crate_folders() -> BTreeMap<String, String> {
     found
 }
 
-pub fn in_crate(name: &str, path: &str) -> String {
+pub(crate) fn in_crate(name: &str, path: &str) -> String {
     format!("{}/{path}", crate_folders()[name])
 }
 
@@ -93,29 +93,31 @@ impl Manifest {
 }
 
 /// A source file, named from the root of the repository.
-pub struct RustFile {
+pub(crate) struct RustFile {
     pub name: String,
     pub text: String,
 }
 
 impl RustFile {
     /// A file `tests.rs` contains only tests.
-    pub fn is_unit_test(&self) -> bool {
+    pub(crate) fn is_unit_test(&self) -> bool {
         self.name.ends_with("/tests.rs")
             || self.name.contains("/src/") && self.name.contains("/tests/")
     }
 
-    pub fn is_test(&self) -> bool {
+    pub(crate) fn is_test(&self) -> bool {
         self.name.contains("/tests/") || self.name.ends_with("/tests.rs")
     }
 
     /// Numbered lines without comments, without the contents of strings, and without test modules
     /// at the end of the file.
-    pub fn code_lines(&self) -> impl Iterator<Item = (usize, String)> {
+    pub(crate) fn code_lines(&self) -> impl Iterator<Item = (usize, String)> {
         let lines: Vec<&str> = self.text.lines().collect();
         let tests = lines.windows(2).position(|pair| {
             pair[0].trim() == "#[cfg(test)]"
-                && pair[1].starts_with("mod ")
+                && pair[1]
+                    .trim_start_matches("pub(crate) ")
+                    .starts_with("mod ")
                 && pair[1].ends_with('{')
         });
         let end = tests.unwrap_or(lines.len());
@@ -130,7 +132,7 @@ impl RustFile {
 }
 
 /// Removes the contents of strings and the line comment from one line.
-pub fn without_text(line: &str) -> String {
+pub(crate) fn without_text(line: &str) -> String {
     let mut code = String::new();
     let mut characters = line.chars().peekable();
     let mut in_string = false;
@@ -147,7 +149,7 @@ pub fn without_text(line: &str) -> String {
 }
 
 /// Whether `line` contains `word` as a whole word.
-pub fn names(line: &str, word: &str) -> bool {
+pub(crate) fn names(line: &str, word: &str) -> bool {
     let part_of_word = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(start, _)| {
         let before = line[..start].chars().next_back().is_some_and(part_of_word);
@@ -159,11 +161,11 @@ pub fn names(line: &str, word: &str) -> bool {
     })
 }
 
-pub fn all_rust_files() -> Vec<RustFile> {
+pub(crate) fn all_rust_files() -> Vec<RustFile> {
     rust_files("crates")
 }
 
-pub fn rust_files(folder: &str) -> Vec<RustFile> {
+pub(crate) fn rust_files(folder: &str) -> Vec<RustFile> {
     let root = repository();
     let mut found = Vec::new();
     let mut folders = vec![root.join(folder)];
@@ -193,7 +195,7 @@ fn relative(root: &Path, path: &Path) -> String {
         .into_owned()
 }
 
-pub fn read(name: &str) -> String {
+pub(crate) fn read(name: &str) -> String {
     let path: PathBuf = repository().join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{name}: {error}"))
 }

@@ -1,6 +1,7 @@
 //! The suites that need the machine for themselves: they assert short time limits, count slow
 //! events, or exhaust a memory limit.
 #![cfg(target_os = "linux")]
+#![allow(unreachable_pub, reason = "a test program has no interface")]
 
 mod accounting;
 mod availability;

@@ -16,6 +16,7 @@ use conformance::ctl::CommandOutput;
 ///
 /// Cargo has no such setting for one program, and the test runner reads only its environment. So the
 /// variable is set before `main`. `--test-threads` overrides it.
+#[allow(unsafe_code)]
 #[used]
 #[unsafe(link_section = ".init_array")]
 static SET_TEST_THREADS: extern "C" fn() = {

@@ -22,6 +22,16 @@ fn tool(launch: Launch) -> Option<String> {
     (ended.shell_status() == 0).then_some(ended.output)
 }
 
+/// The body of `POST /members/join`, from a voter whose options give no reason to refuse it.
+pub fn applicant(id: u64, peer_url: &str, is_pristine: bool) -> serde_json::Value {
+    json!({
+        "id": id, "peer_urls": [peer_url], "founders": [], "is_pristine": is_pristine,
+        "is_read_replica": false, "has_repository": false, "token_hash": null,
+        "accepts_any_client": false, "accepts_any_peer": false,
+        "plaintext": { "clients": "none", "peers": "none" },
+    })
+}
+
 #[test]
 fn founders_wait_for_each_other_and_a_lost_volume_needs_no_command() {
     let mut hosts = Hosts::new(need!(SUITE, programs::quorate()), 0..3);
@@ -209,7 +219,7 @@ fn with_authentication_only_declared_and_confirmed_addresses_join() {
     hosts.await_ready(0..3);
     assert!(admin::put(hosts.cluster.address(1), "anonymous", Vec::new()).is_err());
 
-    let body = json!({"id": 7, "peer_urls": [hosts.cluster[2].peer_url()], "founders": [], "is_pristine": true});
+    let body = applicant(7, &hosts.cluster[2].peer_url(), true);
     wait::until(LIMIT, "a request for a running member is rejected", || {
         let post = |host: usize| {
             http(

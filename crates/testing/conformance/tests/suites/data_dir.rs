@@ -18,15 +18,15 @@ use std::process::Command;
 
 const KEYS: usize = 300;
 
-/// Each fixture was written by the commit of its name: puts, a deletion, a lease and a compaction, a
+/// Each fixture was written by the build of its name: puts, a deletion, a lease and a compaction, a
 /// restart, and then a put that only the log has, because `kill -9` followed. The second also has a
 /// user, and v2 keys from before and after the restart. The hashes are those of their writers.
 #[test]
 fn folders_of_released_commits_open_with_all_their_data() {
     let program = need!("folders of released commits", programs::quorate());
-    for (commit, hash) in [("95f7b94", 1_623_514_430), ("e61244f", 1_126_500_306)] {
+    for (build, hash) in [("95f7b94", 1_623_514_430), ("0.1.0-a", 1_126_500_306)] {
         let folder = tempfile::tempdir().expect("a scratch folder");
-        programs::unpack_fixture(commit, folder.path());
+        programs::unpack_fixture(build, folder.path());
         let mut server = Launch::new(&program).data_dir(folder.path()).start();
         // The second start reads what this version has written.
         for _ in 0..2 {
@@ -38,7 +38,7 @@ fn folders_of_released_commits_open_with_all_their_data() {
             assert_eq!(admin::hash_kv(socket, 8).expect("a hash"), (hash, 3));
             let post = |path| http(socket, "POST", path, "{}").expect("an answer").body;
             assert!(post("/v3/lease/leases").contains(&keys[2].lease.to_string()));
-            if commit == "e61244f" {
+            if build == "0.1.0-a" {
                 assert!(post("/v3/auth/user/list").contains(r#"["ann"]"#));
                 let v2 = http_get(socket, "/v2/keys/dir").expect("an answer").body;
                 for node in [

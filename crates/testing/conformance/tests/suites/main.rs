@@ -1,5 +1,6 @@
 //! The suites that mostly wait, for elections, leases and restarts. Several tests run at once.
 #![cfg(target_os = "linux")]
+#![allow(unreachable_pub, reason = "a test program has no interface")]
 
 mod advisories;
 mod applications;
@@ -25,11 +26,11 @@ mod first_use;
 mod gateway;
 mod grpc_proxy;
 mod guarantees;
-mod history_id;
 mod hosts;
 mod install;
 mod keep_alive;
 mod key_files;
+mod lineage_id;
 mod machine;
 mod manual;
 mod migration;

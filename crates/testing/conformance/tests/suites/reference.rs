@@ -123,7 +123,7 @@ fn agent_metrics(program: &Program, member: &Server) -> Metrics {
         ])
         .spawn();
     until("the agent listens", || http_get(socket, "/metrics").ok());
-    let sources = read("crates/features/services/src/metrics.rs");
+    let sources = read("crates/features/services/src/catalog/metrics.rs");
     scrape_all(socket, "/metrics", &sources)
 }
 

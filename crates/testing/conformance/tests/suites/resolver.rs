@@ -204,6 +204,7 @@ fn a_name_leads_to_the_same_cluster_as_with_etcd() {
         .expect("all cases agree");
 }
 
+#[allow(unsafe_code)]
 fn compare_in_a_new_network() {
     let ours = need!(SUITE, programs::quorate()).path;
     let theirs = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl")).path;

@@ -1,10 +1,14 @@
 //! Services by name: registration, DNS and the agent, seen through `dig`. `consumers` has the other programs.
 
 mod agent;
+mod checks;
 mod consumers;
 mod drain;
 mod failures;
+mod files;
 mod forwarders;
+mod listeners;
+mod unknown;
 mod writers;
 
 use std::fs::File;

@@ -71,5 +71,5 @@ fn a_snapshot_file_from_quorate_keeps_its_lineage_id() {
     };
     assert_eq!(lineage_id(joined), lineage_id(0));
     let log = cluster.log(joined);
-    assert!(!log.contains("recorded the cluster's history ID"), "{log}");
+    assert!(!log.contains("recorded the cluster's lineage ID"), "{log}");
 }

@@ -1,6 +1,7 @@
 //! Rolling upgrades from the release in `QUORATE_PREVIOUS_BIN`.
 
 mod agents;
+mod too_old;
 
 use crate::discovery;
 use crate::small_disks::{Sole, Wal, Writer};
@@ -24,7 +25,7 @@ fn previous() -> Program {
 }
 
 /// `None` until the member has a lineage ID.
-fn history_id(cluster: &Cluster, member: usize) -> Option<u64> {
+fn lineage_id(cluster: &Cluster, member: usize) -> Option<u64> {
     let path = "/console/api/overview";
     let headers = "X-Quorate-Console: 1\r\n";
     let address = cluster.address(member);
@@ -50,7 +51,7 @@ fn verify(cluster: &Cluster) -> u64 {
         let lines = cluster.etcdctl(member, "get k --prefix").lines().count();
         assert_eq!(lines, 2 * members.len());
         ids.push(wait::for_answer(TIMEOUT, "a lineage ID", || {
-            history_id(cluster, member)
+            lineage_id(cluster, member)
         }));
     }
 
@@ -107,13 +108,13 @@ fn discover(cluster: &mut Cluster, program: &Program, flags: &[String]) {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_static_cluster_is_upgraded() {
     form_and_upgrade(Parameters::plain(3));
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_from_auto_is_upgraded() {
     form_and_upgrade(Parameters {
         bootstrap: Bootstrap::Auto,
@@ -122,13 +123,13 @@ fn a_cluster_from_auto_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_from_init_is_upgraded() {
     form_and_upgrade(Parameters::managed(3));
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_pair_with_a_witness_is_upgraded() {
     form_and_upgrade(Parameters {
         witness: true,
@@ -137,7 +138,7 @@ fn a_pair_with_a_witness_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_that_grew_from_one_member_is_upgraded() {
     let mut cluster = Plan::new(&[previous()]).start().unwrap();
     for _ in 0..2 {
@@ -148,7 +149,7 @@ fn a_cluster_that_grew_from_one_member_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_from_srv_records_is_upgraded() {
     let mut cluster = Cluster::unstarted(&previous(), 3);
     let dns = Dns::start(&discovery::records("etcd-server", "a.test", &cluster)).unwrap();
@@ -161,7 +162,7 @@ fn a_cluster_from_srv_records_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_from_a_discovery_url_is_upgraded() {
     let service = Server::start(&current());
     let url = discovery::create_list(&service, "t", 3);
@@ -171,7 +172,7 @@ fn a_cluster_from_a_discovery_url_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the binary of an earlier release"]
+#[ignore = "needs the last release"]
 fn a_cluster_from_a_discovery_token_is_upgraded() {
     let service = Server::start(&current());
     admin::put(
@@ -191,7 +192,7 @@ fn a_cluster_from_a_discovery_token_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the previous release"]
+#[ignore = "needs the last release"]
 fn a_disk_that_the_previous_release_has_filled_is_freed() {
     for wal in [Wal::Elsewhere, Wal::Beside] {
         for deletes_all in [true, false] {

@@ -154,6 +154,24 @@ fn the_leases_of_one_episode_leave_equal_hashes_for_the_next() {
     replay(&tools, suite, &[CHOSEN_LEASE_ID, earlier_hash]);
 }
 
+/// etcd reports the missing key first, and Quorate the stale token. The tester logs in again, instead
+/// of accepting status 401 for every invalid request.
+#[test]
+fn an_invalid_gateway_request_with_a_stale_token_is_repeated() {
+    let suite = "difftest stale token";
+    let tools = need!(suite, Tools::find());
+    let episode = r#"[
+        {"op": "user_add", "m": {"name": "root", "password": "rootpw"}},
+        {"op": "role_add", "m": {"name": "root"}},
+        {"op": "user_grant", "m": {"user": "root", "role": "root"}},
+        {"op": "auth_enable", "m": {}},
+        {"op": "user_passwd", "m": {"name": "root", "password": "rootpw"}, "as": ["root", "rootpw"]},
+        {"op": "gw", "rpc": "range", "m": {"key": "k"}, "style": 0, "as": ["root", "rootpw"]},
+        {"op": "gw", "rpc": "range", "m": {}, "style": 0, "as": ["root", "rootpw"]}
+    ]"#;
+    replay(&tools, suite, &[episode]);
+}
+
 /// etcd lists leases by remaining time, and Quorate by ID. A reset that revokes them in the order
 /// of the list writes different histories, and the next episode gets different hashes. Seed 28234
 /// found that in `difftest.py`, run without `against-3.5.py`.

@@ -1,6 +1,7 @@
 //! The suites that keep a core busy and have no short time limit: random operations, clusters under
 //! load, and clients that are slow to start.
 #![cfg(target_os = "linux")]
+#![allow(unreachable_pub, reason = "a test program has no interface")]
 
 mod arm64;
 mod chart;

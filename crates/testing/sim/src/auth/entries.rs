@@ -13,7 +13,7 @@ const ROLES: [&str; 3] = ["root", "p", "q"];
 const LEASES: [i64; 2] = [1, 2];
 
 /// An entry from a random user. Until permissions are enabled, most entries set up users and roles.
-pub fn draw(rng: &mut SeededRng, model: &Model) -> pb::InternalRaftRequest {
+pub(crate) fn draw(rng: &mut SeededRng, model: &Model) -> pb::InternalRaftRequest {
     let mut request = pb::InternalRaftRequest::default();
     let about_keys = if model.enabled { 600 } else { 100 };
     if rng.chance(about_keys) {

@@ -7,14 +7,14 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 
 /// All keys in use. Each has one letter.
-pub const KEYS: [u8; 8] = *b"abcdefgh";
+pub(crate) const KEYS: [u8; 8] = *b"abcdefgh";
 
 /// A key and an end, as requests have them.
 type Range = (Vec<u8>, Vec<u8>);
 
 /// The expected content of both states.
 #[derive(Default)]
-pub struct Model {
+pub(crate) struct Model {
     pub enabled: bool,
     /// Changes of users and roles. etcd's auth revision begins at 1, so it is one higher.
     changes: u64,
@@ -31,16 +31,16 @@ pub struct Model {
 type Header<'a> = (&'a str, u64);
 
 impl Model {
-    pub fn keys(&self) -> Vec<u8> {
+    pub(crate) fn keys(&self) -> Vec<u8> {
         self.keys.keys().copied().collect()
     }
 
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         1 + self.changes
     }
 
     /// Applies a request. False if the members must refuse it.
-    pub fn apply(&mut self, request: &pb::InternalRaftRequest) -> bool {
+    pub(crate) fn apply(&mut self, request: &pb::InternalRaftRequest) -> bool {
         let header = request.header.as_ref();
         let header = header.map_or(("", 0), |header| (&*header.username, header.auth_revision));
         if let Some(put) = &request.put {

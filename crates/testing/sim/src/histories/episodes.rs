@@ -242,7 +242,7 @@ impl Site {
         self.bring_back(missed);
         self.pass(3_000, 15_000)?;
         let id = self.until_serving(restored, "the restored members do not serve")?;
-        if self.hosts[all[0]].volume.history_id == Some(id) {
+        if self.hosts[all[0]].volume.lineage_id == Some(id) {
             return Err("histories mix: the restore was undone".to_owned());
         }
         self.rejoin(missed, restored[0])

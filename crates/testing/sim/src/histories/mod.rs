@@ -64,8 +64,8 @@ struct Host {
 struct Volume {
     disk: MemDisk,
     inode: u64,
-    /// The history that a member has run with on this data.
-    history_id: Option<u64>,
+    /// The lineage that a member has run with on this data.
+    lineage_id: Option<u64>,
 }
 
 struct Site {
@@ -78,7 +78,7 @@ struct Site {
     restart_ms: u64,
     loss_per_mille: u64,
     in_flight: Vec<network::Packet>,
-    /// The record of [`KEY`], by history ID and revision.
+    /// The record of [`KEY`], by lineage ID and revision.
     ledger: BTreeMap<(u64, i64), Option<Bytes>>,
     counts: BTreeMap<&'static str, u64>,
     trace: Trace,
@@ -183,7 +183,7 @@ impl Site {
         Ok(())
     }
 
-    /// Waits until each host has acknowledged a write, and compares their data. Returns their history ID.
+    /// Waits until each host has acknowledged a write, and compares their data. Returns their lineage ID.
     fn until_serving(&mut self, hosts: &[usize], violation: &str) -> Checked<u64> {
         let since_ms = self.now_ms;
         self.until(violation, |site| {
@@ -194,10 +194,10 @@ impl Site {
 
         let id = self.hosts[hosts[0]]
             .volume
-            .history_id
+            .lineage_id
             .expect("it has served");
         for &host in hosts {
-            if self.hosts[host].volume.history_id != Some(id) {
+            if self.hosts[host].volume.lineage_id != Some(id) {
                 return Err(format!("hosts {hosts:?} serve different histories"));
             }
             let view = self.node(host).expect("it serves").view.clone();
@@ -212,14 +212,14 @@ impl Site {
     fn check_view(&mut self, host: usize) -> Checked {
         let node = self.node(host).expect("it runs");
         let Some(id) = node
-            .history_id()
-            .filter(|_| !node.port.history.is_replaying(&node.view))
+            .lineage_id()
+            .filter(|_| !node.port.lineage.is_replaying(&node.view))
         else {
             return Ok(());
         };
         let view = node.view.clone();
 
-        if *self.hosts[host].volume.history_id.get_or_insert(id) != id {
+        if *self.hosts[host].volume.lineage_id.get_or_insert(id) != id {
             return Err(format!(
                 "histories mix: host {} has changed its history",
                 host + 1

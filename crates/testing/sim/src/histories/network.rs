@@ -111,7 +111,7 @@ impl Site {
 
         let receiver = self.node(to).expect("it has responded");
         match receiver.host_of(self.node(from).expect("it has called").id()) {
-            _ if receiver.port.history.is_replaying(&receiver.view) => {
+            _ if receiver.port.lineage.is_replaying(&receiver.view) => {
                 CoverageReply::Silent(String::new())
             }
             None => CoverageReply::UnknownSender(String::new()),

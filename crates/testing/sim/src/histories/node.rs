@@ -12,7 +12,7 @@ use replica::ids::RequestIds;
 use replica::snapshots::Outgoing;
 use replica::workers::{LogWorker, StoreWorker};
 use replica::{Effect, Input, MemberId, Now, Replica, Request, Ticket};
-use state::history::Tag;
+use state::lineage::Tag;
 use state::membership::Member;
 use state::{ReadView, Response};
 use storage::datadir::DataDir;
@@ -44,7 +44,12 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub fn new(booted: Booted, guard: Box<Guard>, remotes: Vec<Member>, incarnation: u64) -> Node {
+    pub(crate) fn new(
+        booted: Booted,
+        guard: Box<Guard>,
+        remotes: Vec<Member>,
+        incarnation: u64,
+    ) -> Node {
         Node {
             port: PeerPort::new(&booted, incarnation),
             view: booted.apply.published().view,
@@ -65,25 +70,25 @@ impl Node {
         }
     }
 
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.port.identity.member_id
     }
 
-    pub fn tag(&self) -> Tag {
+    pub(crate) fn tag(&self) -> Tag {
         self.port.tag(&self.view)
     }
 
-    pub fn history_id(&self) -> Option<u64> {
-        let history = self.port.history.history(&self.view)?;
-        (!history.is_pending()).then_some(history.id)
+    pub(crate) fn lineage_id(&self) -> Option<u64> {
+        let lineage = self.port.lineage.lineage(&self.view)?;
+        (!lineage.is_pending()).then_some(lineage.id)
     }
 
-    pub fn accepts(&self, other: &Node) -> bool {
+    pub(crate) fn accepts(&self, other: &Node) -> bool {
         self.port.identity.cluster_id == other.port.identity.cluster_id
             && self.tag().accepts(other.tag())
     }
 
-    pub fn peers(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = &Member> {
         let applied = self.view.members();
         let is_joining = applied.get(self.id()).is_none();
         let remotes = self.remotes.iter().filter(move |_| is_joining);
@@ -94,7 +99,7 @@ impl Node {
     }
 
     /// The host at which this member looks for the member `id`.
-    pub fn host_of(&self, id: u64) -> Option<usize> {
+    pub(crate) fn host_of(&self, id: u64) -> Option<usize> {
         host_at(
             self.peers()
                 .find(|member| member.id == id)?
@@ -103,9 +108,9 @@ impl Node {
         )
     }
 
-    /// A server accepts clients only after it has published itself, and so has a history ID.
-    pub fn put(&mut self, value: u64) {
-        if !self.is_open || self.history_id().is_none() {
+    /// A server accepts clients only after it has published itself, and so has a lineage ID.
+    pub(crate) fn put(&mut self, value: u64) {
+        if !self.is_open || self.lineage_id().is_none() {
             return;
         }
         let id = self.ids.next();
@@ -126,7 +131,7 @@ impl Node {
             .push(Input::Client(Ticket(id), Request::Propose { id, data }));
     }
 
-    pub fn change_members(&mut self, mut change: ConfChange) {
+    pub(crate) fn change_members(&mut self, mut change: ConfChange) {
         let id = self.ids.next();
         change.id = Some(id);
         self.inbox.push(Input::Client(
@@ -139,7 +144,7 @@ impl Node {
     }
 
     /// Empties the inbox. Returns the effects that concern more than the disk.
-    pub fn step(&mut self, now: Now) -> Result<Vec<Effect>, Fault> {
+    pub(crate) fn step(&mut self, now: Now) -> Result<Vec<Effect>, Fault> {
         let mut outward = Vec::new();
         while !self.inbox.is_empty() {
             let mut effects = Vec::new();
@@ -209,7 +214,7 @@ impl Node {
     }
 
     /// Returns whether this member has taken the snapshot.
-    pub fn receive(&mut self, mut outgoing: Outgoing) -> Result<bool, Fault> {
+    pub(crate) fn receive(&mut self, mut outgoing: Outgoing) -> Result<bool, Fault> {
         let Some(mut incoming) = self.scheduler.receive(outgoing.message().clone())? else {
             return Ok(false);
         };

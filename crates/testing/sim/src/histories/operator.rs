@@ -97,7 +97,7 @@ impl Site {
         Volume {
             disk: original.disk.fork(),
             inode: self.rng.any(),
-            history_id: original.history_id,
+            lineage_id: original.lineage_id,
         }
     }
 
@@ -192,7 +192,7 @@ impl Site {
         })?;
         swap.finish()?;
 
-        self.hosts[host].volume.history_id = None;
+        self.hosts[host].volume.lineage_id = None;
         self.start(&[host], 0);
         Ok(())
     }

@@ -157,7 +157,7 @@ impl Site {
                 start.params.force_new_cluster = true;
                 forbid(host, self.hosts[host].if_forced)?;
                 self.count(host, "forced start");
-                self.hosts[host].volume.history_id = None;
+                self.hosts[host].volume.lineage_id = None;
                 self.open(host)
             }
             Request::Survey(search) => {
@@ -331,7 +331,7 @@ impl Site {
             .port
             .describe(&node.view, &node.replica.status(), 0)
             .process();
-        let survey = self.survey(host, node.id(), &search).0.within_history(&me);
+        let survey = self.survey(host, node.id(), &search).0.within_lineage(&me);
 
         let prior = prior_membership(node.port.identity, &peers, &survey);
         self.node_mut(host)

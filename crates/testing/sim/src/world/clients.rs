@@ -65,7 +65,7 @@ struct CallNote {
 
 impl Workload {
     /// Counts how often members have forwarded a call.
-    pub fn hop(&mut self, op: usize) -> u8 {
+    pub(crate) fn hop(&mut self, op: usize) -> u8 {
         self.calls[op].hops += 1;
         self.calls[op].hops
     }

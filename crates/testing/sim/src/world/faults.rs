@@ -21,7 +21,7 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub fn new(members: usize) -> Links {
+    pub(crate) fn new(members: usize) -> Links {
         Links {
             blocked: vec![vec![false; members]; members],
             partition: 0,
@@ -30,30 +30,30 @@ impl Links {
     }
 
     /// Adds a member, connected with all others.
-    pub fn grow(&mut self) {
+    pub(crate) fn grow(&mut self) {
         self.blocked.iter_mut().for_each(|row| row.push(false));
         self.blocked.push(vec![false; self.blocked.len() + 1]);
     }
 
-    pub fn is_open(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         !self.blocked[from][to]
     }
 
-    pub fn open_all(&mut self) {
+    pub(crate) fn open_all(&mut self) {
         for row in &mut self.blocked {
             row.fill(false);
         }
     }
 
     /// Number of times that each fault happened.
-    pub fn counts(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
         self.counts
             .iter()
             .map(|(name, count)| (*name, *count))
             .collect()
     }
 
-    pub fn count(&mut self, name: &'static str) {
+    pub(crate) fn count(&mut self, name: &'static str) {
         *self.counts.entry(name).or_default() += 1;
     }
 }

@@ -42,7 +42,7 @@ struct Progress {
 
 impl Ledger {
     /// A member has started with this many entries in its state.
-    pub fn started(&mut self, member: usize, applied: u64) {
+    pub(crate) fn started(&mut self, member: usize, applied: u64) {
         self.members.insert(
             member,
             Progress {
@@ -53,7 +53,7 @@ impl Ledger {
     }
 
     /// Checks a member's term, commit index and applied index.
-    pub fn standing(&mut self, member: usize, status: &Status) -> Result<(), String> {
+    pub(crate) fn standing(&mut self, member: usize, status: &Status) -> Result<(), String> {
         let id = member + 1;
         if status.is_leader {
             let leader = *self.leaders.entry(status.term).or_insert(member);
@@ -90,7 +90,7 @@ impl Ledger {
     }
 
     /// Checks the entries that a member has applied and the changes that it published.
-    pub fn applied(
+    pub(crate) fn applied(
         &mut self,
         member: usize,
         now_us: u64,
@@ -115,7 +115,7 @@ impl Ledger {
     }
 
     /// Checks a change of a v2 key that a member has published.
-    pub fn v2_change(&mut self, member: usize, change: V2Change) -> Result<(), String> {
+    pub(crate) fn v2_change(&mut self, member: usize, change: V2Change) -> Result<(), String> {
         let known = self
             .v2
             .entry(change.index)
@@ -134,12 +134,12 @@ impl Ledger {
     }
 
     /// All changes of v2 keys.
-    pub fn v2_changes(&self) -> Vec<V2Change> {
+    pub(crate) fn v2_changes(&self) -> Vec<V2Change> {
         self.v2.values().cloned().collect()
     }
 
     /// Checks the list of members that a member shows after it has applied entry `index`.
-    pub fn lists(
+    pub(crate) fn lists(
         &mut self,
         member: usize,
         now_us: u64,
@@ -181,7 +181,7 @@ impl Ledger {
     }
 
     /// All lists of members in the order of the log.
-    pub fn member_lists(&self) -> Vec<MemberList> {
+    pub(crate) fn member_lists(&self) -> Vec<MemberList> {
         let told = |(index, (seen_us, list)): (&u64, &(u64, Membership))| MemberList {
             index: *index,
             seen_us: *seen_us,
@@ -191,7 +191,12 @@ impl Ledger {
     }
 
     /// Checks a member whose state was replaced by a snapshot up to this entry.
-    pub fn installed(&mut self, member: usize, index: u64, revision: i64) -> Result<(), String> {
+    pub(crate) fn installed(
+        &mut self,
+        member: usize,
+        index: u64,
+        revision: i64,
+    ) -> Result<(), String> {
         let (id, last, revision_last) = (member + 1, self.index_last(), self.revision_last());
         let progress = self.members.entry(member).or_default();
         if index <= progress.applied || index > last || revision > revision_last {
@@ -274,22 +279,22 @@ impl Ledger {
     }
 
     /// The last revision published by any member; 1 before the first.
-    pub fn revision_last(&self) -> i64 {
+    pub(crate) fn revision_last(&self) -> i64 {
         self.log.len() as i64 + 1
     }
 
     /// The last entry applied by any member.
-    pub fn index_last(&self) -> u64 {
+    pub(crate) fn index_last(&self) -> u64 {
         self.entries.len() as u64
     }
 
     /// The canonical log so far.
-    pub fn log(&self) -> &[Revision] {
+    pub(crate) fn log(&self) -> &[Revision] {
         &self.log
     }
 
     /// The canonical log.
-    pub fn into_log(self) -> Vec<Revision> {
+    pub(crate) fn into_log(self) -> Vec<Revision> {
         self.log
     }
 }

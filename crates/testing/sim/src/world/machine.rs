@@ -157,16 +157,16 @@ pub(super) struct Life {
 
 impl Machine {
     /// Whether its disk was corrupted or wiped, even if it has not detected that.
-    pub fn is_impaired(&self) -> bool {
+    pub(crate) fn is_impaired(&self) -> bool {
         !self.rotten.is_empty() || self.is_lost || self.is_wiped
     }
 
     /// Whether it runs and considers itself the leader. It may be paused, or already replaced.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.life.as_ref().is_some_and(|life| life.status.is_leader)
     }
 
-    pub fn new(id: u64, disk: MemDisk) -> Machine {
+    pub(crate) fn new(id: u64, disk: MemDisk) -> Machine {
         Machine {
             id,
             disk,
@@ -198,7 +198,7 @@ impl Machine {
 }
 
 impl Clock {
-    pub fn read(&self, true_us: u64) -> Now {
+    pub(crate) fn read(&self, true_us: u64) -> Now {
         let monotonic_us = self.local_us + (true_us - self.true_us) * self.rate / 1000;
         Now {
             monotonic_us,
@@ -207,23 +207,23 @@ impl Clock {
     }
 
     /// Jumps forward.
-    pub fn jump(&mut self, local_us: u64) {
+    pub(crate) fn jump(&mut self, local_us: u64) {
         self.local_us += local_us;
     }
 
     /// Starts again from `local_us`, for a new process.
-    pub fn restart(&mut self, true_us: u64, local_us: u64) {
+    pub(crate) fn restart(&mut self, true_us: u64, local_us: u64) {
         (self.true_us, self.local_us) = (true_us, local_us);
     }
 
-    pub fn set_rate(&mut self, true_us: u64, rate: u64) {
+    pub(crate) fn set_rate(&mut self, true_us: u64, rate: u64) {
         self.local_us = self.read(true_us).monotonic_us;
         self.true_us = true_us;
         self.rate = rate;
     }
 
     /// True time that a stretch of local time takes.
-    pub fn takes(&self, local_us: u64) -> u64 {
+    pub(crate) fn takes(&self, local_us: u64) -> u64 {
         local_us * 1000 / self.rate
     }
 }

@@ -48,14 +48,14 @@ impl Repairs {
     }
 
     /// `None`: the member has ended.
-    pub fn publish(&self, member: usize, view: Option<&ReadView>) {
+    pub(crate) fn publish(&self, member: usize, view: Option<&ReadView>) {
         match view {
             Some(view) => self.shared().views.insert(member, view.clone()),
             None => self.shared().views.remove(&member),
         };
     }
 
-    pub fn donor(&self, member: usize, disk: MemDisk) -> Arc<dyn Donor> {
+    pub(crate) fn donor(&self, member: usize, disk: MemDisk) -> Arc<dyn Donor> {
         let shared = Arc::downgrade(&self.shared);
         Arc::new(Others {
             member,

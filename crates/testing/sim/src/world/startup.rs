@@ -1,6 +1,6 @@
 //! Runs [`cluster::startup`] at every start, until Raft opens. Its questions to peers take no time.
 //!
-//! These worlds have one history, so only a member whose disk was wiped or corrupted may be refused.
+//! These worlds have one lineage, so only a member whose disk was wiped or corrupted may be refused.
 
 use std::time::Duration;
 
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Whether the sender takes part in Raft. Fails the run if the receiver would reject its history.
+    /// Whether the sender takes part in Raft. Fails the run if the receiver would reject its lineage.
     pub(super) fn may_send(&mut self, from: usize, to: usize) -> bool {
         let Some(sender) = &self.machines[from].life else {
             return true;
@@ -151,7 +151,7 @@ impl World {
         };
         if self.machines[to].life.as_ref().is_some_and(rejects) {
             self.fail(format!(
-                "members {} and {} have different history IDs",
+                "members {} and {} have different lineage IDs",
                 from + 1,
                 to + 1
             ));
@@ -212,7 +212,7 @@ impl World {
         let has_leader = |life: &Life| ![0, asker as u64 + 1].contains(&life.status.leader);
         match self
             .responder(asker, other)
-            .filter(|life| !life.port.history.is_replaying(&life.view))
+            .filter(|life| !life.port.lineage.is_replaying(&life.view))
         {
             Some(life) if has_reached(&life.view, entry) || has_leader(life) => {
                 CoverageReply::Known(Coverage::Reached)

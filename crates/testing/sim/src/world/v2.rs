@@ -37,7 +37,7 @@ impl Outlet for Waiting {
 }
 
 impl Watchers {
-    pub fn new(view: &View) -> Watchers {
+    pub(crate) fn new(view: &View) -> Watchers {
         Watchers {
             hub: Hub::new(view.clone()),
             come: Rc::default(),
@@ -55,7 +55,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    pub fn learn(&mut self, request: &Request, answer: &V2Response) {
+    pub(crate) fn learn(&mut self, request: &Request, answer: &V2Response) {
         match answer {
             V2Response::Event { index, .. } if request.wait() => self.watched_until = *index + 1,
             V2Response::Event {

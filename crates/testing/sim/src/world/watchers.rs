@@ -72,7 +72,7 @@ struct Large {
 }
 
 impl Watching {
-    pub fn new(clients: usize) -> Watching {
+    pub(crate) fn new(clients: usize) -> Watching {
         Watching {
             clients: (0..clients).map(|_| WatchClient::default()).collect(),
             streams: BTreeMap::new(),

@@ -1,4 +1,4 @@
-//! Keeps a restarted member out of Raft until a peer of its history has responded.
+//! Keeps a restarted member out of Raft until a peer of its lineage has responded.
 
 use state::membership::Member;
 
@@ -69,7 +69,7 @@ impl Guard {
             let found = survey
                 .of(voter)
                 .flat_map(PeerStatus::member)
-                .find(|found| me.shares_history_with(&found.process()));
+                .find(|found| me.shares_lineage_with(&found.process()));
             // A removed member is rejected, and learns the reason only through Raft.
             let is_rejected = survey
                 .of(voter)
@@ -78,9 +78,9 @@ impl Guard {
                 continue;
             }
 
-            // A newly bootstrapped cluster replies until it has a history ID, but must not fence
+            // A newly bootstrapped cluster replies until it has a lineage ID, but must not fence
             // this member.
-            let is_proven = found.is_some_and(|found| conflict::has_own_history(me, found));
+            let is_proven = found.is_some_and(|found| conflict::has_own_lineage(me, found));
             coverages.get_or_insert_default().extend(match reply {
                 CoverageReply::Known(Coverage::Missing) if !is_proven => {
                     Some(Coverage::Unconfirmed)

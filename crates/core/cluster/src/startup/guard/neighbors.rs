@@ -41,9 +41,9 @@ impl Guard {
             && !self.has_had_leader
             && !self.options.joins
             && me
-                .history
+                .lineage
                 .as_ref()
-                .is_some_and(|history| history.is_pending());
+                .is_some_and(|lineage| lineage.is_pending());
         let lists_us = |found: &Neighbor| {
             found.listed.is_some()
                 && prior::former_self(&self.options, self.stored.identity(), &found.cluster)
@@ -77,12 +77,12 @@ impl Guard {
             return None;
         }
 
-        // A member that has data stops only for a quorum of its own history. One that is empty, or
+        // A member that has data stops only for a quorum of its own lineage. One that is empty, or
         // was so recently, stops for any cluster (decision 0010).
         let has_nothing_to_lose = seen.is_unused() || self.now < self.young_until;
-        let has_same_history = conflict::has_same_history_id(me, theirs);
-        let is_outdated = has_same_history
-            && Presence::of(&theirs.members, former, &survey.within_history(me)).is_quorum_with(0);
+        let has_same_lineage = conflict::has_same_lineage_id(me, theirs);
+        let is_outdated = has_same_lineage
+            && Presence::of(&theirs.members, former, &survey.within_lineage(me)).is_quorum_with(0);
         planted!(OldQuorumFencesRestore: is_outdated = true);
         if has_nothing_to_lose || is_outdated {
             return Some(causes::started_alone(&self.options, me.member_id, &others));
@@ -90,7 +90,7 @@ impl Guard {
 
         self.effects.push(Effect::Report(Notice::EarlierCluster {
             peer_urls: other_urls(&others, 0),
-            has_same_history,
+            has_same_lineage,
         }));
         None
     }
@@ -140,7 +140,7 @@ impl Guard {
         is_due.then(|| Probe::Restart(causes::beside_restore(&self.options, me, restore)))
     }
 
-    /// The cause of a start that cannot finish, because other histories run at too many addresses.
+    /// The cause of a start that cannot finish, because other lineages run at too many addresses.
     pub(super) fn outnumbered(&self, me: &Process, seen: &Observation) -> Option<Cause> {
         let at = |member: &Member| {
             self.neighbors
@@ -155,6 +155,6 @@ impl Guard {
             .with_witness(self.stored.has_witness.then_some(true));
         // Different options among founders have their own report.
         (is_starting && !self.stored.is_blank() && !possible.has_quorum())
-            .then(|| causes::other_history(&self.options, me, seen.revision(), other))
+            .then(|| causes::other_lineage(&self.options, me, seen.revision(), other))
     }
 }

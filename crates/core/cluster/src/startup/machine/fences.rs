@@ -87,9 +87,9 @@ impl Startup {
         // A successor has another cluster ID, so a starting process with this one is not part of it.
         for url in &fence.successor_urls {
             let is_reclaimed = match self.survey.0.get(url) {
-                Some(PeerStatus::Member(found)) => conflict::has_own_history(me, found),
+                Some(PeerStatus::Member(found)) => conflict::has_own_lineage(me, found),
                 Some(PeerStatus::Starting(cluster_id)) => *cluster_id == me.cluster_id,
-                Some(PeerStatus::Waiting(found)) => me.shares_history_with(&found.process),
+                Some(PeerStatus::Waiting(found)) => me.shares_lineage_with(&found.process),
                 _ => self.options.own_urls.contains(url),
             };
             planted!(SilenceLiftsFence: is_reclaimed = true);
@@ -98,7 +98,7 @@ impl Startup {
             }
         }
 
-        // The recovery is undone only once this history runs at all of the successor's addresses.
+        // The recovery is undone only once this lineage runs at all of the successor's addresses.
         let is_undone = fence
             .successor_urls
             .iter()

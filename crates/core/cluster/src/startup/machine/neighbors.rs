@@ -62,8 +62,8 @@ impl Startup {
         let (url, _) = self.survey.running_as(me.member_id).find(|(_, found)| {
             let is_ahead = found
                 .log
-                .is_some_and(|log| log.has_leader && log.applied > Some(self.stored.committed.0));
-            is_ahead && conflict::has_same_history_id(me, found)
+                .is_some_and(|log| log.has_leader && log.applied > self.stored.committed.0);
+            is_ahead && conflict::has_same_lineage_id(me, found)
         })?;
         Some(url)
     }

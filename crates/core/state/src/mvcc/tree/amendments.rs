@@ -58,17 +58,17 @@ impl<V> Default for Amendments<V> {
 }
 
 impl<V> Amendments<V> {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.used() == 0
     }
 
-    pub fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.used() < SLOTS
     }
 
     /// Gives the entry at `at` a new value, which only `seen` and its later copies see. A slot must
     /// be free.
-    pub fn add(&self, at: usize, value: V, seen: &mut Seen) {
+    pub(crate) fn add(&self, at: usize, value: V, seen: &mut Seen) {
         assert!(at < ENTRIES_MAX, "entry {at} of a leaf");
         seen.0 += 1;
         let mark = seen.0 << AT_BITS | at as u64;
@@ -90,7 +90,7 @@ impl<V> Amendments<V> {
 
     /// The newest value of the entry at `at`. `None`: the leaf's own value is valid.
     #[inline]
-    pub fn get(&self, at: usize, seen: Seen) -> Option<&V> {
+    pub(crate) fn get(&self, at: usize, seen: Seen) -> Option<&V> {
         if self.amended.load(Ordering::Relaxed) & 1 << at == 0 {
             return None;
         }
@@ -99,7 +99,7 @@ impl<V> Amendments<V> {
     }
 
     /// Positions and new values, oldest first.
-    pub fn visible(&self, seen: Seen) -> impl DoubleEndedIterator<Item = (usize, &V)> {
+    pub(crate) fn visible(&self, seen: Seen) -> impl DoubleEndedIterator<Item = (usize, &V)> {
         let used = self.slots.get().map_or(&[][..], |all| &all[..self.used()]);
         used.iter()
             .filter_map(OnceLock::get)
@@ -108,7 +108,7 @@ impl<V> Amendments<V> {
     }
 
     /// Allocated bytes.
-    pub fn memory_size(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         self.slots.get().map_or(0, |_| size_of::<Slots<V>>())
     }
 

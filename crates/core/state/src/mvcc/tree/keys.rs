@@ -38,7 +38,7 @@ pub(super) struct View<'a> {
 }
 
 impl Keys {
-    pub fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Keys {
             block: Arc::from([]),
             count: 0,
@@ -47,7 +47,7 @@ impl Keys {
     }
 
     /// Packs sorted keys with their longest common prefix.
-    pub fn pack(keys: &[Parts<'_>]) -> Self {
+    pub(crate) fn pack(keys: &[Parts<'_>]) -> Self {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Self::empty();
         };
@@ -93,25 +93,25 @@ impl Keys {
         keys
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count as usize
     }
 
     /// Sum of the lengths of all keys, with the shared prefix counted for each. The fill of a node
     /// is measured by this. Unlike the size of the block, it can be added when two nodes are
     /// joined.
-    pub fn full_size(&self) -> usize {
+    pub(crate) fn full_size(&self) -> usize {
         let (count, prefix_size) = (self.count as usize, self.prefix_size as usize);
         (self.block.len() - count * 8 - prefix_size) + count * prefix_size
     }
 
     /// Bytes of the block with its reference counts.
-    pub fn memory_size(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         self.block.len() + 16
     }
 
     #[inline]
-    pub fn view(&self) -> View<'_> {
+    pub(crate) fn view(&self) -> View<'_> {
         let count = self.count as usize;
         let (heads, rest) = self.block.split_at(count * 4);
         let (ends, rest) = rest.split_at(count * 4);
@@ -125,7 +125,7 @@ impl Keys {
     }
 
     /// Returns these keys with `key` inserted at `at`, its place in the order.
-    pub fn with(&self, at: usize, key: &[u8]) -> Self {
+    pub(crate) fn with(&self, at: usize, key: &[u8]) -> Self {
         let view = self.view();
         let Some(suffix) = key.strip_prefix(view.prefix).filter(|_| self.count > 0) else {
             let mut keys: Vec<Parts<'_>> = view.parts().collect();
@@ -161,7 +161,7 @@ impl Keys {
 
     /// Returns these keys without the one at `at`. The prefix does not change, even if the
     /// remaining keys share more.
-    pub fn without(&self, at: usize) -> Self {
+    pub(crate) fn without(&self, at: usize) -> Self {
         if self.count == 1 {
             return Self::empty();
         }
@@ -183,14 +183,14 @@ impl Keys {
     }
 
     /// Splits the keys into those before `cut` and the others.
-    pub fn cut(&self, cut: usize) -> (Self, Self) {
+    pub(crate) fn cut(&self, cut: usize) -> (Self, Self) {
         let keys: Vec<Parts<'_>> = self.view().parts().collect();
         (Self::pack(&keys[..cut]), Self::pack(&keys[cut..]))
     }
 
     /// Joins these keys, the key `middle` if given, and the keys of `right`, which must all be
     /// above.
-    pub fn joined(&self, middle: Option<&[u8]>, right: &Self) -> Self {
+    pub(crate) fn joined(&self, middle: Option<&[u8]>, right: &Self) -> Self {
         let middle = middle.map(|key| Parts(key, &[]));
         let keys: Vec<Parts<'_>> = self
             .view()
@@ -208,13 +208,13 @@ impl Keys {
 }
 
 impl<'a> View<'a> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.heads.len()
     }
 
     /// The index of `key`, or as an error the index where it would be inserted.
     #[inline]
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let common = self.prefix.len().min(key.len());
         match compare(&key[..common], &self.prefix[..common]) {
             Ordering::Less => Err(0),
@@ -228,7 +228,7 @@ impl<'a> View<'a> {
 
     /// Index of the first key at or after `key`.
     #[inline]
-    pub fn lower_bound(&self, key: &[u8]) -> usize {
+    pub(crate) fn lower_bound(&self, key: &[u8]) -> usize {
         self.search(key).unwrap_or_else(|at| at)
     }
 
@@ -269,15 +269,15 @@ impl<'a> View<'a> {
 
     /// The key at `at` without the prefix.
     #[inline]
-    pub fn suffix(&self, at: usize) -> &'a [u8] {
+    pub(crate) fn suffix(&self, at: usize) -> &'a [u8] {
         &self.suffixes[self.start(at)..number(self.ends[at]) as usize]
     }
 
-    pub fn part(&self, at: usize) -> Parts<'a> {
+    pub(crate) fn part(&self, at: usize) -> Parts<'a> {
         Parts(self.prefix, self.suffix(at))
     }
 
-    pub fn parts(self) -> impl Iterator<Item = Parts<'a>> {
+    pub(crate) fn parts(self) -> impl Iterator<Item = Parts<'a>> {
         (0..self.len()).map(move |at| self.part(at))
     }
 }
@@ -301,20 +301,20 @@ fn compare(a: &[u8], b: &[u8]) -> Ordering {
 }
 
 impl<'a> Parts<'a> {
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         self.0.len() + self.1.len()
     }
 
-    pub fn bytes(self) -> impl Iterator<Item = u8> {
+    pub(crate) fn bytes(self) -> impl Iterator<Item = u8> {
         self.0.iter().chain(self.1).copied()
     }
 
-    pub fn to_vec(self) -> Vec<u8> {
+    pub(crate) fn to_vec(self) -> Vec<u8> {
         [self.0, self.1].concat()
     }
 
     /// Length of the common prefix of the two keys.
-    pub fn common(self, other: Parts<'_>) -> usize {
+    pub(crate) fn common(self, other: Parts<'_>) -> usize {
         self.bytes()
             .zip(other.bytes())
             .take_while(|(a, b)| a == b)

@@ -128,7 +128,7 @@ impl<V> Clone for Inner<V> {
 
 impl<V: Clone + Weight> Node<V> {
     /// The leaf that contains `key`, or would contain it.
-    pub fn leaf_for(&self, key: &[u8]) -> &Leaf<V> {
+    pub(crate) fn leaf_for(&self, key: &[u8]) -> &Leaf<V> {
         let mut node = self;
         loop {
             match node {
@@ -139,7 +139,7 @@ impl<V: Clone + Weight> Node<V> {
     }
 
     /// Sum of the weights of all entries with keys below `key`.
-    pub fn weight_before(&self, key: &[u8]) -> u64 {
+    pub(crate) fn weight_before(&self, key: &[u8]) -> u64 {
         let (mut node, mut sum) = (self, 0);
         loop {
             match node {
@@ -160,7 +160,7 @@ impl<V: Clone + Weight> Node<V> {
     }
 
     /// See [`super::Tree::find_weightless`].
-    pub fn find_weightless(
+    pub(crate) fn find_weightless(
         &self,
         from: &[u8],
         seen: Seen,
@@ -182,7 +182,7 @@ impl<V: Clone + Weight> Node<V> {
         }
     }
 
-    pub fn edit(&mut self, key: &[u8], edit: Edit<V>, seen: Seen) -> Effect<V> {
+    pub(crate) fn edit(&mut self, key: &[u8], edit: Edit<V>, seen: Seen) -> Effect<V> {
         match (self, edit) {
             (Node::Inner(inner), edit) => Arc::make_mut(inner).edit(key, edit, seen),
             (Node::Leaf(leaf), Edit::Insert(at, value)) => {
@@ -197,7 +197,7 @@ impl<V: Clone + Weight> Node<V> {
 }
 
 impl<V: Clone + Weight> Child<V> {
-    pub fn leaf(leaf: Leaf<V>) -> Self {
+    pub(crate) fn leaf(leaf: Leaf<V>) -> Self {
         let len = leaf.values.len() as u64;
         let weight = leaf.values.iter().map(V::weight).sum();
         Child {
@@ -208,7 +208,7 @@ impl<V: Clone + Weight> Child<V> {
         }
     }
 
-    pub fn inner(inner: Inner<V>) -> Self {
+    pub(crate) fn inner(inner: Inner<V>) -> Self {
         assert_eq!(inner.separators.len() + 1, inner.children.len());
         let len = inner.children.iter().map(|child| child.len).sum();
         let weight = inner.children.iter().map(|child| child.weight).sum();
@@ -221,7 +221,7 @@ impl<V: Clone + Weight> Child<V> {
         }
     }
 
-    pub fn add(&mut self, delta: Delta) {
+    pub(crate) fn add(&mut self, delta: Delta) {
         self.stable_since = self.stable_since.max(delta.time);
         self.len = self
             .len
@@ -235,7 +235,7 @@ impl<V: Clone + Weight> Child<V> {
 }
 
 impl<V: Clone + Weight> Leaf<V> {
-    pub fn new(keys: Keys, values: Vec<V>) -> Self {
+    pub(crate) fn new(keys: Keys, values: Vec<V>) -> Self {
         assert_eq!(keys.len(), values.len());
         Leaf {
             keys,
@@ -244,12 +244,12 @@ impl<V: Clone + Weight> Leaf<V> {
         }
     }
 
-    pub fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Leaf::new(Keys::empty(), Vec::new())
     }
 
     #[inline]
-    pub fn value(&self, at: usize, seen: Seen) -> &V {
+    pub(crate) fn value(&self, at: usize, seen: Seen) -> &V {
         self.amendments.get(at, seen).unwrap_or(&self.values[at])
     }
 
@@ -341,13 +341,13 @@ impl<V: Clone + Weight> Leaf<V> {
         }
     }
 
-    pub fn too_large(&self) -> bool {
+    pub(crate) fn too_large(&self) -> bool {
         self.values.len() > V::LEAF_MAX
             || (self.values.len() > 1 && self.keys.full_size() > LEAF_BYTES_MAX)
     }
 
     /// Whether these two neighbours should be joined.
-    pub fn should_join(&self, right: &Self) -> bool {
+    pub(crate) fn should_join(&self, right: &Self) -> bool {
         let count = self.values.len() + right.values.len();
         let size = self.keys.full_size() + right.keys.full_size();
         self.values.is_empty()
@@ -438,7 +438,7 @@ impl<V: Clone + Weight> Leaf<V> {
 
 impl<V: Clone + Weight> Inner<V> {
     /// A new root above a node that was split.
-    pub fn over(first: Child<V>, siblings: Vec<Sibling<V>>) -> Self {
+    pub(crate) fn over(first: Child<V>, siblings: Vec<Sibling<V>>) -> Self {
         let mut inner = Inner {
             separators: Keys::empty(),
             children: vec![first],
@@ -448,7 +448,7 @@ impl<V: Clone + Weight> Inner<V> {
     }
 
     #[inline]
-    pub fn child_for(&self, key: &[u8]) -> usize {
+    pub(crate) fn child_for(&self, key: &[u8]) -> usize {
         match self.separators.view().search(key) {
             Ok(at) => at + 1,
             Err(at) => at,

@@ -14,7 +14,7 @@ use storage::disk::MemDisk;
 use storage::segments::SegmentsOptions;
 
 /// A state with its disk and the log entries applied so far.
-pub struct Member {
+pub(crate) struct Member {
     pub state: State,
     pub log: Vec<Entry>,
     pub params: Params,
@@ -34,7 +34,7 @@ const OPTIONS: SegmentsOptions = SegmentsOptions {
 };
 
 impl Member {
-    pub fn new() -> Member {
+    pub(crate) fn new() -> Member {
         Member::with(Params {
             quota_bytes: None,
             // So that some reads are deferred, and others are not.
@@ -43,7 +43,7 @@ impl Member {
         })
     }
 
-    pub fn with(params: Params) -> Member {
+    pub(crate) fn with(params: Params) -> Member {
         let disk = Arc::new(MemDisk::new());
         let (catalog, recovered) = Catalog::open(disk.clone(), "data").expect("an empty disk");
         assert!(recovered.is_none());
@@ -59,7 +59,7 @@ impl Member {
     }
 
     /// Appends an entry to the log and applies it.
-    pub fn entry(&mut self, kind: EntryType, data: Bytes) -> Applied {
+    pub(crate) fn entry(&mut self, kind: EntryType, data: Bytes) -> Applied {
         let index = self.log.last().map_or(0, Entry::index) + 1;
         let entry = Entry {
             r#type: Some(kind as i32),
@@ -76,11 +76,11 @@ impl Member {
         applied
     }
 
-    pub fn request(&mut self, request: &pb::InternalRaftRequest) -> Applied {
+    pub(crate) fn request(&mut self, request: &pb::InternalRaftRequest) -> Applied {
         self.entry(EntryType::EntryNormal, request.encode_to_vec().into())
     }
 
-    pub fn op(&mut self, request: Request) -> Applied {
+    pub(crate) fn op(&mut self, request: Request) -> Applied {
         let mut raft = pb::InternalRaftRequest {
             header: Some(pb::RequestHeader {
                 id: 1,
@@ -97,15 +97,15 @@ impl Member {
         self.request(&raft)
     }
 
-    pub fn put(&mut self, key: &str, value: &str) -> Applied {
+    pub(crate) fn put(&mut self, key: &str, value: &str) -> Applied {
         self.op(put(key, value, 0))
     }
 
-    pub fn delete(&mut self, key: &str, end: &str) -> Applied {
+    pub(crate) fn delete(&mut self, key: &str, end: &str) -> Applied {
         self.op(delete(key, end))
     }
 
-    pub fn compact(&mut self, revision: i64) -> Applied {
+    pub(crate) fn compact(&mut self, revision: i64) -> Applied {
         let compaction = Some(pb::CompactionRequest {
             revision,
             physical: false,
@@ -116,7 +116,7 @@ impl Member {
         })
     }
 
-    pub fn grant(&mut self, id: i64, ttl: i64) -> Applied {
+    pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Applied {
         let lease_grant = Some(pb::LeaseGrantRequest { id, ttl });
         self.request(&pb::InternalRaftRequest {
             lease_grant,
@@ -124,7 +124,7 @@ impl Member {
         })
     }
 
-    pub fn revoke(&mut self, id: i64) -> Applied {
+    pub(crate) fn revoke(&mut self, id: i64) -> Applied {
         let lease_revoke = Some(pb::LeaseRevokeRequest { id });
         self.request(&pb::InternalRaftRequest {
             lease_revoke,
@@ -132,14 +132,14 @@ impl Member {
         })
     }
 
-    pub fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         let mut job = self.state.checkpoint();
         let done = job.run(&mut self.catalog).expect("the disk is sound");
         self.state.checkpointed(done);
     }
 
     /// Rewrites segments until there is nothing left to gain.
-    pub fn rewrite(&mut self) -> usize {
+    pub(crate) fn rewrite(&mut self) -> usize {
         let mut count = 0;
         while let Some(job) = self.state.rewrite(0.7) {
             self.state.rewritten(job.run().expect("the disk is sound"));
@@ -150,7 +150,7 @@ impl Member {
     }
 
     /// Restarts the member: opens the last checkpoint, then applies the log after it.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let (catalog, recovered) =
             Catalog::open(self.disk.clone(), "data").expect("the catalog is sound");
         self.catalog = catalog;
@@ -172,11 +172,11 @@ impl Member {
     }
 }
 
-pub fn bytes(text: &str) -> Bytes {
+pub(crate) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub fn put(key: &str, value: &str, lease: i64) -> Request {
+pub(crate) fn put(key: &str, value: &str, lease: i64) -> Request {
     Request::RequestPut(pb::PutRequest {
         key: bytes(key),
         value: bytes(value),
@@ -185,7 +185,7 @@ pub fn put(key: &str, value: &str, lease: i64) -> Request {
     })
 }
 
-pub fn delete(key: &str, end: &str) -> Request {
+pub(crate) fn delete(key: &str, end: &str) -> Request {
     Request::RequestDeleteRange(pb::DeleteRangeRequest {
         key: bytes(key),
         range_end: bytes(end),
@@ -193,7 +193,7 @@ pub fn delete(key: &str, end: &str) -> Request {
     })
 }
 
-pub fn range(key: &str, end: &str) -> pb::RangeRequest {
+pub(crate) fn range(key: &str, end: &str) -> pb::RangeRequest {
     pb::RangeRequest {
         key: bytes(key),
         range_end: bytes(end),
@@ -201,13 +201,17 @@ pub fn range(key: &str, end: &str) -> pb::RangeRequest {
     }
 }
 
-pub fn op(request: Request) -> pb::RequestOp {
+pub(crate) fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp {
         request: Some(request),
     }
 }
 
-pub fn txn(compare: Vec<pb::Compare>, success: Vec<Request>, failure: Vec<Request>) -> Request {
+pub(crate) fn txn(
+    compare: Vec<pb::Compare>,
+    success: Vec<Request>,
+    failure: Vec<Request>,
+) -> Request {
     let ops = |requests: Vec<Request>| requests.into_iter().map(op).collect();
     Request::RequestTxn(pb::TxnRequest {
         compare,
@@ -216,7 +220,7 @@ pub fn txn(compare: Vec<pb::Compare>, success: Vec<Request>, failure: Vec<Reques
     })
 }
 
-pub fn refused(applied: &Applied) -> &'static str {
+pub(crate) fn refused(applied: &Applied) -> &'static str {
     applied
         .outcome
         .as_ref()
@@ -224,7 +228,7 @@ pub fn refused(applied: &Applied) -> &'static str {
 }
 
 /// Asserts that a request is rejected and changes nothing.
-pub fn assert_refused(member: &mut Member, request: Request, error: &error::RpcError) {
+pub(crate) fn assert_refused(member: &mut Member, request: Request, error: &error::RpcError) {
     let before = member.state.view();
     let applied = member.op(request);
     let after = member.state.view();
@@ -237,7 +241,7 @@ pub fn assert_refused(member: &mut Member, request: Request, error: &error::RpcE
     );
 }
 
-pub fn raft(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> pb::InternalRaftRequest {
+pub(crate) fn raft(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> pb::InternalRaftRequest {
     let mut request = pb::InternalRaftRequest {
         id: 7,
         ..Default::default()
@@ -246,7 +250,7 @@ pub fn raft(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> pb::InternalRaft
     request
 }
 
-pub fn alarm(action: i32, member_id: u64, kind: pb::AlarmType) -> pb::InternalRaftRequest {
+pub(crate) fn alarm(action: i32, member_id: u64, kind: pb::AlarmType) -> pb::InternalRaftRequest {
     raft(|request| {
         request.alarm = Some(pb::AlarmRequest {
             action,
@@ -256,7 +260,12 @@ pub fn alarm(action: i32, member_id: u64, kind: pb::AlarmType) -> pb::InternalRa
     })
 }
 
-pub fn conf_change(member: &mut Member, kind: ConfChangeType, id: u64, context: &str) -> Applied {
+pub(crate) fn conf_change(
+    member: &mut Member,
+    kind: ConfChangeType,
+    id: u64,
+    context: &str,
+) -> Applied {
     let change = ConfChange {
         id: Some(5),
         r#type: Some(kind as i32),

@@ -18,7 +18,7 @@ use proto::mvccpb::KeyValue;
 type Refused = &'static RpcError;
 
 #[derive(Clone)]
-pub struct Row {
+pub(crate) struct Row {
     pub main: i64,
     pub sub: i64,
     /// Whether this is a deletion. It then has only the key.
@@ -27,7 +27,7 @@ pub struct Row {
 }
 
 #[derive(Clone)]
-pub struct Model {
+pub(crate) struct Model {
     pub rows: Vec<Row>,
     pub revision: i64,
     pub compacted: i64,
@@ -40,7 +40,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new() -> Model {
+    pub(crate) fn new() -> Model {
         Model {
             rows: Vec::new(),
             revision: 1,
@@ -52,7 +52,7 @@ impl Model {
     }
 
     /// Runs one request as a transaction of its own.
-    pub fn run(&mut self, request: &Request) -> Result<Response, Refused> {
+    pub(crate) fn run(&mut self, request: &Request) -> Result<Response, Refused> {
         let before = self.clone();
         self.sub = 0;
         let result = self.top(request);
@@ -83,7 +83,7 @@ impl Model {
         }
     }
 
-    pub fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, Refused> {
+    pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<i64, Refused> {
         match () {
             () if id == 0 => Err(&error::LEASE_NOT_FOUND),
             () if ttl > 9_000_000_000 => Err(&error::LEASE_TTL_TOO_LARGE),
@@ -95,7 +95,7 @@ impl Model {
         }
     }
 
-    pub fn revoke(&mut self, id: i64) -> Result<(), Refused> {
+    pub(crate) fn revoke(&mut self, id: i64) -> Result<(), Refused> {
         if self.leases.remove(&id).is_none() {
             return Err(&error::LEASE_NOT_FOUND);
         }
@@ -112,7 +112,7 @@ impl Model {
         Ok(())
     }
 
-    pub fn lease_keys(&self, id: i64) -> Vec<Vec<u8>> {
+    pub(crate) fn lease_keys(&self, id: i64) -> Vec<Vec<u8>> {
         let held = self
             .at(self.revision)
             .into_iter()
@@ -121,7 +121,7 @@ impl Model {
     }
 
     /// Removes rows at once; etcd does so later.
-    pub fn compact(&mut self, at: i64) -> Result<(), Refused> {
+    pub(crate) fn compact(&mut self, at: i64) -> Result<(), Refused> {
         if at <= self.compacted {
             return Err(&error::COMPACTED);
         }
@@ -146,7 +146,7 @@ impl Model {
     }
 
     /// The hash up to a revision, and the compacted revision that it depends on.
-    pub fn hash(&self, revision: i64) -> Result<(u32, i64), Refused> {
+    pub(crate) fn hash(&self, revision: i64) -> Result<(u32, i64), Refused> {
         let kept = self.hashes.iter().find(|(at, ..)| *at == revision);
         if let Some((_, before, hash)) = kept.filter(|_| revision > 0) {
             return Ok((*hash, *before));
@@ -195,7 +195,7 @@ impl Model {
         crc32c::crc32c(&hashed)
     }
 
-    pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Refused> {
+    pub(crate) fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Refused> {
         let revision = self.seen();
         let at = match request.revision {
             at if at > revision => return Err(&error::FUTURE_REV),

@@ -131,19 +131,7 @@ impl Reader {
         }
         self.sequence.opened(first_index);
 
-        let mut segment = Segment {
-            name: name.to_owned(),
-            opening,
-            opening_end: 0,
-            end: 0,
-            chain: Chain {
-                tag: opening.tag(),
-                previous: opening.previous_checksum,
-            },
-            synced_end: 0,
-            file_bytes: scanner.window.file_bytes,
-            records: 0,
-        };
+        let mut segment = Segment::unscanned(&scanner, opening);
         if start > OPENING_END {
             self.sequence.corrupt(mismatch(&segment));
         }

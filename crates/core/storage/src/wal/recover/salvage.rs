@@ -11,7 +11,7 @@ use proto::raftpb::{Entry, HardState};
 use super::{Scanner, Segment};
 use crate::disk::{Disk, Open};
 use crate::planted;
-use crate::wal::record::{self, Chain, HEADER_BYTES, Kind, SegmentHeader};
+use crate::wal::record::{self, HEADER_BYTES, Kind, SegmentHeader};
 use crate::wal::segment::Name;
 
 /// The part of a log that a member needs in addition to its store.
@@ -88,20 +88,7 @@ impl Scanner<'_> {
         known: &mut Known,
         applied: u64,
     ) -> Option<Segment> {
-        let mut segment = Segment {
-            name: self.name.to_owned(),
-            opening: *opening,
-            opening_end: 0,
-            end: 0,
-            chain: Chain {
-                tag: opening.tag(),
-                previous: opening.previous_checksum,
-            },
-            synced_end: 0,
-            file_bytes: self.window.file_bytes,
-            records: 0,
-        };
-
+        let mut segment = Segment::unscanned(self, *opening);
         loop {
             while let Some((header, payload)) = self.record(segment.end, segment.chain).ok()? {
                 known.add(Kind::from_byte(header.kind)?, payload, applied)?;

@@ -4,7 +4,7 @@
 
 use std::io::{self, BufRead, Seek};
 
-use yaml_events::Position;
+use yaml::Position;
 
 use crate::files::label::Label;
 

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use yaml_events::{Kind, Parser, Position};
+use yaml::{Kind, Parser, Position};
 
 use super::outline::Span;
 use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, hints};

@@ -1,7 +1,7 @@
 //! Finds JSON and YAML values that stop parsing, by the rules of the console's `syntax.js`.
 
 use serde::de::IgnoredAny;
-use yaml_events::{Kind, Parser};
+use yaml::{Kind, Parser};
 
 use crate::diff::as_text;
 use crate::files::document::Format;

@@ -239,10 +239,7 @@ fn has_conflict(value: &[u8]) -> bool {
 }
 
 fn has_bom(value: &[u8]) -> bool {
-    matches!(
-        value,
-        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]
-    )
+    encoding_rs::Encoding::for_bom(value).is_some()
 }
 
 fn has_crlf(value: &[u8]) -> bool {

@@ -14,7 +14,7 @@ use super::upstream::{Failure, PROGRESS_TIMEOUT, Watch};
 use super::{NO_ID, Progress, State, Watcher};
 use crate::grpc::namespace;
 
-pub struct Feed {
+pub(crate) struct Feed {
     group: Rc<Group>,
     /// All events below this revision have been passed on, and no others.
     pub next: Cell<i64>,
@@ -35,7 +35,7 @@ impl Drop for Feed {
 
 impl Feed {
     /// A feed from revision `next` on. `call` is an open watch that begins there, at the present.
-    pub fn start(group: &Rc<Group>, next: i64, call: Option<Watch>) -> Rc<Feed> {
+    pub(crate) fn start(group: &Rc<Group>, next: i64, call: Option<Watch>) -> Rc<Feed> {
         let count = &group.proxy.watches.feeds;
         count.set(count.get() + 1);
         let feed = Rc::new(Feed {
@@ -75,7 +75,7 @@ impl Feed {
         feed
     }
 
-    pub fn add(self: &Rc<Self>, watcher: &Rc<Watcher>) {
+    pub(crate) fn add(self: &Rc<Self>, watcher: &Rc<Watcher>) {
         let mut watchers = self.watchers.borrow_mut();
         // Without events, nothing else removes those that have gone.
         if watchers.len() > 2 * Rc::strong_count(self) {
@@ -89,7 +89,7 @@ impl Feed {
         }
     }
 
-    pub fn ask_for_progress(&self) {
+    pub(crate) fn ask_for_progress(&self) {
         self.wants_progress.notify_one();
     }
 

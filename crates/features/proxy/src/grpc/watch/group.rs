@@ -28,11 +28,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// The token and the encoded request.
 type Key = (Option<HeaderValue>, Vec<u8>);
-pub type Groups = Shared<Key, Watchers>;
-pub type Group = Entry<Key, Watchers>;
+pub(crate) type Groups = Shared<Key, Watchers>;
+pub(crate) type Group = Entry<Key, Watchers>;
 
 /// The watchers of the same events, for the same token.
-pub struct Watchers {
+pub(crate) struct Watchers {
     pub proxy: Rc<Proxy>,
     metadata: Metadata,
     request: WatchCreateRequest,
@@ -46,7 +46,7 @@ pub struct Watchers {
 }
 
 /// The group for a client's request.
-pub fn of(
+pub(crate) fn of(
     proxy: &Rc<Proxy>,
     token: Option<&HeaderValue>,
     request: &WatchCreateRequest,
@@ -83,7 +83,7 @@ pub fn of(
 }
 
 /// Lets a watcher wait for a feed.
-pub fn admit(watcher: &Rc<Watcher>) {
+pub(crate) fn admit(watcher: &Rc<Watcher>) {
     let group = &watcher.group;
     group.waiting.borrow_mut().push(Rc::downgrade(watcher));
     if !group.is_admitting.replace(true) {
@@ -145,7 +145,7 @@ fn place(
 }
 
 /// Passes on a member's refusal to create a watch.
-pub fn refuse(watchers: impl Iterator<Item = Rc<Watcher>>, refusal: WatchResponse) {
+pub(crate) fn refuse(watchers: impl Iterator<Item = Rc<Watcher>>, refusal: WatchResponse) {
     let why = format!("the watch can't be resumed: {}", refusal.cancel_reason);
     let refusal = Batch::new(refusal);
     for watcher in watchers {
@@ -163,7 +163,10 @@ pub fn refuse(watchers: impl Iterator<Item = Rc<Watcher>>, refusal: WatchRespons
 
 impl Watchers {
     /// Opens a watch at a member, and waits for its first answer.
-    pub async fn open(&self, start_revision: i64) -> Result<(Watch, WatchResponse), Failure> {
+    pub(crate) async fn open(
+        &self,
+        start_revision: i64,
+    ) -> Result<(Watch, WatchResponse), Failure> {
         let create = WatchCreateRequest {
             start_revision,
             ..self.request.clone()
@@ -178,7 +181,7 @@ impl Watchers {
 
     /// Lets watchers try again after a failure, or ends their streams. `is_new`: the watch could not
     /// even be opened.
-    pub fn fail(
+    pub(crate) fn fail(
         &self,
         watchers: impl Iterator<Item = Rc<Watcher>>,
         failure: &Failure,
@@ -204,7 +207,7 @@ impl Watchers {
         }
     }
 
-    pub fn feeds(&self) -> Vec<Rc<Feed>> {
+    pub(crate) fn feeds(&self) -> Vec<Rc<Feed>> {
         self.feeds
             .borrow()
             .iter()
@@ -212,7 +215,7 @@ impl Watchers {
             .collect()
     }
 
-    pub fn add_feed(&self, feed: &Rc<Feed>) {
+    pub(crate) fn add_feed(&self, feed: &Rc<Feed>) {
         let mut feeds = self.feeds.borrow_mut();
         feeds.retain(|feed| feed.strong_count() > 0);
         feeds.push(Rc::downgrade(feed));

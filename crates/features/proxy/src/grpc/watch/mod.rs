@@ -46,7 +46,7 @@ const NO_ID: i64 = -1;
 
 /// The watches of all clients.
 #[derive(Default)]
-pub struct Watches {
+pub(crate) struct Watches {
     groups: Groups,
     streams: upstream::Streams,
     /// The last header of a member, for answers of the proxy itself.
@@ -115,7 +115,7 @@ impl Drop for Watcher {
 }
 
 /// Serves a watch stream.
-pub fn serve(proxy: Rc<Proxy>, metadata: Metadata, requests: Requests) -> Frames {
+pub(crate) fn serve(proxy: Rc<Proxy>, metadata: Metadata, requests: Requests) -> Frames {
     let mut watch = Stream {
         outbox: Rc::new(Outbox::new(
             metadata.wants_leader,

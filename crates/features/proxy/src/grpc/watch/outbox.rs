@@ -25,7 +25,7 @@ const SHARED_BYTES: usize = 16 << 10;
 const EVENTS: u32 = 11;
 
 /// An answer for any number of watchers.
-pub struct Batch {
+pub(crate) struct Batch {
     /// Without id and events.
     head: WatchResponse,
     /// The last field of the message, encoded.
@@ -35,7 +35,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn new(mut head: WatchResponse) -> Rc<Batch> {
+    pub(crate) fn new(mut head: WatchResponse) -> Rc<Batch> {
         let events = std::mem::take(&mut head.events);
         let mut encoded = Vec::with_capacity(message::encoded_len_repeated(EVENTS, &events));
         let mut index = Vec::with_capacity(events.len());
@@ -54,12 +54,12 @@ impl Batch {
     }
 
     /// Bytes of memory, roughly.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         size_of::<Batch>() + self.events.len() + size_of_val(&self.index[..])
     }
 
     /// The revisions of the first and the last event.
-    pub fn revisions(&self) -> Option<(i64, i64)> {
+    pub(crate) fn revisions(&self) -> Option<(i64, i64)> {
         Some((self.index.first()?.0, self.index.last()?.0))
     }
 
@@ -76,7 +76,7 @@ impl Batch {
     }
 }
 
-pub struct Outbox {
+pub(crate) struct Outbox {
     /// Whether the client wants an error if there is no leader.
     pub wants_leader: bool,
     /// Number of the stream's watchers that are watching.
@@ -133,7 +133,7 @@ impl Queue {
 }
 
 impl Outbox {
-    pub fn new(wants_leader: bool, fragment_bytes: usize) -> Outbox {
+    pub(crate) fn new(wants_leader: bool, fragment_bytes: usize) -> Outbox {
         Outbox {
             wants_leader,
             watchers: Cell::new(0),
@@ -142,18 +142,18 @@ impl Outbox {
         }
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.queue.borrow().bytes >= BYTES_MAX
     }
 
     /// Adds an answer without events, even if the outbox is full. A request causes at most one for
     /// each watcher.
-    pub fn push(&self, id: i64, batch: &Rc<Batch>) {
+    pub(crate) fn push(&self, id: i64, batch: &Rc<Batch>) {
         self.queue.borrow_mut().push(id, batch, 0, false);
     }
 
     /// Adds the events that a watcher needs. `false`: there is no room, and it must leave its feed.
-    pub fn push_events(&self, watcher: &Rc<Watcher>, batch: &Rc<Batch>) -> bool {
+    pub(crate) fn push_events(&self, watcher: &Rc<Watcher>, batch: &Rc<Batch>) -> bool {
         let first = batch
             .index
             .partition_point(|(revision, _)| *revision < watcher.start.get());
@@ -176,14 +176,14 @@ impl Outbox {
     }
 
     /// Ends the stream after the answers that wait.
-    pub fn fail(&self, why: Status) {
+    pub(crate) fn fail(&self, why: Status) {
         let mut queue = self.queue.borrow_mut();
         queue.failure.get_or_insert_with(|| Box::new(why));
         queue.wake();
     }
 
     /// The next part of the stream's framed messages.
-    pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+    pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
         let queue = &mut *self.queue.borrow_mut();
         let mut taken = BytesMut::new();
         while taken.len() < TAKEN_BYTES

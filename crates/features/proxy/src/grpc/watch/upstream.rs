@@ -33,7 +33,7 @@ use crate::grpc::shared::{Entry, Shared};
 /// Time for a member to create a watch.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request for progress is repeated after this time. etcd drops those that it can't answer yet.
-pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Request bytes after which new watches go to a new stream. By default nginx ends a stream at
 /// 1 MiB. A request that is too large for a member thus never shares its stream.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
@@ -45,7 +45,7 @@ const BYTES_AT_ONCE: usize = 128 << 10;
 
 /// Watches of different kinds never share a stream.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Starts at the current revision.
     Live,
     /// Starts in the past. A member reports no progress on a stream until all of it has caught up.
@@ -56,11 +56,11 @@ pub enum Kind {
 
 type Key = (Option<HeaderValue>, Kind);
 /// The stream that takes new watches, for each token and kind.
-pub type Streams = Shared<Key, RefCell<Weak<Stream>>>;
+pub(crate) type Streams = Shared<Key, RefCell<Weak<Stream>>>;
 type Responses = mpsc::Sender<Box<WatchResponse>>;
 
 /// A watch at a member. Dropping it cancels it.
-pub struct Watch {
+pub(crate) struct Watch {
     stream: Rc<Stream>,
     /// [`NO_ID`] until the member has created it.
     id: Rc<Cell<i64>>,
@@ -69,7 +69,7 @@ pub struct Watch {
 
 /// Why a watch has ended.
 #[derive(Clone)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub status: Status,
     /// Whether another watch of the stream may be the cause.
     pub is_shared: bool,
@@ -77,7 +77,7 @@ pub struct Failure {
 
 impl Watch {
     /// Creates a watch, and waits for the member's first response.
-    pub async fn open(
+    pub(crate) async fn open(
         proxy: &Proxy,
         metadata: &Metadata,
         kind: Kind,
@@ -110,7 +110,7 @@ impl Watch {
     }
 
     /// The next response. Cancel safe.
-    pub async fn next(&mut self) -> Result<WatchResponse, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<WatchResponse, Failure> {
         match self.responses.recv().await {
             Some(response) => Ok(*response),
             None => Err(Failure {
@@ -127,7 +127,7 @@ impl Watch {
     }
 
     /// Asks for a response with [`NO_ID`]. The member may never send it.
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         let state = &self.stream.state;
         state.progress.borrow_mut().wanted.insert(self.id.get());
         state.wake_writer.notify_one();
@@ -142,7 +142,7 @@ impl Drop for Watch {
 }
 
 /// A watch stream to a member. It ends with its last watch.
-pub struct Stream {
+pub(crate) struct Stream {
     state: Rc<State>,
     is_shared: Cell<bool>,
     task: AbortHandle,

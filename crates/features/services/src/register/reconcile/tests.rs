@@ -36,7 +36,7 @@ impl Store {
             return false;
         }
         self.keys.retain(|key, _| !write.deletes.contains(key));
-        if let Some(Written { key, value, lease }) = write.put.clone() {
+        for Written { key, value, lease } in write.put.iter().chain(&write.more).cloned() {
             self.put(key, value, lease);
         }
         true
@@ -71,6 +71,7 @@ fn desired(number: u32, is_failing: bool) -> Desired {
     Desired {
         ttl_s: 10,
         instance,
+        alias: None,
     }
 }
 
@@ -85,7 +86,11 @@ impl Host {
 
     /// Decides by `seen`, which may be outdated. Returns whether it has tried to write.
     fn step(&mut self, seen: &Store, store: &mut Store, gets_response: bool) -> bool {
-        let relevant = self.claim.relevant_keys(self.desired.as_ref(), self.lease);
+        let relevant = self
+            .claim
+            .relevant_keys(self.desired.as_ref(), self.lease, &|key| {
+                Some(seen.get(key))
+            });
         let look = |key: &[u8]| relevant.iter().any(|one| one == key).then(|| seen.get(key));
         match (self.claim).next_step(self.desired.as_ref(), self.lease, &look) {
             Step::Read(keys) => panic!("{keys:?} are not among the relevant keys"),
@@ -123,7 +128,7 @@ fn hosts_that_share_an_id_converge_after_any_faults_and_then_write_nothing() {
                 1 => host.desired = None,
                 2 => host.lease = round,
                 3 => store.keys = old.keys,
-                4 => store.put(marker_key.clone(), marker::value("why").into(), 0),
+                4 => store.put(marker_key.clone(), Marker::new("why").to_value(), 0),
                 5 => _ = store.keys.remove(&marker_key),
                 6 => host.claim.may_move = true,
                 7 => _ = host.step(&old, &mut store, true),
@@ -216,4 +221,102 @@ fn a_user_who_may_not_read_writes_after_a_change_or_a_doubt_only() {
     claim.doubt();
     assert!(writes(&mut claim, true));
     assert!(!writes(&mut claim, true));
+}
+
+/// Lets the hosts write until they agree, and returns the health of each.
+fn converge(hosts: &mut [&mut Host], store: &mut Store) -> Vec<&'static str> {
+    let is_quiet = (0..8).any(|_| {
+        hosts.iter_mut().for_each(|host| host.claim.may_move = true);
+        let writes = hosts
+            .iter_mut()
+            .map(|host| host.step(&store.clone(), store, true));
+        writes.filter(|has_written| *has_written).count() == 0
+    });
+    assert!(is_quiet);
+    let health = |host: &&mut Host| store.instances_of(host.lease)[0].health();
+    hosts.iter().map(health).collect()
+}
+
+/// A store in which host 0 has the ID, and is drained by it.
+fn drained(has_address: bool) -> (Host, Store) {
+    let (mut host, mut store) = (Host::new(0), Store::default());
+    let marker = Marker {
+        address: has_address.then(|| desired(0, false).instance.address),
+        ..Marker::new("why")
+    };
+    store.put(format!("{KEY}@drained").into(), marker.to_value(), 0);
+    assert_eq!(converge(&mut [&mut host], &mut store), ["drained"]);
+    (host, store)
+}
+
+#[test]
+fn a_drain_spares_instances_that_start_beside_the_drained_one_even_after_it_ends() {
+    let ((mut old, mut store), mut new, mut third) = (drained(true), Host::new(1), Host::new(2));
+    let health = converge(&mut [&mut new, &mut third, &mut old], &mut store);
+    assert_eq!(health, ["passing", "passing", "drained"]);
+
+    store.keep_leases(&[]);
+    let (mut old, mut new) = (Host::new(0), Host::new(1));
+    assert_eq!(
+        converge(&mut [&mut new, &mut old], &mut store),
+        ["passing", "drained"]
+    );
+}
+
+#[test]
+fn a_drain_follows_the_id_after_a_crash_until_another_instance_joins() {
+    let ((_, mut store), mut moved) = (drained(true), Host::new(1));
+    assert_eq!(converge(&mut [&mut moved], &mut store), ["drained"]);
+    store.keep_leases(&[moved.lease]);
+    assert_eq!(converge(&mut [&mut moved], &mut store), ["drained"]);
+
+    for other in [0, 2] {
+        let (mut store, mut moved, mut host) = (store.clone(), Host::new(1), Host::new(other));
+        let health = converge(&mut [&mut moved, &mut host], &mut store);
+        // The address that the operator has drained keeps the drain.
+        assert_eq!(health[usize::from(other == 0)], "drained");
+        assert!(health.contains(&"passing"));
+    }
+}
+
+#[test]
+fn a_marker_without_an_address_drains_every_instance_with_its_id() {
+    let ((mut old, mut store), mut new) = (drained(false), Host::new(1));
+    assert_eq!(
+        converge(&mut [&mut new, &mut old], &mut store),
+        ["drained"; 2]
+    );
+}
+
+#[test]
+fn an_alias_follows_its_instance_until_it_is_denied() {
+    let alias = Alias::of("services/Web/a", "Web", "a");
+    let (mut host, mut store) = (Host::new(0), Store::default());
+    host.claim = Claim::new("services/Web/a".into()).with_alias(alias);
+    let health = |host: &mut Host, store: &mut Store| {
+        while host.step(&store.clone(), store, true) {}
+        Vec::from_iter(store.instances_of(host.lease).iter().map(Instance::health))
+    };
+    assert_eq!(health(&mut host, &mut store), ["passing"; 2]);
+
+    let mut instance = store.instances_of(host.lease).remove(0);
+    instance.drained = Some("why".into());
+    store.put(
+        "services/Web/a".into(),
+        instance.to_value().into(),
+        host.lease,
+    );
+    store.put(
+        "services/Web/a@drained".into(),
+        Marker::new("why").to_value(),
+        0,
+    );
+    assert_eq!(health(&mut host, &mut store), ["drained"; 2]);
+
+    let desired = host.desired.take();
+    assert!(health(&mut host, &mut store).is_empty());
+    host.desired = desired;
+    assert!(host.claim.note_denial());
+    assert_eq!(health(&mut host, &mut store), ["drained"]);
+    assert!(!host.claim.note_denial());
 }

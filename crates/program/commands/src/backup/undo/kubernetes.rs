@@ -13,7 +13,7 @@ use client::concurrency::end_of_prefix;
 
 use super::selection::Span;
 use crate::backup::changes::KeySource;
-use crate::backup::source::is_given;
+use crate::shared_flags::is_given;
 
 /// Bounds the search below a prefix that does not belong to Kubernetes.
 const RESOURCES_MAX: usize = 20_000;

@@ -8,10 +8,12 @@ use clap::ArgMatches;
 use cli::flags::{self, Given as _};
 use client::endpoints_file::SCHEME;
 use ctl::agent_conf::{AgentConf, OPTIONS};
+use services::agent::{HostAddress, has_served};
 
-use crate::agent::enrollment::{CA, CERTIFICATE, ENDPOINTS};
-use crate::agent::{CATALOG, DNS, GATEWAY};
-use crate::setup::conf_line;
+use crate::local::address;
+use crate::local::agent::enrollment::{CA, CERTIFICATE, ENDPOINTS};
+use crate::local::agent::{ADDRESS_VARIABLE, CATALOG, DNS, GATEWAY, check_options};
+use crate::local::setup::conf_line;
 
 const LISTENERS: [(&str, &str); 3] = [
     ("listen-dns", DNS),
@@ -61,7 +63,7 @@ impl Draft {
             ));
         }
 
-        let address = crate::setup::host(given.text("address"))?;
+        let address = address::host(given.text("address"))?;
         if !address.is_empty() {
             draft.set("advertise-address", &address)?;
         }
@@ -86,7 +88,7 @@ impl Draft {
             checked.map_err(|why| format!("--set: invalid value for {name}: {why}"))?;
             draft.set(flag, value.trim())?;
         }
-        crate::agent::check_options(&draft.conf.options())?;
+        check_options(&draft.conf.options())?;
         Ok(draft)
     }
 
@@ -137,6 +139,17 @@ impl Draft {
         Ok(())
     }
 
+    /// Whether this host has no address yet, which its instances would have to keep.
+    fn is_new_host(&self) -> bool {
+        let is_set_up = |former: &AgentConf| {
+            (former.variables.iter()).any(|(name, _)| name == ADDRESS_VARIABLE)
+                || CONNECTION.iter().any(|flag| former.flag(flag).is_some())
+        };
+        self.conf.flag("advertise-address").is_none()
+            && !self.former.as_ref().is_some_and(is_set_up)
+            && !has_served(&self.dir)
+    }
+
     /// Replaces the file. One with another connection is kept beside it.
     pub(super) fn write(&self) -> Result<(), String> {
         let path = &self.conf.path;
@@ -153,6 +166,10 @@ impl Draft {
         text.extend(variables.iter().map(|(name, value)| conf_line(name, value)));
         text += "\n# Flags of \"quorate agent\". Restart the agent after a change.\n";
         text += &conf_line(OPTIONS, &self.conf.variables[0].1);
+        if self.is_new_host() {
+            text += "\n# Services without an address get the one that reaches the cluster.\n";
+            text += &conf_line(ADDRESS_VARIABLE, HostAddress::AUTO);
+        }
 
         // Other units, such as that of the templates, also read this file.
         let former = self.former.iter().flat_map(|former| &former.variables);

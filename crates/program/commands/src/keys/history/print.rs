@@ -4,8 +4,8 @@ use ::keys::diff::{printable, unified};
 use backup::key_history::{Change, ChangeKind, Entry, KeyHistory, Query, Revisions, Version};
 use cli::say;
 
-use crate::backup::times;
 use crate::table::Invocation;
+use crate::times;
 
 /// The flags that lead an undo to the same cluster and backups. Secrets are not among them.
 const INHERITED_FLAGS: [&str; 15] = [

@@ -3,8 +3,6 @@
 //! This route imitates `discovery.etcd.io`. etcd itself lacks it, so there the operator writes the
 //! size key manually.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use http::{Method, Response, StatusCode, header};
 use state::v2;
 use transport::grpc::body::Body;
@@ -59,8 +57,7 @@ pub(crate) async fn answer(context: &RequestContext<'_>) -> Response<Body> {
     with_type("text/plain; charset=utf-8", url)
 }
 
-/// 128 unpredictable bits, derived from the operating system's randomness that seeds hash maps.
+/// 128 unpredictable bits.
 fn token() -> String {
-    let half = |number: u8| RandomState::new().hash_one(number);
-    format!("{:016x}{:016x}", half(0), half(1))
+    format!("{:032x}", u128::from_le_bytes(machine::host::random()))
 }

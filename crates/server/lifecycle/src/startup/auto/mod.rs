@@ -7,7 +7,7 @@ mod rounds;
 use std::thread;
 
 use archive::Archive;
-use member::managed::Managed;
+use member::certificates::managed::Managed;
 use member::notices::Topic;
 use member::roster::Roster;
 use state::membership::Member;

@@ -230,8 +230,8 @@ impl<'a> Rounds<'a> {
         let Some(stored) = self.stored else {
             return Registration::read(self.starter.config)?.member;
         };
-        let history = data_dir::history(self.starter.config);
-        Some(data_dir::process(self.starter.config, stored, &[], history))
+        let lineage = data_dir::lineage(self.starter.config);
+        Some(data_dir::process(self.starter.config, stored, &[], lineage))
     }
 
     /// Classifies the directory. `None`: it is unreadable; opening it repairs or reports that.
@@ -383,7 +383,7 @@ impl<'a> Rounds<'a> {
             members, or run `etcdctl member remove` for this member's old ID, if any, and \
             `etcdctl member add`";
         let advice = match self.auto.managed {
-            Some(_) => "no leader admits members. If it runs an earlier release, upgrade it first",
+            Some(_) => "no leader admits members",
             None => advice,
         };
         refusal.map_or_else(

@@ -20,8 +20,8 @@ const LEARNER_FIRST: RpcError = RpcError {
 };
 pub(crate) const UNSUPPORTED: RpcError = RpcError {
     code: Code::FailedPrecondition,
-    text: "quorate: the cluster has a witness, which etcd and older Quorate releases do not \
-           support; upgrade the member, or first run `quorate witness remove`",
+    text: "quorate: the cluster has a witness, which etcd does not support; upgrade the member to \
+           Quorate, or first run `quorate witness remove`",
 };
 
 /// Checks a change of an ordinary member, regardless of `--strict-reconfig-check`.

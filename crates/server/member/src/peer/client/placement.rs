@@ -36,7 +36,7 @@ pub(crate) enum Query {
 }
 
 impl PeerClient {
-    /// Requests a voter's report. etcd and earlier releases respond with status 404.
+    /// Requests a voter's report. etcd responds with status 404.
     pub(crate) async fn candidacy(
         &self,
         voter: &Member,

@@ -39,8 +39,7 @@ pub(super) fn path(id: u64, number: &str) -> Option<String> {
 
 impl Proofs {
     pub(super) fn issue(&self, id: u64) -> Proof {
-        let bytes = machine::host::random().expect("the kernel provides random bytes at any time");
-        let number = format!("{:032x}", u128::from_le_bytes(bytes));
+        let number = format!("{:032x}", u128::from_le_bytes(machine::host::random()));
         let path = path(id, &number).expect("32 hexadecimal digits");
         self.lock().insert(path.clone());
         let of = self.clone();

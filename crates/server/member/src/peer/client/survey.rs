@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::identity::{Ancestry, History};
-use cluster::{LogReport, PeerStatus, RemoteCluster, Survey};
+use cluster::identity::{Ancestry, Lineage};
+use cluster::{LogReport, PeerStatus, RemoteCluster, Survey, release};
 use futures_util::future::join_all;
 use http::{HeaderName, Request, Response, StatusCode};
 use state::membership::{Member, id_from_hex, id_to_hex};
@@ -21,7 +21,7 @@ use super::{
 
 pub(crate) const REPORT: HeaderName = HeaderName::from_static("x-quorate-log");
 pub(crate) const ANCESTRY: HeaderName = HeaderName::from_static("x-quorate-ancestry");
-pub(crate) const HISTORY: HeaderName = HeaderName::from_static("x-quorate-history");
+pub(crate) const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-history");
 /// A member ID in the request. The response repeats the header if that member was removed.
 pub(crate) const REMOVED: HeaderName = HeaderName::from_static("x-quorate-removed");
 
@@ -165,14 +165,20 @@ pub(super) fn read_cluster(response: &Response<Bytes>) -> Result<RemoteCluster, 
     members.sort_by_key(|member| member.id);
 
     let header = |name| response.headers().get(name)?.to_str().ok();
+    // Without its report, a member that is too old would pass for etcd.
+    let too_old = || nonsense(release::too_old("the member"));
+    let log = header(REPORT)
+        .map(|text| LogReport::decode(text).ok_or_else(too_old))
+        .transpose()?;
+
     Ok(RemoteCluster {
         id,
         members,
-        log: header(REPORT).and_then(LogReport::decode),
+        log,
         ancestry: header(ANCESTRY)
             .and_then(Ancestry::decode)
             .unwrap_or_default(),
-        history: header(HISTORY).and_then(History::decode),
+        lineage: header(LINEAGE).and_then(Lineage::decode),
         has_removed: header(REMOVED).is_some(),
     })
 }

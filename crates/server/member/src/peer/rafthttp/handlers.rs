@@ -30,7 +30,7 @@ use super::stream_out::StreamBody;
 use super::{probe, report, snapshot_in};
 use crate::Member;
 use crate::peer::codec::{self, Kind};
-use crate::peer::history;
+use crate::peer::lineage;
 use crate::peer::response::{Rejection, TEXT, allow, not_found, refuse, with_type};
 use crate::peer_versions::{OLD_ETCD, PeerVersion};
 
@@ -81,7 +81,7 @@ impl Drop for Held<'_> {
 
 /// Records which program a peer runs.
 fn note_program(member: &Arc<Member>, peer: u64, program: PeerVersion) {
-    let is_quorate = matches!(program, PeerVersion::Quorate | PeerVersion::EarlyQuorate);
+    let is_quorate = program == PeerVersion::Quorate;
     member.links.set_is_quorate(peer, is_quorate);
     let peers = member.peers();
     if member
@@ -170,7 +170,7 @@ impl Handlers {
         // Snapshots have a path of their own. Without the data that follows there, drop the
         // message.
         let is_for_raft = codec::kind_of(&message) != MessageType::MsgSnap
-            // The only member has added no other, so an unknown sender is of another history.
+            // The only member has added no other, so an unknown sender is of another lineage.
             && !(context.member.raft.reads_are_local() && self.is_unknown(message.from()));
         if is_for_raft
             && report::received(&context.member, vec![Input::Peer(Box::new(message))]) > 0
@@ -280,7 +280,7 @@ impl Handlers {
             return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
 
-        let theirs = history::tag_in(request.headers());
+        let theirs = lineage::tag_in(request.headers());
         let body = StreamBody::attach(
             context.member.clone(),
             from,
@@ -301,7 +301,7 @@ impl Handlers {
         let headers = answer.headers_mut();
         headers.insert(SERVER_VERSION, version_value(version));
         headers.insert(CLUSTER_ID, own.cluster());
-        history::announce(context.member.history_tag(), headers);
+        lineage::announce(context.member.lineage_tag(), headers);
         Ok(answer)
     }
 

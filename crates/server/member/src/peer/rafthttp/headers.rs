@@ -40,21 +40,21 @@ pub(crate) enum PreconditionError {
     IncompatibleVersion,
     ClusterIdMismatch,
     /// Only Quorate sends this one.
-    HistoryMismatch,
+    LineageMismatch,
 }
 
 impl PreconditionError {
     pub(crate) const ALL: [PreconditionError; 3] = [
         PreconditionError::IncompatibleVersion,
         PreconditionError::ClusterIdMismatch,
-        PreconditionError::HistoryMismatch,
+        PreconditionError::LineageMismatch,
     ];
 
     pub(crate) fn text(self) -> &'static str {
         match self {
             PreconditionError::IncompatibleVersion => "incompatible version",
             PreconditionError::ClusterIdMismatch => "cluster ID mismatch",
-            PreconditionError::HistoryMismatch => crate::peer::history::MISMATCH,
+            PreconditionError::LineageMismatch => crate::peer::lineage::MISMATCH,
         }
     }
 }
@@ -140,7 +140,6 @@ pub(crate) fn program(headers: &HeaderMap) -> PeerVersion {
     let mut entries = text_of(headers, &ENTRIES).split(',');
     match minor_of(text_of(headers, &SERVER_VERSION)) {
         _ if entries.any(|kind| kind == RENUMBER) => PeerVersion::Quorate,
-        _ if is_quorate(headers) => PeerVersion::EarlyQuorate,
         Some(version) if version >= (3, 6) => PeerVersion::EtcdWithoutV2,
         _ => PeerVersion::EtcdWithV2,
     }
@@ -246,7 +245,6 @@ mod tests {
         own().introduce(&mut headers, local(), false);
         assert_eq!(program(&headers), PeerVersion::Quorate);
         headers.remove(ENTRIES);
-        assert_eq!(program(&headers), PeerVersion::EarlyQuorate);
         headers.remove(SNAPSHOT_FORMS);
         for (version, keeps) in [("3.4.23", true), ("3.5.1", true), ("3.6.0-rc.1", false)] {
             headers.insert(SERVER_VERSION, HeaderValue::from_static(version));

@@ -66,7 +66,7 @@ impl Peer {
     pub(crate) fn introduce(&self, headers: &mut HeaderMap) {
         let (own, version) = (&self.context.own, self.context.member.version_for_peers());
         own.introduce(headers, version, self.takes_rows.get());
-        crate::peer::history::announce(self.context.member.history_tag(), headers);
+        crate::peer::lineage::announce(self.context.member.lineage_tag(), headers);
         self.context.member.settings().preferences.add_to(headers);
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use backoff::Backoff;
 use http::{HeaderMap, StatusCode, header};
 use replica::Input;
-use state::history::Tag;
+use state::lineage::Tag;
 use state::membership::id_to_hex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ use super::running::{Peer, reject_unsupported};
 use super::{removal, report};
 use crate::Member;
 use crate::peer::codec::{Decoder, Frame, Kind};
-use crate::peer::history;
+use crate::peer::lineage;
 use crate::peer_versions::OLD_ETCD;
 
 /// Minimum time between two attempts to connect. Source: upstream `DialRetryFrequency`.
@@ -41,10 +41,10 @@ const READ_AHEAD_BYTES: usize = 64 << 10;
 /// Longest reason for a refusal that is kept.
 const REASON_BYTES_MAX: usize = 1 << 10;
 
-/// A stream, and the peer's history when it began.
+/// A stream, and the peer's lineage when it began.
 struct Opened {
     body: BodyReader,
-    history: Tag,
+    lineage: Tag,
 }
 
 /// Reads until the peer is removed. Reconnects when a connection ends.
@@ -171,23 +171,19 @@ async fn request(peer: &Peer, kind: Kind, url: &Url, socket: Stream) -> Result<O
 
     let theirs = head.headers.first(CLUSTER_ID.as_str()).unwrap_or_default();
     let theirs = String::from_utf8_lossy(theirs);
-    // With managed certificates, earlier releases report a removal without the cluster ID. There
-    // the handshake has identified the peer.
-    let is_certified = url.is_tls() && peer.context.member.settings().managed.is_some();
-    let is_member =
-        theirs == id_to_hex(peer.context.own.cluster_id) || theirs.is_empty() && is_certified;
+    let is_member = theirs == id_to_hex(peer.context.own.cluster_id);
 
     match StatusCode::from_u16(head.status) {
         Ok(StatusCode::OK | StatusCode::GONE) if !is_member => {
             Err(PeerError::NotMember(head.status))
         }
         Ok(StatusCode::OK) => {
-            let history = Tag::parse(
+            let lineage = Tag::parse(
                 head.headers
-                    .first(history::TAG.as_str())
+                    .first(lineage::TAG.as_str())
                     .unwrap_or_default(),
             );
-            Ok(Opened { body, history })
+            Ok(Opened { body, lineage })
         }
         Ok(status @ StatusCode::GONE) => {
             if removal::is_reported(status, &read_reason(body).await?) {
@@ -239,7 +235,7 @@ async fn read(
     member: Arc<Member>,
     peer: u64,
     kind: Kind,
-    Opened { mut body, history }: Opened,
+    Opened { mut body, lineage }: Opened,
 ) -> Option<PeerError> {
     let mut flow_control = FlowControl::default();
     let mut decoder = Decoder::new(kind, member.member_id, peer);
@@ -268,8 +264,8 @@ async fn read(
         if let Err(why) = reject_unsupported(&member, peer) {
             return Some(why);
         }
-        if !member.history_tag().accepts(history) {
-            return Some(PeerError::Refused(PreconditionError::HistoryMismatch));
+        if !member.lineage_tag().accepts(lineage) {
+            return Some(PeerError::Refused(PreconditionError::LineageMismatch));
         }
 
         metrics.received_bytes.add(bytes as u64);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use proto::raftpb::Message;
-use state::history::Tag;
+use state::lineage::Tag;
 use state::membership::id_to_hex;
 
 use super::report;
@@ -22,8 +22,8 @@ use crate::peer::queues::{PeerQueues, Taken};
 pub(crate) struct StreamBody {
     member: Arc<Member>,
     peer: u64,
-    /// The peer's history when it connected.
-    history: Tag,
+    /// The peer's lineage when it connected.
+    lineage: Tag,
     kind: Kind,
     generation: u64,
     encoder: Encoder,
@@ -38,7 +38,7 @@ impl StreamBody {
     pub(super) fn attach(
         member: Arc<Member>,
         peer: u64,
-        history: Tag,
+        lineage: Tag,
         kind: Kind,
         read_timeout: Duration,
     ) -> Option<StreamBody> {
@@ -63,7 +63,7 @@ impl StreamBody {
         Some(StreamBody {
             member,
             peer,
-            history,
+            lineage,
             kind,
             generation,
             encoder: Encoder::new(kind),
@@ -80,8 +80,8 @@ impl StreamBody {
     /// Takes messages from the queue, unless some are taken already. If there are none, the next one
     /// wakes `writer`.
     pub(super) fn take(&mut self, writer: &Waker) -> Taken {
-        // This member may have received its history ID since the peer connected.
-        if !self.member.history_tag().accepts(self.history) {
+        // This member may have received its lineage ID since the peer connected.
+        if !self.member.lineage_tag().accepts(self.lineage) {
             return Taken::Closed;
         }
         if !self.taken.is_empty() {

@@ -28,16 +28,11 @@ pub(super) async fn policies(member: &Member) -> Vec<Option<Policy>> {
     let reports = join_all(voters.iter().map(|voter| ask(member, voter.id))).await;
     reports
         .into_iter()
-        .map(|report| Some(policy_of(&report?)))
+        .map(|report| Some(policy_of(report?.policy?)))
         .collect()
 }
 
-/// An earlier release reports only whether it encrypts, and agrees to no change.
-fn policy_of(report: &health::Backups) -> Policy {
-    let policy = report.policy.unwrap_or(health::BackupPolicy {
-        recipients: report.is_encrypted.into(),
-        ..Default::default()
-    });
+fn policy_of(policy: health::BackupPolicy) -> Policy {
     Policy {
         recipients: policy.recipients,
         retention: Retention::from_periods(policy.retention),

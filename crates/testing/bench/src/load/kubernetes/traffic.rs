@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Replacing a pod takes a deletion, a creation, a binding and a status update.
-pub const POD_WRITES: u64 = 4;
+pub(crate) const POD_WRITES: u64 = 4;
 /// A prime above any object count. Its multiples visit every object once, out of key order.
 const STRIDE: u64 = 2_654_435_761;
 /// The token of lease grants.
@@ -18,7 +18,7 @@ const GRANT: u32 = u32::MAX;
 
 /// The state that all connections share.
 #[derive(Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     nodes: u64,
     api_servers: i64,
     /// The mod_revision of each object, by resource. Events are never updated and have none.
@@ -43,12 +43,17 @@ struct Write {
     is_delete: bool,
 }
 
-pub fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
+pub(crate) fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
     traffic.lock().expect("the generator has not panicked")
 }
 
 impl Traffic {
-    pub fn new(nodes: u64, api_servers: usize, revisions: Vec<Vec<i64>>, lease: i64) -> Traffic {
+    pub(crate) fn new(
+        nodes: u64,
+        api_servers: usize,
+        revisions: Vec<Vec<i64>>,
+        lease: i64,
+    ) -> Traffic {
         Traffic {
             nodes,
             api_servers: api_servers as i64,
@@ -59,7 +64,7 @@ impl Traffic {
     }
 
     /// The reason to abort a run of at least `planned` writes, if there is one.
-    pub fn overload(&self, planned: f64) -> Option<&'static str> {
+    pub(crate) fn overload(&self, planned: f64) -> Option<&'static str> {
         let oldest = self.pending.values().next();
         let waiting = oldest.map_or(0, |write| crate::engine::now().saturating_sub(write.due));
         if self.lag_max.max(waiting) >= LAG_LIMIT.as_nanos() as Nanos {
@@ -109,7 +114,7 @@ impl Traffic {
 }
 
 /// The connection on which an API server writes.
-pub struct Writer(pub Arc<Mutex<Traffic>>);
+pub(crate) struct Writer(pub Arc<Mutex<Traffic>>);
 
 impl Load for Writer {
     fn fire(&mut self, conn: &mut Conn, shared: &mut Shared, due: Nanos) {
@@ -191,13 +196,13 @@ impl Load for Writer {
 }
 
 /// The connection on which an API server watches each resource, with previous values.
-pub struct Watcher {
+pub(crate) struct Watcher {
     traffic: Arc<Mutex<Traffic>>,
     created: usize,
 }
 
 impl Watcher {
-    pub fn new(traffic: Arc<Mutex<Traffic>>) -> Watcher {
+    pub(crate) fn new(traffic: Arc<Mutex<Traffic>>) -> Watcher {
         Watcher {
             traffic,
             created: 0,

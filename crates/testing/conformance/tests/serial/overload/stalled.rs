@@ -1,6 +1,7 @@
 //! Unfinished requests and unread responses are charged for their memory, and may take any time.
 
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use conformance::grpc::{self, Grpc};
@@ -90,10 +91,7 @@ fn a_stalled_reader_does_not_block_other_connections_of_its_user() {
             call.close_sending().expect("closed");
             unread.push(call);
         }
-        // The member may pause the connection before it has begun all of them.
-        let started = "grpc_server_started_total{grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
-        let arrival = move || wait::until(TIMEOUT, "the calls", || metric(member, started) > 0);
-        tokio::task::spawn_blocking(arrival).await.expect("arrived");
+        let (_paused, started) = wait_until_paused(&stalled, member).await;
 
         let neighbor = connect().await.with_token(&login.token);
         for _ in 0..3 {
@@ -101,8 +99,35 @@ fn a_stalled_reader_does_not_block_other_connections_of_its_user() {
             let response: pb::RangeResponse = response.expect("a response");
             assert_eq!(response.kvs.len(), 40);
         }
+        assert_eq!(started_puts(member).await, started, "the stall has ended");
     });
     capped.check();
+}
+
+/// Sends puts until the member leaves one waiting, as it does with every call of a paused connection.
+/// Returns that call, and the number of puts that the member has started.
+async fn wait_until_paused(client: &Grpc, member: SocketAddr) -> (grpc::Call, u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let started = started_puts(member).await;
+        let mut call = client.open(grpc::PUT).await.expect("a call");
+        call.send(&grpc::put_request("probe", ""))
+            .await
+            .expect("sent");
+        call.close_sending().expect("closed");
+
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if started_puts(member).await == started {
+            return (call, started);
+        }
+        assert!(Instant::now() < deadline, "the connection is not paused");
+    }
+}
+
+async fn started_puts(member: SocketAddr) -> u64 {
+    let name = "grpc_server_started_total{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
+    let count = tokio::task::spawn_blocking(move || metric(member, name));
+    count.await.expect("the metrics")
 }
 
 #[test]

@@ -105,7 +105,9 @@ fn a_bucket_brings_back_everything_and_a_wrong_secret_can_be_replaced() {
     let bases = |repo: &Repository| {
         let listed =
             conformance::snapshots::json(&repo.run(&["list", "-w", "json", "--timeline", "4"]));
-        listed["lines"][0]["bases"].as_array().map_or(0, Vec::len)
+        listed["timelines"][0]["fullBackups"]
+            .as_array()
+            .map_or(0, Vec::len)
     };
     let flags = [
         "--backup-interval=1s",

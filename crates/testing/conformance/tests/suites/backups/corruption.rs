@@ -56,8 +56,8 @@ fn no_restore_has_the_data_of_a_leader_that_differs() {
     assert_eq!(repo.restored_keys(&[]), "k right later 1");
 
     let listed = json(&repo.run(&["list", "-w", "json"]));
-    let line = &listed["lines"][0];
-    let oldest = line["bases"][0]["index"].to_string();
+    let line = &listed["timelines"][0];
+    let oldest = line["fullBackups"][0]["index"].to_string();
     let file = repo.path("oldest");
     let restored = repo.run(&["restore", "--index", &oldest, "--snapshot", &file]);
     match fs::read(&file) {

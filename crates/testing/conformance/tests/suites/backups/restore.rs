@@ -50,7 +50,7 @@ pub(super) fn round_trip(repo: &Repository) {
     }
     let listed = json(&repo.run(&["list", "-w", "json"]));
     assert_eq!(
-        listed["lines"][2]["spans"][0]["to"]["revision"],
+        listed["timelines"][2]["spans"][0]["to"]["revision"],
         before.revision
     );
     assert!(repo.ok(&["verify"]).ends_with("The backups are intact.\n"));
@@ -147,7 +147,7 @@ fn a_cluster_that_changes_leaders_and_vanishes_comes_back_as_three_members() {
     drop(cluster);
     let listed = json(&repo.run(&["list", "-w", "json"]));
     assert_eq!(
-        listed["lines"][0]["spans"][0]["to"]["revision"], 21,
+        listed["timelines"][0]["spans"][0]["to"]["revision"], 21,
         "{listed}"
     );
     repo.ok(&["verify"]);

@@ -1,4 +1,4 @@
-//! The witness record and the marker files of a released commit keep their meaning.
+//! The witness record and the marker files of a release keep their meaning.
 //!
 //! `scripts/make-marker-fixture.sh` writes the fixture, and describes each scenario. Every member
 //! with valid data has the key `k` with the value `v`.
@@ -11,18 +11,23 @@ use std::process::Command;
 use conformance::cluster::{TIMEOUT, admin};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http};
-use conformance::wait;
+use conformance::{releases, wait};
 use tempfile::TempDir;
 
-const RELEASES: &[&str] = &["017664bb", "cd950833", "4d6f9956", "08fab302"];
-/// The releases with an ancestry, an intent and `cluster.json`. The first fixture has only those.
-const WITH_IDENTITY: &[&str] = &["3464b834", "cd950833", "4d6f9956", "08fab302"];
-/// The releases with lineage IDs. The first fixture has only the markers that were new then.
-const WITH_LINEAGE: &[&str] = &["3514d9d9", "4d6f9956", "08fab302"];
 /// The directory in which the scenarios were written.
 const ORIGIN: &str = "/srv/fixture";
 /// The witness's store, as recorded in the membership.
 const STORE: &str = "127.76.64.1:12379";
+
+/// The fixtures with an ancestry, an intent and `cluster.json`. The first has only those.
+fn with_identity() -> Vec<&'static str> {
+    [vec!["3464b834"], releases::since("0.3.0")].concat()
+}
+
+/// The fixtures with lineage IDs. The first has only the markers that were new then.
+fn with_lineage() -> Vec<&'static str> {
+    [vec!["3514d9d9"], releases::since("0.4.0")].concat()
+}
 
 #[test]
 fn a_witness_record_lets_its_holder_serve_alone_unless_the_holder_released_it() {
@@ -42,7 +47,7 @@ fn a_witness_record_lets_its_holder_serve_alone_unless_the_holder_released_it() 
         admin::put(holder.socket(), "alone", Vec::new()).expect("a put");
 
         // Its peer URL is relative, so the clone has the same address and reaches only the store.
-        let clone = Scenario::unpack(scenario.commit, "witness");
+        let clone = Scenario::unpack(scenario.build, "witness");
         fs::remove_dir_all(clone.path("m1")).expect("the old data");
         let copied = Command::new("cp")
             .arg("-a")
@@ -55,7 +60,7 @@ fn a_witness_record_lets_its_holder_serve_alone_unless_the_holder_released_it() 
 
         // The marker was the only reason for the refusal.
         admin::put(store, "/pair", record).expect("a put");
-        let fresh = Scenario::unpack(scenario.commit, "witness");
+        let fresh = Scenario::unpack(scenario.build, "witness");
         fs::remove_file(fresh.path("released/member/witness")).expect("the marker");
         assert_has_data(&fresh.member("m1", "released").start());
     }
@@ -225,8 +230,8 @@ fn an_interrupted_recovery_finishes_when_it_is_repeated() {
 
 #[test]
 fn an_ancestry_names_the_revision_of_the_recovery() {
-    for commit in WITH_IDENTITY {
-        let scenario = Scenario::unpack(commit, "ancestry");
+    for build in with_identity() {
+        let scenario = Scenario::unpack(build, "ancestry");
         let recovered = scenario.member("m1", "m1").start();
         assert_has_data(&recovered);
         assert_refused(scenario.member("m2", "m2"), "any writes after revision 2");
@@ -235,8 +240,8 @@ fn an_ancestry_names_the_revision_of_the_recovery() {
 
 #[test]
 fn a_member_that_has_left_founds_no_cluster() {
-    for commit in WITH_IDENTITY {
-        let scenario = Scenario::unpack(commit, "left");
+    for build in with_identity() {
+        let scenario = Scenario::unpack(build, "left");
         assert_refused(
             scenario.member("m2", "m2"),
             "this member has left its cluster",
@@ -246,8 +251,8 @@ fn a_member_that_has_left_founds_no_cluster() {
 
 #[test]
 fn a_founder_without_data_waits_for_its_recorded_peers() {
-    for commit in WITH_IDENTITY {
-        let scenario = Scenario::unpack(commit, "registered");
+    for build in with_identity() {
+        let scenario = Scenario::unpack(build, "registered");
         scenario.relocate("m1/etcd.conf");
         let [client, peer, other] = free_ports();
         scenario.replace("m1/etcd.conf", ":12379", &format!(":{client}"));
@@ -260,8 +265,8 @@ fn a_founder_without_data_waits_for_its_recorded_peers() {
 
 #[test]
 fn a_fence_names_the_successor_and_ends_when_the_recovery_is_undone() {
-    for commit in WITH_LINEAGE {
-        let scenario = Scenario::unpack(commit, "replaced");
+    for build in with_lineage() {
+        let scenario = Scenario::unpack(build, "replaced");
         let alone = scenario
             .member("m2", "m2")
             .environment("QUORATE_TEST_WAIT_PERCENT", "10");
@@ -278,8 +283,8 @@ fn a_fence_names_the_successor_and_ends_when_the_recovery_is_undone() {
 
 #[test]
 fn the_fence_of_a_blank_founder_ends_when_all_members_are_empty() {
-    for commit in WITH_LINEAGE {
-        let scenario = Scenario::unpack(commit, "blank");
+    for build in with_lineage() {
+        let scenario = Scenario::unpack(build, "blank");
         assert_fence_is_a_warning(&scenario, "m1");
 
         let cluster = "--initial-cluster=m1=unix://m1:0,m2=unix://m2:0,m3=unix://m3:0";
@@ -292,8 +297,8 @@ fn the_fence_of_a_blank_founder_ends_when_all_members_are_empty() {
 #[test]
 fn a_member_remembers_the_restores_that_it_awaits_or_has_accepted() {
     const WAIT: &str = "so that it does not undo the restore";
-    for commit in WITH_LINEAGE {
-        let scenario = Scenario::unpack(commit, "restores");
+    for build in with_lineage() {
+        let scenario = Scenario::unpack(build, "restores");
         // The restored member is down, so only the marker knows of it.
         wait_log(&scenario.member("m1", "m1").spawn(), WAIT);
 
@@ -301,14 +306,14 @@ fn a_member_remembers_the_restores_that_it_awaits_or_has_accepted() {
         let accepted = scenario.member("m1", "accepted").spawn();
         let _second = scenario.member("m2", "m2").start();
         assert!(!accepted.log().contains(WAIT), "{}", accepted.log());
-        wait_log(&restored, "another history, so this member continues");
+        wait_log(&restored, "another lineage, so this member continues");
     }
 }
 
 #[test]
 fn a_corrupt_catalog_is_repaired_from_the_last_known_peers() {
-    for commit in WITH_LINEAGE {
-        let scenario = Scenario::unpack(commit, "known");
+    for build in with_lineage() {
+        let scenario = Scenario::unpack(build, "known");
         let _second = scenario.member("m2", "m2").spawn();
         let _third = scenario.member("m3", "m3").start();
 
@@ -324,8 +329,8 @@ fn a_corrupt_catalog_is_repaired_from_the_last_known_peers() {
 
 #[test]
 fn status_reports_the_stored_reason_of_a_stop() {
-    for commit in WITH_LINEAGE {
-        let scenario = Scenario::unpack(commit, "stopped");
+    for build in with_lineage() {
+        let scenario = Scenario::unpack(build, "stopped");
         let status = ["status", "-w", "json", &scenario.write_options("m1")];
         let output = scenario.launch().bare().flags(status).run_to_end().output;
         assert!(output.contains(r#""reason":"corrupt""#), "{output}");
@@ -335,11 +340,11 @@ fn status_reports_the_stored_reason_of_a_stop() {
 #[test]
 fn a_rollback_without_a_cluster_version_uses_the_recorded_release() {
     const ROLLBACK: &str = "migrate back --data-dir=m1";
-    for commit in WITH_LINEAGE {
-        let output = Scenario::unpack(commit, "release").run(ROLLBACK);
+    for build in with_lineage() {
+        let output = Scenario::unpack(build, "release").run(ROLLBACK);
         assert!(output.contains("etcd 3.5"), "{output}");
 
-        let scenario = Scenario::unpack(commit, "release");
+        let scenario = Scenario::unpack(build, "release");
         fs::remove_file(scenario.path("m1/member/etcd-release")).expect("the marker");
         assert_refused(
             scenario.launch().bare().flags(ROLLBACK.split(' ')),
@@ -350,23 +355,23 @@ fn a_rollback_without_a_cluster_version_uses_the_recorded_release() {
 
 /// One directory of an unpacked fixture.
 struct Scenario {
-    commit: &'static str,
+    build: &'static str,
     name: &'static str,
     fixture: TempDir,
 }
 
 impl Scenario {
     fn of_each_release(name: &'static str) -> impl Iterator<Item = Scenario> {
-        RELEASES
-            .iter()
-            .map(move |commit| Scenario::unpack(commit, name))
+        releases::since("0.2.0")
+            .into_iter()
+            .map(move |build| Scenario::unpack(build, name))
     }
 
-    fn unpack(commit: &'static str, name: &'static str) -> Scenario {
+    fn unpack(build: &'static str, name: &'static str) -> Scenario {
         let fixture = tempfile::tempdir().expect("a scratch directory");
-        programs::unpack_fixture(&format!("{commit}-markers"), fixture.path());
+        programs::unpack_fixture(&format!("{build}-markers"), fixture.path());
         Scenario {
-            commit,
+            build,
             name,
             fixture,
         }
@@ -389,7 +394,7 @@ impl Scenario {
     /// Runs the program in the scenario's directory, where the peers' Unix sockets are.
     fn launch(&self) -> Launch {
         let env = Program {
-            name: format!("{} of {}", self.name, self.commit),
+            name: format!("{} of {}", self.name, self.build),
             path: "env".into(),
         };
         Launch::new(&env).before([

@@ -1,4 +1,4 @@
-//! The data directory, the backup repository and the agent's cache that a released commit wrote.
+//! The data directory, the backup repository and the agent's cache that a release wrote.
 //!
 //! `scripts/make-fixture.sh` makes a fixture, and records the responses of its writer in it. The
 //! present program must give the same responses from each of the three.
@@ -11,17 +11,18 @@ use conformance::cluster::{TIMEOUT, admin};
 use conformance::ctl::{CommandOutput, Ctl};
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports, http, http_get, metric};
-use conformance::{need, process, wait};
+use conformance::{need, process, releases, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 const SUITE: &str = "data of released commits";
-const RELEASES: &[&str] = &["50cc6a3", "017664bb", "cd950833", "4d6f9956", "08fab302"];
-/// The releases whose fixture also has the directory of a trial.
-const WITH_TRIAL: &[&str] = &["cd950833", "4d6f9956", "08fab302"];
-/// The releases whose fixture also has a drained instance and exports of keys.
-const WITH_EXPORTS: &[&str] = &["4d6f9956", "08fab302"];
+/// The first release whose fixture has backups and an agent's cache.
+const WITH_BACKUPS: &str = "0.1.0-b";
+/// The first one whose fixture also has the directory of a trial.
+const WITH_TRIAL: &str = "0.3.0";
+/// The first one whose fixture also has a drained instance and exports of keys.
+const WITH_EXPORTS: &str = "0.4.0";
 /// Fields that depend on the cluster's identity or on the time.
 const VOLATILE: &[&str] = &["cluster_id", "member_id", "raft_term", "TTL", "ttl"];
 /// Segments of version 3 have LZ4 frames, and those of version 2 Zstandard frames.
@@ -31,8 +32,8 @@ const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 #[test]
 fn a_data_directory_serves_all_its_data() {
     let program = need!(SUITE, programs::quorate());
-    for commit in RELEASES {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_BACKUPS) {
+        let fixture = Fixture::unpack(&program, release);
         let is_compressed = |file: &Path| {
             let bytes = std::fs::read(file).expect("a file");
             bytes.starts_with(LZ4_HEADER) || bytes.windows(4).any(|window| window == ZSTD_MAGIC)
@@ -53,8 +54,8 @@ fn a_data_directory_serves_all_its_data() {
 #[test]
 fn a_backup_repository_verifies_and_restores() {
     let program = need!(SUITE, programs::quorate());
-    for commit in RELEASES {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_BACKUPS) {
+        let fixture = Fixture::unpack(&program, release);
         fixture.backup(&["verify"]);
         let server = fixture.restore("newest", &[]);
         fixture.assert_responses("member.txt", server.socket());
@@ -71,8 +72,8 @@ fn a_backup_repository_verifies_and_restores() {
 #[test]
 fn an_upgraded_member_goes_on_with_its_backup_repository() {
     let program = need!(SUITE, programs::quorate());
-    for commit in RELEASES {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_BACKUPS) {
+        let fixture = Fixture::unpack(&program, release);
         let member = fixture.member("data");
         let mut server = member.flags(["--backup-url", &fixture.url()]).start();
         let socket = server.socket();
@@ -94,8 +95,8 @@ fn an_upgraded_member_goes_on_with_its_backup_repository() {
 #[test]
 fn an_agent_serves_its_cache_without_a_cluster() {
     let program = need!(SUITE, programs::quorate());
-    for commit in RELEASES {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_BACKUPS) {
+        let fixture = Fixture::unpack(&program, release);
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
         let cluster = silent.local_addr().expect("its address");
         let [port] = free_ports();
@@ -117,8 +118,8 @@ fn an_agent_serves_its_cache_without_a_cluster() {
 #[test]
 fn a_trial_resumes_its_copy_and_verifies_it() {
     let program = need!(SUITE, programs::quorate());
-    for commit in WITH_TRIAL {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_TRIAL) {
+        let fixture = Fixture::unpack(&program, release);
         let marker = || -> Value {
             let text = std::fs::read(fixture.path("trial/quorate-trial")).expect("the marker");
             serde_json::from_slice(&text).expect("JSON")
@@ -131,7 +132,7 @@ fn a_trial_resumes_its_copy_and_verifies_it() {
         let mut command = Command::new(&program.path);
         command.args(["trial", "--once", "--endpoints", &server.address()]);
         let output = process::run(command.args(["--dir", &fixture.path("trial")]));
-        assert_eq!(output.code, 0, "{commit}: {output:?}");
+        assert_eq!(output.code, 0, "{release}: {output:?}");
 
         let after = marker();
         assert_eq!(after["verifiedRevision"], revision);
@@ -142,13 +143,13 @@ fn a_trial_resumes_its_copy_and_verifies_it() {
 #[test]
 fn a_drain_still_applies_and_exports_equal_their_keys() {
     let program = need!(SUITE, programs::quorate());
-    for commit in WITH_EXPORTS {
-        let fixture = Fixture::unpack(&program, commit);
+    for release in releases::since(WITH_EXPORTS) {
+        let fixture = Fixture::unpack(&program, release);
         let server = fixture.member("data").start();
         let run = |args: &[&str]| {
             let mut command = Command::new(&program.path);
             let output = process::run(command.args(args).args(["--endpoints", &server.address()]));
-            assert_eq!(output.code, 0, "{commit}: {output:?}");
+            assert_eq!(output.code, 0, "{release}: {output:?}");
             output.out
         };
 
@@ -166,17 +167,17 @@ fn a_drain_still_applies_and_exports_equal_their_keys() {
 /// An unpacked fixture, and the program under test.
 struct Fixture {
     program: Program,
-    commit: &'static str,
+    release: &'static str,
     dir: TempDir,
 }
 
 impl Fixture {
-    fn unpack(program: &Program, commit: &'static str) -> Fixture {
+    fn unpack(program: &Program, release: &'static str) -> Fixture {
         let dir = tempfile::tempdir().expect("a scratch directory");
-        programs::unpack_fixture(commit, dir.path());
+        programs::unpack_fixture(release, dir.path());
         Fixture {
             program: program.clone(),
-            commit,
+            release,
             dir,
         }
     }
@@ -200,7 +201,7 @@ impl Fixture {
         command.arg("backup").args(args);
         command.args(["--from", &self.url()]);
         let answer = CommandOutput::from(command.output().expect("it starts"));
-        assert_eq!(answer.code, 0, "{}: {args:?}: {answer:?}", self.commit);
+        assert_eq!(answer.code, 0, "{}: {args:?}: {answer:?}", self.release);
     }
 
     /// Restores the backups with their revisions and history, and starts a member on the result.
@@ -215,7 +216,7 @@ impl Fixture {
     fn assert_responses(&self, name: &str, server: SocketAddr) {
         let text = std::fs::read_to_string(self.path(name)).expect("the recorded responses");
         let lines: Vec<_> = text.lines().collect();
-        assert!(!lines.is_empty(), "{}: {name} is empty", self.commit);
+        assert!(!lines.is_empty(), "{}: {name} is empty", self.release);
         let json = |text: &str| -> Value {
             serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
         };
@@ -226,7 +227,7 @@ impl Fixture {
             assert!(
                 includes(&found, &recorded),
                 "{}: {}\nrecorded: {recorded}\nfound: {found}",
-                self.commit,
+                self.release,
                 pair[0]
             );
         }

@@ -41,6 +41,34 @@ fn documents_are_read_as_they_are_written() {
 }
 
 #[test]
+fn a_document_with_an_invalid_encoding_is_rejected() {
+    let fixture = Fixture::quorate(&[]);
+    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
+    let around = |middle: &[u8]| [&utf16("\u{feff}{\"a\": \""), middle, &utf16("\"}")].concat();
+    let valid = around(&utf16("\u{fffd}😀"));
+
+    for name in ["in.json", "in.yaml"] {
+        for (content, cause) in [
+            // Half of a surrogate pair, and half of a code unit.
+            (around(b"\xd8\x3d"), "invalid UTF-16"),
+            (around(b"\xde\x00"), "invalid UTF-16"),
+            ([&valid[..], b"\xd8\x3d"].concat(), "invalid UTF-16"),
+            ([&valid[..], b"\n"].concat(), "invalid UTF-16"),
+            (b"{\"a\": \"f\xfcr\"}".to_vec(), "invalid"),
+            (b"\xef\xbb\xbf{\"a\": \"f\xfcr\"}".to_vec(), "invalid"),
+        ] {
+            fixture.write(name, content);
+            fixture.expect(&format!("import /a/ {name} -y"), 1, cause);
+        }
+    }
+    assert_eq!(fixture.revision(), 1);
+
+    fixture.write("in.json", valid);
+    fixture.expect("import /a/ in.json -y", 0, "create: /a/a");
+    assert_eq!(fixture.get("/a/"), keys("a=\u{fffd}😀"));
+}
+
+#[test]
 fn an_invalid_document_is_explained_before_any_write() {
     let fixture = Fixture::quorate(&[]);
     #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! The commands that replace data, beside another history or a cluster that still works.
+//! The commands that replace data, beside another lineage or a cluster that still works.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 
@@ -22,7 +22,7 @@ fn the_only_real_data_is_given_up_only_with_a_flag() {
     scene.cluster.put(0, "refounded");
 
     let said = scene.run(2, "recover --yes", 1, "may lack this member's writes");
-    assert!(said.contains("another history"), "{said}");
+    assert!(said.contains("another lineage"), "{said}");
     scene.run(2, "rejoin --set-aside", 1, "--discard-writes");
     let aside = scene.cluster.data_dir(2).join("aside.1");
     assert!(!aside.exists());
@@ -141,7 +141,7 @@ fn after_a_recovery_from_the_backups_of_a_wiped_cluster_the_new_writes_need_a_fl
 
     scene.kill(&[0, 1, 2]);
     let recover = "recover --yes --from-backup --timeline 1";
-    let said = scene.run(0, recover, 0, "the backups are of another history");
+    let said = scene.run(0, recover, 0, "the backups are of another lineage");
     scene.start(0);
     scene.has(0, "old-9");
     let rejoin = printed_command(&said, &scene.cluster.members[1].name);
@@ -238,7 +238,7 @@ fn a_snapshot_is_shown_and_another_clusters_needs_a_flag() {
     let revision = admin::revision(other.cluster.address(0)).expect("a revision");
     scene.kill(&[0]);
 
-    scene.run(0, &format!("{own} --dry-run"), 0, "this cluster's history");
+    scene.run(0, &format!("{own} --dry-run"), 0, "this cluster's lineage");
     let said = scene.run(0, &foreign, 1, "--allow-other-cluster");
     assert!(
         said.contains(&format!("revision {revision}, 1 key,")),

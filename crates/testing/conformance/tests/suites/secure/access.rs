@@ -124,7 +124,7 @@ fn a_caller_without_a_certificate_reaches_only_the_join_route_at_a_limited_rate(
 
     let request = |secret: &str| {
         let url = format!("https://{}", Member::at(2).peer_socket());
-        json!({ "secret": secret, "claim": "c", "name": "n", "peer_url": url, "commit": true })
+        json!({ "secret": secret, "claim": "c", "name": "n", "peer_url": url, "commit": true, "will_vote": true })
     };
     for (body, cause) in [
         ("{".to_owned(), "invalid join request"),

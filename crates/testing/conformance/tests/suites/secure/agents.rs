@@ -1,6 +1,9 @@
 //! Application hosts that join with an agents' token, and keep themselves connected.
 
 mod access;
+mod lockout;
+mod problems;
+mod released;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -174,7 +177,7 @@ fn members_publish_no_service_unless_they_were_told_to() {
         one.log().contains("--services-publish")
     });
     let resolved = resolve((one.socket().ip(), 8600).into(), "web");
-    assert_eq!(resolved, Ok(Resolved::Addresses(Vec::new())));
+    assert_eq!(resolved, Ok(Resolved::ServFail));
 }
 
 #[test]

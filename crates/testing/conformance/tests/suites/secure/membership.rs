@@ -110,7 +110,7 @@ fn one_command_replaces_a_lost_machine_and_one_changes_an_address() {
 #[test]
 fn a_certificate_without_the_ca_key_adds_no_member() {
     let [one] = cluster("");
-    let applicant = json!({"id": 5, "peer_urls": [Member::at(2).peer_url()], "founders": [], "is_pristine": false});
+    let applicant = crate::auto::applicant(5, &Member::at(2).peer_url(), false);
     let reply = Identity::peer(&one).http(
         one.peer_socket(),
         "POST /members/join",

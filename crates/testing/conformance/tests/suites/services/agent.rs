@@ -9,6 +9,7 @@ use super::*;
 
 struct Agent {
     process: Process,
+    line: String,
     catalog: SocketAddr,
     _folder: tempfile::TempDir,
 }
@@ -26,13 +27,26 @@ impl Agent {
         );
         let agent = Agent {
             process: Process::start(&need!("services", programs::quorate()), &line),
+            line,
             catalog: local(catalog),
             _folder: folder,
         };
-        until("the agent is healthy", || {
-            http_get(agent.catalog, "/health").is_ok_and(|reply| reply.status == 200)
-        });
+        agent.wait_healthy();
         agent
+    }
+
+    /// Kills it if it runs, and starts it with the same cache.
+    fn restart(&mut self) {
+        let _ = self.process.0.kill();
+        self.process.0.wait().expect("it ends");
+        self.process = Process::start(&need!("services", programs::quorate()), &self.line);
+        self.wait_healthy();
+    }
+
+    fn wait_healthy(&self) {
+        until("the agent is healthy", || {
+            http_get(self.catalog, "/health").is_ok_and(|reply| reply.status == 200)
+        });
     }
 
     fn get(&self, path: &str) -> HttpReply {
@@ -92,6 +106,35 @@ fn a_lookup_filters_and_waits_for_a_change_of_its_service() {
         assert!(!waiting.is_finished());
         put(&server, "services/web/4", "10.0.0.4:80");
         assert_eq!(waiting.join().expect("a response").len(), 3);
+    });
+}
+
+#[test]
+fn a_crash_loop_does_not_renew_a_grace_period() {
+    let quorate = need!("services", programs::quorate());
+    let server = Server::start(&quorate);
+    let at = server.address();
+    let granted = Ctl::ours(&quorate, &at).run(&["lease", "grant", "600"]).out;
+    let lease = granted.split(' ').nth(1).expect("an ID");
+    ctl(
+        &quorate,
+        &at,
+        &format!("put services/web/1 10.0.0.1:80 --lease {lease}"),
+    );
+    let mut agent = Agent::start(&format!("--endpoints {at}"), "[]");
+
+    assert_eq!(agent.process.stop(), Some(0));
+    ctl(&quorate, &at, &format!("lease revoke {lease}"));
+    agent.restart();
+    until("the instance is unconfirmed", || {
+        agent.json("/services/web")["instances"][0]["unconfirmed"] == true
+    });
+
+    until("the instance is withdrawn", || {
+        // The lifetime of each process, well below the grace period.
+        std::thread::sleep(Duration::from_secs(2));
+        agent.restart();
+        agent.addresses("/services/web").is_empty()
     });
 }
 
@@ -303,7 +346,8 @@ fn the_alert_rules_use_existing_metrics() {
     for one in series {
         let one = one.replace("{job='quorate-agent'}", "");
         let one = one.replace("job='quorate-agent',", "").replace('\'', "\"");
-        assert!(page.contains(&format!("\n{one} ")), "{one}");
+        let is_found = |end| page.contains(&format!("\n{one}{end}"));
+        assert!(is_found(' ') || is_found('{'), "{one}");
     }
 }
 

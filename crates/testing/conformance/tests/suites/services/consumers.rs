@@ -223,6 +223,87 @@ fn haproxy_traefik_and_prometheus_follow_instances_that_come_fail_and_go() {
 }
 
 #[test]
+fn haproxy_holds_200_instances_with_the_configuration_of_the_manual() {
+    let quorate = need!("services", programs::quorate());
+    let haproxy = need!("services", tool("haproxy"));
+    let (server, dns, _) = member(&quorate, "");
+    let address = |number: u32| format!("127.1.0.{number}:80");
+    let add = |number| put(&server, &format!("services/web/{number}"), &address(number));
+    (1..=200).for_each(add);
+
+    let [port] = free_ports();
+    let settings = include_str!("../../../../../../examples/haproxy.cfg")
+        .replace(":8600", &format!(":{dns}"))
+        .replace(
+            ":8080",
+            &format!("{}\n stats uri /stats\n stats show-legends", local(port)),
+        );
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, settings).expect("written");
+    let haproxy = Process::start(&haproxy, &format!("-db -f {}", file.path().display()));
+    let uses = |numbers: std::ops::RangeInclusive<u32>| {
+        let expected = BTreeSet::from_iter(numbers.clone().map(address));
+        until(&format!("HAProxy uses {numbers:?}"), || {
+            let page =
+                http_get(local(port), "/stats;csv").map_or(String::new(), |reply| reply.body);
+            let rows = page.lines().filter(|row| !row.contains("MAINT"));
+            let used =
+                rows.filter_map(|row| row.split(',').find(|cell| cell.starts_with("127.1.")));
+            BTreeSet::from_iter(used.map(str::to_owned)) == expected
+        });
+    };
+
+    // Each step takes another response, which would drop instances if it were incomplete.
+    uses(1..=200);
+    add(201);
+    uses(1..=201);
+    ctl(&quorate, &server.address(), "del services/web/1");
+    uses(2..=201);
+    let log = haproxy.log();
+    assert_eq!(log.matches("going DOWN").count(), 1, "{log}");
+    assert_eq!(log.matches("changed its IP").count(), 201, "{log}");
+}
+
+#[test]
+fn traefik_with_watch_follows_a_new_port_and_new_tags() {
+    let quorate = need!("services", programs::quorate());
+    let traefik = need!("services", programs::peer("consumers", "traefik"));
+    let (server, _, catalog) = member(&quorate, "");
+    let set = |id: u32, port: u16, host: &str| {
+        let rule = format!("traefik.http.routers.{host}.rule=Host(`{host}.test`)");
+        let value = json!({ "Addr": local(port), "Tags": [rule] });
+        put(&server, &format!("services/web/{id}"), &value.to_string());
+    };
+    set(2, 8000, "old");
+    set(1, 8001, "old");
+
+    let [api] = free_ports();
+    let flags = format!(
+        "--global.checknewversion=false --global.sendanonymoususage=false --api.insecure \
+         --entrypoints.traefik.address=127.0.0.1:{api} --providers.providersthrottleduration=100ms \
+         --providers.consulcatalog.watch --providers.consulcatalog.endpoint.address=127.0.0.1:{catalog}"
+    );
+    let _traefik = Process::start(&traefik, &flags);
+    let has = |new: &str, old: &str| {
+        until(&format!("Traefik has {new} and not {old}"), || {
+            let reply = http_get(local(api), "/api/rawdata");
+            reply.is_ok_and(|reply| reply.body.contains(new) && !reply.body.contains(old))
+        });
+    };
+
+    has("127.0.0.1:8001", "127.0.0.1:8002");
+    // Its watches start after its first load, so the first change may arrive without them.
+    for port in [8002, 8003] {
+        set(1, port, "old");
+        has(&local(port).to_string(), &local(port - 1).to_string());
+    }
+    set(1, 8003, "new");
+    has("new.test", "127.0.0.1:8002");
+    set(2, 8000, "new");
+    has("new.test", "old.test");
+}
+
+#[test]
 fn random_skydns_records_get_the_answers_of_coredns() {
     let (quorate, client) = (
         need!("services", programs::quorate()),

@@ -179,6 +179,68 @@ fn a_drain_follows_the_address_when_instances_share_an_id() {
 }
 
 #[test]
+fn a_drain_follows_a_crashed_instance_but_spares_its_replacement() {
+    let (server, dns, _) = member(&need!("services", programs::quorate()), "");
+    let operator = Operator::of(&server);
+    let crashed = operator.register("web 10.0.0.1:80 --id web --ttl 3");
+    operator.run("service drain web web", 0, "");
+    drop(crashed);
+    let mut moved = operator.register("web 10.0.0.2:80 --id web --ttl 3");
+    until("it has the ID, and is drained", || {
+        operator.value("web")["Failing"]["Addr"] == "10.0.0.2:80"
+    });
+
+    let _replacement = operator.register("web 10.0.0.3:80 --id web --ttl 3");
+    until_dns(dns, "10.0.0.3");
+    moved.stop();
+    until("the replacement has the ID", || {
+        operator.value("web")["Addr"] == "10.0.0.3:80"
+    });
+    operator.run(
+        "service undrain web web@10.0.0.2:80",
+        0,
+        "no longer drained",
+    );
+}
+
+#[test]
+fn a_name_with_a_capital_is_found_once_by_all_who_may_read_it_in_lowercase() {
+    let flags = "--bcrypt-cost 4 --services-user dns:p";
+    let (server, dns, _) = member(&need!("services", programs::quorate()), flags);
+    let mut operator = Operator::of(&server);
+    for (name, permission) in [
+        ("dns", "read services/web/"),
+        ("team", "readwrite services/Web/"),
+    ] {
+        operator.etcdctl(&format!("role add {name}"));
+        operator.etcdctl(&format!(
+            "role grant-permission {name} {permission} --prefix"
+        ));
+        operator.etcdctl(&format!("user add {name}:p"));
+        operator.etcdctl(&format!("user grant-role {name} {name}"));
+    }
+    operator.etcdctl("user add root:p");
+    operator.etcdctl("auth enable");
+    operator.login = "--user root:p";
+
+    let _both = operator.register("Web 10.0.0.1:80 --id a --user root:p");
+    let _one = operator.register("Web 10.0.0.2:80 --id b --user team:p");
+    until_dns(dns, "10.0.0.1");
+    let list = operator.run("service list --user root:p", 0, "10.0.0.2:80");
+    assert_eq!(list.matches("10.0.0.1:80").count(), 1, "{list}");
+    assert!(operator.etcdctl("get services/Web/a").contains("10.0.0.1"));
+
+    operator.run("service drain web a --user root:p", 0, "is drained");
+    until_dns(dns, "");
+    operator.run(
+        "service undrain web a --user root:p",
+        0,
+        "no longer drained",
+    );
+    until_dns(dns, "10.0.0.1");
+}
+
+#[test]
 fn permission_on_one_service_suffices_and_narrower_registrars_get_a_warning() {
     let flags = "--bcrypt-cost 4 --services-user dns:p";
     let (server, dns, _) = member(&need!("services", programs::quorate()), flags);
@@ -246,7 +308,10 @@ fn the_console_drains_an_earlier_registration_and_bad_input_is_refused() {
         &server,
         r#"{"name":"web","id":"a","drained":true,"reason":"disk"}"#,
     );
-    assert!(is_ok && body.contains("earlier release"), "{body}");
+    assert!(
+        is_ok && body.contains("may not read the service's prefix"),
+        "{body}"
+    );
     operator.run("service list", 0, "drained: disk; failing: down");
     assert!(post(&server, r#"{"name":"web","id":"a","drained":false}"#).0);
     assert_eq!(operator.value("a"), before);

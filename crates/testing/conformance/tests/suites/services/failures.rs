@@ -59,14 +59,18 @@ fn a_member_that_differs_serves_neither_dns_nor_the_catalog() {
     });
 }
 
-fn raise_corrupt(server: &Server) {
-    let header = admin::status(server.socket()).expect("a status").header;
+pub(super) fn member_id(member: SocketAddr) -> u64 {
+    let header = admin::status(member).expect("a status").header;
+    header.expect("a header").member_id
+}
+
+pub(super) fn raise_corrupt(at: SocketAddr, member_id: u64) {
     let request = pb::AlarmRequest {
         action: AlarmAction::Activate as i32,
-        member_id: header.expect("a header").member_id,
+        member_id,
         alarm: pb::AlarmType::Corrupt as i32,
     };
-    admin::call::<_, pb::AlarmResponse>(server.socket(), grpc::ALARM, &request).expect("an alarm");
+    admin::call::<_, pb::AlarmResponse>(at, grpc::ALARM, &request).expect("an alarm");
 }
 
 /// Two servers stand for two members with different data.
@@ -103,7 +107,7 @@ fn an_agent_drops_what_it_has_read_from_a_corrupt_member() {
     until("it has a copy", || {
         dig(&client, dns, "web.service.quorate") == "10.0.0.9" && has_copy()
     });
-    raise_corrupt(&wrong);
+    raise_corrupt(wrong.socket(), member_id(wrong.socket()));
     until("the copy is gone", || {
         is_servfail(&client, dns, "web.service.quorate") && !has_copy()
     });
@@ -132,7 +136,7 @@ fn put_all(server: &Server, pairs: impl Iterator<Item = (String, String)>) {
 }
 
 #[test]
-fn services_beyond_their_share_of_the_memory_are_left_out_and_reported() {
+fn only_the_service_that_exceeds_the_memory_fails_and_is_reported() {
     const LIMIT_KIB: u64 = 128 << 10;
     let (quorate, client) = (
         need!("services", programs::quorate()),
@@ -176,20 +180,41 @@ fn services_beyond_their_share_of_the_memory_are_left_out_and_reported() {
             });
         }
     });
-    until("the catalog refuses a part for the whole", || {
-        status(catalog, "/prometheus") == 503
+    until("the small service is served", || {
+        dig(&client, dns, "zone.service.quorate") == "10.0.0.2"
     });
-    assert_eq!(status(catalog, "/services"), 200);
-    assert!(dig(&client, dns, "web.service.quorate").contains("10.0.0.1"));
-    assert!(is_servfail(&client, dns, "zone.service.quorate"));
+    assert!(is_servfail(&client, dns, "web.service.quorate"));
+    assert!(!is_servfail(&client, dns, "none.service.quorate"));
+    for path in [
+        "/services/web",
+        "/prometheus?service=web",
+        "/v1/health/service/web",
+    ] {
+        assert_eq!(status(catalog, path), 503, "{path}");
+    }
+    for (path, part) in [
+        ("/services", "incomplete"),
+        ("/services/zone", "10.0.0.2"),
+        ("/prometheus", "10.0.0.2"),
+        ("/v1/catalog/services", "web"),
+        ("/health", "those of web exceed"),
+    ] {
+        let reply = http_get(local(catalog), path).expect("a response");
+        assert!(
+            reply.status == 200 && reply.body.contains(part),
+            "{reply:?}"
+        );
+    }
     let peak = server.peak_kib() - server.memory_kib("RssFile:").expect("it runs");
     assert!(peak < LIMIT_KIB, "{} MiB", peak >> 10);
 
     ctl(&quorate, &server.address(), "del --prefix services/web/");
-    until("the rest is served", || {
-        dig(&client, dns, "zone.service.quorate") == "10.0.0.2"
-            && status(catalog, "/prometheus") == 200
+    put(&server, "services/web/1", "10.0.0.3:80");
+    until("it is served again", || {
+        dig(&client, dns, "web.service.quorate") == "10.0.0.3"
     });
+    let health = http_get(local(catalog), "/health").expect("a response");
+    assert!(health.body.contains(r#""problems":[]"#), "{health:?}");
 }
 
 fn with_failpoints(quorate: &Program, flags: &str) -> (Server, tempfile::TempDir) {

@@ -173,7 +173,7 @@ fn an_agent_registers_consul_definitions_and_names_unsupported_fields() {
     let path = folder.path().display();
     let ports = "--listen-dns= --listen-catalog= --listen-gateway=";
     let line = format!(
-        "agent --endpoints {at} --services-dir {path} --advertise-address 10.0.0.7 {ports}"
+        "agent --endpoints {at} --services-dir {path} --data-dir {path}/data --advertise-address 10.0.0.7 {ports}"
     );
     let agent = Process::start(&quorate, &line);
     until_listed(

@@ -35,7 +35,7 @@ fn etcds_tool_restores_into_a_directory_whose_member_was_deleted() {
     // The next run removes the lock file that a crash leaves.
     server.kill();
     server.start_again().expect("it serves");
-    let lock = fs::File::open(dir.join("lock")).expect("the file that earlier releases lock");
+    let lock = fs::File::open(dir.join("lock")).expect("the lock file");
     assert!(lock.try_lock().is_err());
     server.stop(Signal::TERM).expect("it stops");
     for tool in [&["verify"][..], &["etcdutl", "defrag", "--data-dir"]] {

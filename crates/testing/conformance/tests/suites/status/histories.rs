@@ -1,4 +1,4 @@
-//! `status` beside another history and after a loss of data. The tests run its commands as printed.
+//! `status` beside another lineage and after a loss of data. The tests run its commands as printed.
 
 use conformance::cluster::Parameters;
 

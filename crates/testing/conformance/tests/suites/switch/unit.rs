@@ -79,7 +79,7 @@ fn the_agent_registers_a_file(machine: &Machine) {
     machine.write("/etc/etcd/services.d/web.yaml", service);
     machine.insist("chmod 644 /etc/etcd/services.d/web.yaml && systemctl start quorate-agent");
     machine.wait_for("quorate service list --endpoints 127.0.0.1:23790 | grep passing");
-    // Until the agent stops, the key may be only in its journal.
+    // The first write of a process moves the keys of its journal into the file.
     machine.insist("systemctl restart quorate-agent");
     machine.wait_for("grep services/web /var/lib/quorate-agent/services.copy");
 }

@@ -40,8 +40,8 @@ impl Report {
         self.0["health"] == "unavailable"
     }
 
-    /// A migrated cluster gets its history ID some time after its last member.
-    pub fn has_history(&self) -> bool {
+    /// A migrated cluster gets its lineage ID some time after its last member.
+    pub fn has_lineage(&self) -> bool {
         let members = self.0["members"].as_array().into_iter().flatten();
         members.map(|it| it["report"]["history"].is_string()).min() == Some(true)
     }

@@ -1,7 +1,7 @@
 //! Clusters that share a repository, and members that do not.
 
 use backup::Conflict;
-use state::history::{Change, Event, History};
+use state::lineage::{Change, Event, Lineage};
 
 use super::*;
 
@@ -171,9 +171,9 @@ fn with_history(id: u64) -> Cluster {
     let mut cluster = cluster();
     cluster.elect(0);
     cluster.commit(
-        &Change::Adopt(History {
+        &Change::Adopt(Lineage {
             id,
-            ..History::default()
+            ..Lineage::default()
         })
         .request(),
     );
@@ -213,9 +213,9 @@ fn a_history_that_has_overtaken_another_does_not_continue_its_timeline() {
     first.elect(0);
     work(&mut first, 3);
     first.commit(
-        &Change::Adopt(History {
+        &Change::Adopt(Lineage {
             id: 1,
-            ..History::default()
+            ..Lineage::default()
         })
         .request(),
     );
@@ -229,20 +229,20 @@ fn a_history_that_has_overtaken_another_does_not_continue_its_timeline() {
 
 #[test]
 fn a_cluster_that_replaces_a_lost_id_keeps_its_timeline() {
-    // Only the event distinguishes it from another history.
+    // Only the event distinguishes it from another lineage.
     for (event, number) in [(Event::Upgrade, 1), (Event::Founding, 2)] {
         let mut cluster = cluster();
         cluster.elect(0);
         work(&mut cluster, 3);
         idle(&mut cluster, 3);
         let timeline = cluster.status(0).timeline.unwrap();
-        let lost_id = Kind::Owner { history: 1 };
+        let lost_id = Kind::Owner { lineage: 1 };
         backup::Store::put(&cluster.store, timeline, lost_id, bytes::Bytes::new()).unwrap();
 
-        let history = History {
+        let history = Lineage {
             id: 2,
             event,
-            ..History::default()
+            ..Lineage::default()
         };
         cluster.commit(&Change::Adopt(history).request());
         work(&mut cluster, 3);

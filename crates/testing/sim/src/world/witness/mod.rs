@@ -44,7 +44,7 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub fn log_submitted(&mut self, jobs: &[LogJob]) {
+    pub(crate) fn log_submitted(&mut self, jobs: &[LogJob]) {
         for job in jobs {
             let restart = job.restart.as_ref().map(|to| (to.index, to.term));
             let last = job.entries.last().map(|last| (last.index(), last.term()));
@@ -52,7 +52,7 @@ impl Local {
         }
     }
 
-    pub fn log_synced(&mut self) {
+    pub(crate) fn log_synced(&mut self) {
         self.durable = self.submitted;
     }
 }

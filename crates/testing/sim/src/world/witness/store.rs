@@ -22,13 +22,13 @@ pub(super) struct Store {
 
 impl Store {
     /// Stores the record of a new witness, and returns its ID.
-    pub fn create(&mut self) -> u64 {
+    pub(crate) fn create(&mut self) -> u64 {
         let id = FIRST_ID + self.records.len() as u64;
         self.records.insert(id, (Record::new(id), 0));
         id
     }
 
-    pub fn retire(&mut self, id: u64) {
+    pub(crate) fn retire(&mut self, id: u64) {
         if let Some((record, version)) = self.records.get_mut(&id)
             && !record.is_retired
         {

@@ -36,7 +36,7 @@ fn ask(caller: &Identity, node: &Member, mut request: Value) -> (HttpReply, Issu
     (reply, issued)
 }
 
-fn enroll(node: &Member, token: &str, name: &str) -> Result<Identity, String> {
+pub(super) fn enroll(node: &Member, token: &str, name: &str) -> Result<Identity, String> {
     let caller = node.identity("m/admin").anonymous(&[]);
     let (reply, issued) = ask(
         &caller,
@@ -137,7 +137,7 @@ fn assert_confined(node: &Member, agent: &Identity, token: &str) {
         }
     }
     let url = format!("https://{}", Member::at(9).peer_socket());
-    let as_member = json!({ "secret": secret(token), "claim": "c", "name": "n", "peer_url": url, "commit": true });
+    let as_member = json!({ "secret": secret(token), "claim": "c", "name": "n", "peer_url": url, "commit": true, "will_vote": true });
     let joining = peer.anonymous(&[identity::JOIN_PROTOCOL]);
     let reply = joining.http(node.peer_socket(), "POST /join", "", &as_member.to_string());
     assert_has(&reply.expect("a response").body, "does not know this token");

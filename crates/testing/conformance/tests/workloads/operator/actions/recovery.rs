@@ -255,7 +255,7 @@ pub fn restore_one(model: &mut Model, rng: &mut Rng) -> Planned {
     let text = format!("restore a snapshot on m{member} alone, and restart the others beside it");
     step(text, move |world| {
         let file = world.path("snapshot.db");
-        status::until(world, member, "a history ID", status::Report::has_history)?;
+        status::until(world, member, "a lineage ID", status::Report::has_lineage)?;
         world.etcdctl(member, &["snapshot", "save", &file], None)?;
         lose(world, &[member])?;
         world.write_round()?;
