@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hosts::{HostId, METADATA_NAME};
 use serde_json::{Value, json};
 
 use crate::names::Address;
 use crate::value::VALUE_BYTES_MAX;
 
-pub(crate) const SUFFIX: &str = "@drained";
+pub(crate) const SUFFIX: &str = hosts::MARKER_SUFFIX;
 pub(crate) const REASON_BYTES_MAX: usize = 512;
 
 /// The two keys that can drain an instance.
@@ -56,6 +57,8 @@ pub(crate) struct Marker {
     /// The address of an instance that has found the ID taken. If the drained one still runs, it
     /// then replaces the marker with one by its address.
     pub newcomer: Option<Address>,
+    /// The host of the instance when it was drained. The marker is deleted with that host.
+    pub host: Option<HostId>,
 }
 
 impl Marker {
@@ -74,7 +77,11 @@ impl Marker {
                 drained[name] = json!(address.to_string());
             }
         }
-        json!({ "Drained": drained }).to_string().into()
+        let mut value = json!({ "Drained": drained });
+        if let Some(host) = &self.host {
+            value["Meta"][METADATA_NAME] = json!(host.to_string());
+        }
+        value.to_string().into()
     }
 
     /// `None`: the value is something else, such as a drained instance.
@@ -82,6 +89,7 @@ impl Marker {
         if value.len() > VALUE_BYTES_MAX {
             return None;
         }
+        let host = HostId::in_value(value);
         let value: Value = serde_json::from_slice(value).ok()?;
         let reason = value["Drained"]["Reason"].as_str()?;
         let address = |name| Address::parse(value["Drained"][name].as_str()?).ok();
@@ -89,6 +97,7 @@ impl Marker {
             reason: reason.into(),
             address: address("Address"),
             newcomer: address("Newcomer"),
+            host,
         })
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hosts::{HostId, METADATA_NAME};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -35,6 +36,8 @@ pub(crate) struct Instance {
     pub is_drainable: bool,
     /// Whether its registrar runs a health check.
     pub is_checked: bool,
+    /// The host of its registrar.
+    pub host: Option<Box<HostId>>,
 }
 
 impl Instance {
@@ -50,6 +53,7 @@ impl Instance {
             drained: None,
             is_drainable: false,
             is_checked: false,
+            host: None,
         }
     }
 
@@ -114,6 +118,8 @@ impl Instance {
                 _ => {}
             }
         }
+        let host = metadata.remove(METADATA_NAME);
+        instance.host = host.and_then(|host| Some(HostId::parse(&host)?.into()));
         instance.metadata = metadata.into_iter().collect();
         instance.add_protocols(fields);
         Ok(instance)
@@ -166,6 +172,9 @@ impl Instance {
         for (name, text) in &self.metadata {
             value["Meta"][name] = json!(text);
         }
+        if let Some(host) = &self.host {
+            value["Meta"][METADATA_NAME] = json!(host.to_string());
+        }
         value.to_string()
     }
 
@@ -174,7 +183,8 @@ impl Instance {
         let pairs = self.metadata.iter().flat_map(|(name, value)| [name, value]);
         let texts = (self.tags.iter().chain(pairs).chain(&self.failing))
             .chain(self.ports.iter().map(|(tag, _)| tag));
-        texts.map(|text| text.len() + 64).sum()
+        let host = self.host.as_ref().map_or(0, |host| host.name().len() + 128);
+        host + texts.map(|text| text.len() + 64).sum::<usize>()
     }
 
     /// Whether clients are sent to it.

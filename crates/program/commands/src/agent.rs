@@ -155,6 +155,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             .map(PathBuf::from),
         address: HostAddress::new(&address),
         problems: problems.clone(),
+        host: None,
         lockout: renewal.lockout(),
     });
     let agent = agent.await?;

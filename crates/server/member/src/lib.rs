@@ -18,6 +18,7 @@ mod member;
 mod neighbors;
 pub mod notices;
 pub mod overview;
+pub mod own_client;
 mod own_status;
 pub mod peer;
 mod peer_versions;

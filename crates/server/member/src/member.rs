@@ -628,9 +628,20 @@ impl Member {
         (id, request.encode_to_vec())
     }
 
+    /// Each spelling of each key prefix of services, with its trailing slash.
+    pub fn service_prefixes(&self) -> Vec<bytes::Bytes> {
+        let roots = self.settings().shared.get("ETCD_SERVICES_PREFIX");
+        let roots = roots.map_or("services", String::as_str).split(',');
+        let roots = roots.map(|root| root.trim().trim_matches('/'));
+        let spellings = roots
+            .filter(|root| !root.is_empty())
+            .flat_map(|root| [format!("{root}/"), format!("/{root}/")]);
+        spellings.map(Into::into).collect()
+    }
+
     /// An ID for a lease whose client has chosen none. It is not negative, but may be 0.
     pub fn next_lease_id(&self) -> i64 {
-        (self.ids.next() & i64::MAX as u64) as i64
+        hosts::Owner::without_owner((self.ids.next() & i64::MAX as u64) as i64)
     }
 
     /// Splits the time of a write that began at `begun` and has the log entry `index` into its

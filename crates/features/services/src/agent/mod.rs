@@ -53,6 +53,8 @@ pub struct Options {
     /// The address of the services that name none.
     pub address: HostAddress,
     pub problems: Problems,
+    /// `None`: the agent writes no record, and its instances name no host.
+    pub host: Option<hosts::HostId>,
     /// See [`Environment::lockout`].
     pub lockout: watch::Receiver<Option<String>>,
 }
@@ -93,6 +95,7 @@ impl Agent {
             services_dir,
             address,
             problems,
+            host: _,
             lockout,
         } = options;
         // Release 0.5.0 leaves no trace of an agent without listeners.

@@ -62,6 +62,10 @@ const MEMBER: Layers = Layers {
             reason: "they act on a complete member; requests reach the threads through `calls`",
         },
         Layer {
+            modules: &["own_client"],
+            reason: "it is a client of the operations below",
+        },
+        Layer {
             modules: &[
                 "backend_file",
                 "defragment",

@@ -1,9 +1,14 @@
 //! Application hosts that join with an agents' token, and keep themselves connected.
 
 mod access;
+mod identity;
+mod listing;
 mod lockout;
+mod ownership;
+mod presence;
 mod problems;
 mod released;
+mod revocation;
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -138,7 +138,7 @@ fn assert_confined(node: &Member, agent: &Identity, token: &str) {
     }
     let url = format!("https://{}", Member::at(9).peer_socket());
     let as_member = json!({ "secret": secret(token), "claim": "c", "name": "n", "peer_url": url, "commit": true, "will_vote": true });
-    let joining = peer.anonymous(&[identity::JOIN_PROTOCOL]);
+    let joining = peer.anonymous(&[conformance::identity::JOIN_PROTOCOL]);
     let reply = joining.http(node.peer_socket(), "POST /join", "", &as_member.to_string());
     assert_has(&reply.expect("a response").body, "does not know this token");
     assert_eq!(

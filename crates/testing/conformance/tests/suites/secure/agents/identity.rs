@@ -1,0 +1,1 @@
+//! A host keeps its identity through accidents, and a clone does not take it.

@@ -1,0 +1,1 @@
+//! An operator sees and manages the hosts.

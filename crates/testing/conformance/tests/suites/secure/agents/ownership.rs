@@ -1,0 +1,1 @@
+//! A host can harm only itself, on every method and route.

@@ -1,0 +1,1 @@
+//! An agent keeps its host's record current, and its leases through a restart.

@@ -1,0 +1,1 @@
+//! A revocation names a known host, and is complete when it returns.
