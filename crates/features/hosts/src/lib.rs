@@ -1,7 +1,7 @@
 //! The application hosts that a cluster knows. See decision 0029.
 //!
 //! A host has a few ordinary keys ([`Part`]), from which [`Host`] derives its state. The ID of a
-//! lease shows its [`Owner`]. Only [`list`], [`find`] and [`remove`] make calls.
+//! lease shows its [`Owner`]. Only the `async` functions make calls.
 
 mod host;
 mod id;
@@ -9,6 +9,7 @@ mod owner;
 mod read;
 mod record;
 mod removal;
+mod sweep;
 
 pub use host::{Host, State};
 pub use id::{HostId, METADATA_NAME, PREFIX, Part};
@@ -16,3 +17,4 @@ pub use owner::Owner;
 pub use read::{find, list};
 pub use record::{Absence, Activity, Agent, Drain, Enrollment, RECORD_BYTES_MAX, Record};
 pub use removal::{MARKER_SUFFIX, Removal, Removed, remove};
+pub use sweep::{Expiry, note_absences};

@@ -164,25 +164,29 @@ fn delete(key: Bytes, range_end: Bytes) -> Request {
 
 fn if_unchanged(key: Bytes, mod_revision: i64, change: Request) -> Request {
     Request::RequestTxn(pb::TxnRequest {
-        compare: vec![pb::Compare {
-            result: CompareResult::Equal as i32,
-            target: CompareTarget::Mod as i32,
-            key,
-            target_union: Some(TargetUnion::ModRevision(mod_revision)),
-            ..pb::Compare::default()
-        }],
+        compare: vec![unchanged(key, mod_revision)],
         success: vec![operation(change)],
         failure: Vec::new(),
     })
 }
 
-fn operation(request: Request) -> pb::RequestOp {
+pub(crate) fn unchanged(key: Bytes, mod_revision: i64) -> pb::Compare {
+    pb::Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Mod as i32,
+        key,
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..pb::Compare::default()
+    }
+}
+
+pub(crate) fn operation(request: Request) -> pb::RequestOp {
     pb::RequestOp {
         request: Some(request),
     }
 }
 
-async fn commit(client: &impl Client, changes: Vec<Request>) -> Result<(), Error> {
+pub(crate) async fn commit(client: &impl Client, changes: Vec<Request>) -> Result<(), Error> {
     for batch in changes.chunks(BATCH) {
         let txn = pb::TxnRequest {
             success: batch.iter().cloned().map(operation).collect(),

@@ -439,6 +439,7 @@ fn spawn_tasks(
         "certificate",
         member::certificates::service::run(member.clone()),
     );
+    tasks.spawn("host records", member::host_sweep::run(member.clone()));
     tasks.spawn("corruption check", corruption::run(member.clone(), checks));
     tasks.spawn(
         "prior membership",

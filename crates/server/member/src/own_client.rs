@@ -14,8 +14,9 @@ use transport::grpc::status::Status;
 
 use crate::{Member, reads};
 
-/// Supports `Range`, `Put`, `Txn`, `LeaseRevoke` and `LeaseLeases`. A read sees what this member has
-/// applied, so pass a read barrier first if it must be current. The reads of a `Txn` must be small.
+/// Supports `Range`, `Put`, `Txn`, `LeaseRevoke`, `LeaseLeases` and `RoleGrantPermission`. A read sees
+/// what this member has applied, so pass a read barrier first if it must be current. The reads of a
+/// `Txn` must be small.
 pub struct OwnClient<'a>(pub &'a Member);
 
 impl Client for OwnClient<'_> {
@@ -44,6 +45,7 @@ impl OwnClient<'_> {
             Method::Put => entry.put = Some(decode(request)),
             Method::Txn => entry.txn = Some(decode(request)),
             Method::LeaseRevoke => entry.lease_revoke = Some(decode(request)),
+            Method::RoleGrantPermission => entry.auth_role_grant_permission = Some(decode(request)),
             _ => return Err((&error::UNKNOWN_METHOD).into()),
         }
         Ok(self.propose(entry).await?)
@@ -78,6 +80,7 @@ impl OwnClient<'_> {
             Response::Put(put) => Ok(put.encode_to_vec()),
             Response::Txn(txn) => Ok(txn.encode_to_vec()),
             Response::LeaseRevoke(revoked) => Ok(revoked.encode_to_vec()),
+            Response::AuthRoleGrantPermission(granted) => Ok(granted.encode_to_vec()),
             _ => Err(&error::UNKNOWN_METHOD),
         }
     }
