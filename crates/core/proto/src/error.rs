@@ -269,6 +269,22 @@ pub const OUT_OF_SERVICE: RpcError = RpcError {
     text: "there is no connection available",
 };
 
+/// The limits of a host with an agent's certificate. etcd has none, so they are not in [`ALL`].
+pub const HOST_LEASES: RpcError = RpcError {
+    code: Code::ResourceExhausted,
+    text: "quorate: this host has reached its limit of leases; revoke some",
+};
+/// See [`HOST_LEASES`].
+pub const HOST_KEYS: RpcError = RpcError {
+    code: Code::ResourceExhausted,
+    text: "quorate: this host has reached its limit of instances and leased keys; delete some",
+};
+/// See [`HOST_LEASES`].
+pub const HOST_WRITES: RpcError = RpcError {
+    code: Code::ResourceExhausted,
+    text: "quorate: this host has exceeded its rate of writing; retry later, or give the program its own certificate",
+};
+
 /// Cancel reason of a watcher whose key is not before its range end.
 pub const WATCH_REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 

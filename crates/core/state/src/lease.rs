@@ -76,6 +76,16 @@ impl View {
         self.leases.len()
     }
 
+    /// The number of leases with these positive ids, and of their keys. O(log n).
+    #[must_use]
+    pub fn count_in(&self, ids: std::ops::RangeInclusive<i64>) -> (u64, u64) {
+        let (first, end) = (row_key(*ids.start()), row_key(ids.end().wrapping_add(1)));
+        (
+            self.leases.weight_range(&first, End::Key(&end)),
+            self.attached.weight_range(&first, End::Key(&end)),
+        )
+    }
+
     /// All leases by ascending id, compared as unsigned numbers.
     pub fn all(&self) -> impl Iterator<Item = (i64, Lease)> {
         self.all_from(0)

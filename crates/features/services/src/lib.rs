@@ -37,6 +37,7 @@ mod listing;
 mod marker;
 mod mirror;
 mod names;
+pub mod ownership;
 pub mod problems;
 pub mod register;
 pub mod selection;

@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{HeaderMap, HeaderValue};
 use member::Error;
 use member::Member;
-use metrics::MethodMetrics;
+use metrics::{CancelGuard, MethodMetrics};
 use prost::Message;
 use proto::error::{self, RpcError};
 use proto::etcdserverpb::InternalRaftRequest;
@@ -29,6 +29,7 @@ use crate::message::{self, Requests};
 use crate::observe::audit;
 use crate::observe::spans::Trace;
 use crate::observe::traffic::{self, Subject};
+use crate::restriction::Host;
 use crate::shard::Shard;
 
 /// Context of a call. Handlers get it together with the decoded request.
@@ -254,9 +255,41 @@ impl Call {
         check(view.auth(), user).map_err(|rejected| rejected.0)
     }
 
-    /// Proposes a request and waits until this member has applied it. The entry names the user,
-    /// whose permissions every member checks when it applies the entry.
-    pub(crate) fn propose(
+    /// Admits and proposes the request that `fill` makes, and waits until this member has applied it.
+    pub(crate) fn apply(
+        &self,
+        cost: Cost,
+        fill: impl FnOnce(&mut InternalRaftRequest),
+    ) -> impl Future<Output = Result<Box<Applied>, Error>> {
+        match Host::of(self) {
+            // On the heap, because it would make every write larger.
+            Some(host) => Either::Left(Box::pin(host.apply(cost, fill))),
+            None => Either::Right(self.apply_unrestricted(cost, fill)),
+        }
+    }
+
+    /// The second half of [`Call::apply`]. Only `restriction` may call it.
+    pub(crate) async fn apply_unrestricted(
+        &self,
+        cost: Cost,
+        fill: impl FnOnce(&mut InternalRaftRequest),
+    ) -> Result<Box<Applied>, Error> {
+        // etcd would have proposed the write by now, so a cancellation during the wait for admission
+        // counts as a failed proposal.
+        let cancel_guard = CancelGuard::new(|| self.shard.metrics.proposals_failed.inc());
+        let permit = admit(self, cost).await;
+        cancel_guard.disarm();
+
+        let applied = {
+            let mut entry = InternalRaftRequest::default();
+            fill(&mut entry);
+            self.propose(permit?, entry)
+        };
+        applied.await
+    }
+
+    /// The entry names the user, whose permissions every member checks when it applies the entry.
+    fn propose(
         &self,
         permit: Permit,
         request: InternalRaftRequest,
@@ -287,16 +320,15 @@ impl Call {
         }))
     }
 
-    /// Like [`Call::propose`], for requests with a response. A rejection by the replicated state
+    /// Like [`Call::apply`], for requests with a response. A rejection by the replicated state
     /// becomes the status of the call.
-    pub(crate) async fn response(
+    pub(crate) fn response(
         &self,
         cost: Cost,
         request: InternalRaftRequest,
-    ) -> Result<Response, Error> {
-        let permit = admit(self, cost).await?;
-        let outcome = self.propose(permit, request).await?.outcome;
-        outcome.map_err(|rejected| rejected.0.into())
+    ) -> impl Future<Output = Result<Response, Error>> {
+        let applied = self.apply(cost, |entry| *entry = request);
+        applied.map(|applied| applied?.outcome.map_err(|rejected| rejected.0.into()))
     }
 }
 

@@ -18,6 +18,7 @@ mod leadership;
 mod local_client;
 mod message;
 mod observe;
+mod restriction;
 mod route;
 mod service;
 mod services;

@@ -136,4 +136,7 @@ overloads! {
     LongRanges "long_ranges" REQUEST_TOO_MANY_REQUESTS "too many pending large range requests, mostly from this client";
     LongCalls "long_calls" REQUEST_TOO_MANY_REQUESTS "too many concurrent requests that read all data";
     Passwords "passwords" TOO_MANY_REQUESTS "too many pending password checks, in total or from this client's address";
+    HostLeases "host_leases" HOST_LEASES "a host has reached its limit of leases";
+    HostKeys "host_keys" HOST_KEYS "a host has reached its limit of keys with a lease";
+    HostWrites "host_writes" HOST_WRITES "a host has exceeded its rate of writing";
 }

@@ -96,6 +96,8 @@ shares! {
 
     // Writes and the log.
     Writes 1/128, 0, 8 * MIB, FIXED, "Writes in flight, which every member copies";
+    HostBurst 1/128, 256 * KIB, 16 * MIB, FIXED, "What one application host may write at once";
+    HostMargin 1/16, 0, ANY, FIXED, "Free memory that does not count for a host's rate of writing";
     HeldWrites 1/8, 0, 256 * MIB, FIXED, "Writes that wait for the disk, a quorum or a leader; twice as much for forwarded ones";
     Backlog 1/16, MIB, 64 * MIB, SHRINKS, "Write backlog: entries that wait for the WAL, a quorum, the apply thread or a checkpoint";
     Checkpoint 1/24, 0, 4 * MIB, FIXED, "Applied entries that cause a checkpoint";

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ca::agent::Identity;
 use transport::Caller;
 use transport::client_id::ClientId;
 
@@ -33,6 +34,13 @@ pub(crate) trait Client: Sized {
 
     /// Called when the request starts to wait for memory.
     fn note_wait(&self) {}
+}
+
+/// `None`: the connection has no agent's certificate.
+#[inline]
+pub(crate) fn agent_identity(caller: &Caller) -> Option<Identity<'_>> {
+    let names = caller.remote.certificate.as_ref()?;
+    Identity::of(&names.common_name, &names.serial).filter(|_| names.is_managed())
 }
 
 /// A client without a user.

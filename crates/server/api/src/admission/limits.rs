@@ -13,6 +13,7 @@ use member::{Member, Overload};
 use transport::unfinished;
 
 use super::gate::{Gate, MemberGate};
+use super::host_limits::HostLimits;
 use super::refusals::Refusals;
 use super::{Cost, WRITE_BYTES, watcher_bytes};
 
@@ -34,6 +35,7 @@ pub(crate) struct Budgets {
     pub(super) waiting: Arc<FairBudget>,
     /// For the watchers that are created while memory is short.
     pub(super) watchers: Arc<FairBudget>,
+    pub(crate) hosts: HostLimits,
     response_max: AtomicUsize,
     /// Bytes of a write that add one to its weight.
     write_bytes: AtomicU64,
@@ -52,6 +54,7 @@ impl Budgets {
             responses: FairBudget::new(0),
             waiting: FairBudget::new(0),
             watchers: FairBudget::new(0),
+            hosts: HostLimits::default(),
             response_max: AtomicUsize::new(0),
             write_bytes: AtomicU64::new(1),
             writes: MemberGate::new(WRITES_WEIGHT_MAX),

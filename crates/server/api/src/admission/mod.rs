@@ -17,6 +17,7 @@
 //! | [`Cost::LongRange`] | one on each thread | waits for its turn |
 //! | [`Cost::DiskRead`] | eight on each thread | waits for its turn |
 //! | [`Cost::Response`] | a fair share of the memory for responses | waits; refused after 30 s |
+//! | [`host_limits`] | the leases, keys and rate of writing of a host with an agent's certificate | refused |
 //!
 //! After admission, some work has its own limits: hashes and snapshots, which other members ask
 //! for too (`limits::long_calls`), and passwords. The hubs bound the events of watches
@@ -26,6 +27,7 @@ pub(crate) mod body_limit;
 mod client;
 mod fair_queue;
 mod gate;
+pub(crate) mod host_limits;
 mod limits;
 pub(crate) mod method_costs;
 mod permit;
@@ -40,10 +42,10 @@ use futures_util::future::Either;
 use member::{Error, Overload};
 
 pub(crate) use self::limits::{Budgets, Limits};
-pub(crate) use client::{Anonymous, Client};
+pub(crate) use client::{Anonymous, Client, agent_identity};
 use permit::Held;
 pub(crate) use permit::Permit;
-pub(crate) use refusals::note as refused;
+pub(crate) use refusals::{denied, note as refused};
 
 /// Bytes of a write that cost as much as the write itself.
 const WRITE_BYTES: u64 = 4 << 10;

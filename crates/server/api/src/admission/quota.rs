@@ -6,7 +6,7 @@ use proto::etcdserverpb as pb;
 use state::auth::Caller;
 use state::quota::DISK_ALARM_ID;
 
-use super::{Client, Cost, admit};
+use super::{Client, Cost, admit, agent_identity};
 
 /// Checks a request that adds about `bytes`. If they don't fit, it first raises the alarm NOSPACE,
 /// which makes every member reject writes.
@@ -18,6 +18,12 @@ pub(crate) async fn check(client: &impl Client, bytes: u64) -> Result<(), Error>
     // Even a rejected entry would take room in the WAL, and the state rejects no v2 write.
     if (member.view.load().alarms()).has(DISK_ALARM_ID, pb::AlarmType::Nospace) {
         return Err(Error::from(&error::NO_SPACE));
+    }
+    // A host stops short of the quota, so that it never stops the writes of others.
+    if agent_identity(client.caller()).is_some() {
+        let margin = member.limits.quota_bytes.unwrap_or(0) / 50;
+        let fits = member.fits_quota(bytes + margin);
+        return fits.then_some(()).ok_or(Error::from(&error::NO_SPACE));
     }
     if member.fits_quota(bytes) {
         return Ok(());

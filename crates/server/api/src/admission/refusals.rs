@@ -16,6 +16,22 @@ pub(crate) struct Refusals {
     logged: Cell<Option<Instant>>,
     /// Calls refused since the last line.
     count: Cell<u64>,
+    denial_logged: Cell<Option<Instant>>,
+}
+
+/// Logs why a host may not make a change. The client gets only etcd's "permission denied".
+pub(crate) fn denied(client: &impl Client, user: &str, key: &[u8], reason: &'static str) {
+    let logged = &client.shard().limits.refusals.denial_logged;
+    if logged.get().is_none_or(|at| at.elapsed() >= PAUSE) {
+        logged.set(Some(Instant::now()));
+        tracing::warn!(
+            remote = client.caller().address(),
+            user,
+            key = &*String::from_utf8_lossy(&key[..key.len().min(256)]),
+            reason,
+            "denied a host's request"
+        );
+    }
 }
 
 /// Counts and logs a refusal. Returns the reason to report to the client, which differs if its
@@ -28,7 +44,7 @@ pub(crate) fn note(client: &impl Client, why: Overload) -> Overload {
     };
     client.shard().member.metrics.refused[why as usize].inc();
 
-    let Refusals { logged, count } = &client.shard().limits.refusals;
+    let Refusals { logged, count, .. } = &client.shard().limits.refusals;
     count.set(count.get() + 1);
     if logged.get().is_none_or(|at| at.elapsed() >= PAUSE) {
         logged.set(Some(Instant::now()));

@@ -23,6 +23,7 @@ use crate::access;
 use crate::admission::{self, Cost, Permit, admit_now};
 use crate::call::Call;
 use crate::message::{self, Encoded, Encoder, Requests, Responses};
+use crate::restriction::Host;
 use crate::shard::{Shard, refused};
 
 /// Keepalives of one stream that may wait for their answers. Further requests stay in the
@@ -162,6 +163,7 @@ impl KeepAlives {
             self.call.need_user(&view)?;
             self.call
                 .permit(&view, |auth, user| auth.may_renew(user, view.leases(), id))?;
+            Host::of(&self.call).map_or(Ok(()), |host| host.check_lease(id))?;
 
             let header = self.member().header(view.revision());
             let permit = admit_now(&*self.call, Cost::Request)?;

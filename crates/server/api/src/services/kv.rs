@@ -2,7 +2,6 @@
 
 use member::Consumer;
 use member::Error;
-use metrics::CancelGuard;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use state::{Deferred, Response, quota, validate};
@@ -49,19 +48,7 @@ async fn write(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<message::Response, Error> {
     admission::quota::check(call, bytes).await?;
-
-    // etcd would have proposed the write by now, so a cancellation during the wait for admission
-    // counts as a failed proposal.
-    let cancel_guard = CancelGuard::new(|| call.shard.metrics.proposals_failed.inc());
-    let permit = admit(call, Cost::Write(bytes)).await;
-    cancel_guard.disarm();
-
-    let applied = {
-        let mut entry = pb::InternalRaftRequest::default();
-        fill(&mut entry);
-        call.propose(permit?, entry)
-    };
-    let mut applied = applied.await?;
+    let mut applied = call.apply(Cost::Write(bytes), fill).await?;
 
     let response = applied.outcome.as_mut();
     let response = response.map_err(|rejected| Error::from(rejected.0))?;

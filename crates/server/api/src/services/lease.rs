@@ -15,16 +15,17 @@ use super::paged::{self, PAGE_BYTES};
 use crate::admission::{self, Cost, admitted};
 use crate::call::Call;
 use crate::message;
+use crate::restriction::Host;
 
 /// Grants a lease. For id 0 the server chooses one: a request id, which is unique unless a client
-/// has guessed it.
+/// has guessed it. A host gets one that shows its owner.
 pub(crate) async fn grant(
     call: &Call,
     mut request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Error> {
     admission::quota::check(call, quota::LEASE_COST).await?;
 
-    while request.id == 0 {
+    while request.id == 0 && Host::of(call).is_none() {
         request.id = call.member().next_lease_id();
     }
     request.ttl = request.ttl.max(call.shard.settings.lease_ttl_min_s);

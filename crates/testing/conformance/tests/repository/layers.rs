@@ -50,8 +50,8 @@ const MEMBER: Layers = Layers {
             reason: "each serves one protocol; a member sends through `peer::client` and `peer::queues`",
         },
         Layer {
-            modules: &["certificates::service"],
-            reason: "it is optional, and the cluster's duties work without it",
+            modules: &["certificates::service", "host_sweep"],
+            reason: "each is optional, and the cluster's duties work without it",
         },
         Layer {
             modules: &["cluster"],
@@ -228,6 +228,10 @@ const SERVICES: Layers = Layers {
         Layer {
             modules: &["drain", "register", "cache"],
             reason: "they write, to the cluster or to the disk, and no lookup may wait for a write",
+        },
+        Layer {
+            modules: &["ownership"],
+            reason: "a member checks a host's writes with it, and keeps no directory for that",
         },
         Layer {
             modules: &["listing"],

@@ -108,7 +108,9 @@ fn one_token_connects_many_hosts_and_their_commands_use_the_agent() {
     assert_has(&one.ok("token list --dir m"), "enrolls agents into apps");
 
     assert_has(&ok(&mut second.command("service list")), "10.0.0.1:80");
-    ok(&mut second.command("service drain web 10.0.0.1:80"));
+    let denied = run(&mut second.command("service drain web 10.0.0.1:80"));
+    assert_has(&denied.err, "permission denied");
+    ok(&mut first.command("service drain web 10.0.0.1:80"));
     ok(&mut second.command("keys export /config/ exported"));
     assert_eq!(read(second.home.path("exported/a")), "b");
     let said = ok(&mut first.command("status --command-timeout 30s"));

@@ -241,9 +241,11 @@ fn three_thousand_enrollments_write_nothing_and_fail_no_other_client() {
         let batches = Vec::from_iter(batches.into_iter().map(|batch| batch.join()));
         is_done.store(true, Ordering::Relaxed);
         writer.join().expect("no write fails");
-        for batch in batches {
+        for (number, batch) in batches.into_iter().enumerate() {
             let batch = batch.expect("all enroll");
-            batch[149].put(one, "services/web/1").expect("access");
+            batch[149]
+                .put(one, &format!("services/web/{number}"))
+                .expect("access");
         }
     });
     assert!(state() == before);
