@@ -2,8 +2,15 @@
 groups:
   - name: quorate-agents
     rules:
+      # The labels host, host_group, host_state and host_drained come from /prometheus/hosts.
+      - alert: QuorateHostDown
+        expr: count by (host_group, host, host_state) (up{host_state=~'failed|stopped',host_drained='false'})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The agent of {{ $labels.host }} has {{ $labels.host_state }}, so the host's instances are withdrawn. See `quorate host list`.
       - alert: QuorateAgentDown
-        expr: up{job='quorate-agent'} == 0
+        expr: up{job='quorate-agent',host_state!~'left|revoked',host_drained!='true'} == 0
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -3,6 +3,7 @@
 //! A host has a few ordinary keys ([`Part`]), from which [`Host`] derives its state. The ID of a
 //! lease shows its [`Owner`]. Only the `async` functions make calls.
 
+mod facts;
 mod host;
 mod id;
 mod owner;

@@ -31,6 +31,7 @@ mod dns;
 mod drain;
 mod environment;
 mod follow;
+mod host_records;
 mod layout;
 mod limits;
 mod listing;
@@ -55,9 +56,12 @@ pub use directory::{AbsentInstance, Unknown};
 pub use drain::{DrainOutcome, DrainRequest};
 pub use environment::Environment;
 pub use follow::{Follower, Position, Source, Subscriber};
+pub use host_records::{VisibleHosts, check_drain_reason};
 pub use layout::{PREFIX, Prefixes, Span};
 pub use limits::{ConnectionLimits, Limits};
-pub use listing::{IgnoredKey, ListedInstance, ListedService, Listing, watch_listing};
+pub use listing::{
+    IgnoredKey, ListedInstance, ListedService, Listing, VanishedInstance, watch_listing,
+};
 pub use marker::is_drain_marker;
 pub use mirror::Staleness;
 pub use server::{Ports, Server};

@@ -2,6 +2,8 @@
 //!
 //! `docs/develop/services.md` describes the JSON. Start with [`Listing::read`].
 
+mod vanished;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use crate::limits::Limits;
 use crate::mirror::Staleness;
 use crate::shared_mirror::{STALE_POLL, SharedMirror};
 use crate::update::V2Failure;
+pub use vanished::VanishedInstance;
 
 /// One for the process, as the memory limit is.
 static TURN: Semaphore = Semaphore::const_new(1);
@@ -38,6 +41,9 @@ pub struct Listing {
     pub left_out: Vec<IgnoredKey>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentInstance>,
+    /// Only [`Source::explain`] finds these.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub vanished: Vec<VanishedInstance>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<Staleness>,
     /// The reason why instances may be missing.
@@ -74,6 +80,12 @@ pub struct ListedInstance {
     /// Whether its key has vanished during a fault, and it is served for a grace period.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
+    /// `GROUP/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The reason of its host's drain, which only [`Source::explain`] finds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_drain: Option<String>,
 }
 
 /// A key under the services prefix that is not a valid instance.
@@ -221,6 +233,7 @@ impl Listing {
             services: services.collect(),
             left_out: evicted.into_iter().chain(left_out).collect(),
             absent,
+            vanished: Vec::new(),
             stale,
             incomplete,
         }
@@ -331,5 +344,7 @@ pub(crate) fn listed(directory: &Directory, entry: &Entry) -> ListedInstance {
         api: entry.key.api,
         expires: entry.lease != 0 || entry.expiry.is_some(),
         unconfirmed: directory.is_unconfirmed(&entry.key),
+        host: instance.host.as_ref().map(ToString::to_string),
+        host_drain: None,
     }
 }

@@ -121,7 +121,7 @@ impl Server {
             let (settings, dns, source, environment, agent) = parts.expect("there is one thread");
             // For the tasks of connections.
             environment.boundary.adopt_thread();
-            let source = source.within(environment.limits);
+            let source = Rc::new(source.within(environment.limits));
             let zones = settings.zones;
             let mirror = Rc::new(SharedMirror::new(
                 settings.prefixes,
@@ -132,8 +132,9 @@ impl Server {
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
-            let catalog = Rc::new(Catalog::new(mirror.clone(), counters.clone(), datacenter));
-            (Rc::new(Connections(catalog)), async move {
+            let catalog =
+                Catalog::new(mirror.clone(), source.clone(), counters.clone(), datacenter);
+            (Rc::new(Connections(catalog.into())), async move {
                 let server = Dns::new(
                     mirror.clone(),
                     counters,

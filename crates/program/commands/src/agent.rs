@@ -18,6 +18,7 @@ use services::agent::{Agent, HostAddress, Options};
 use services::problems::Problems;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::local::agent::host::host_id;
 use crate::local::agent::{ADDRESS_VARIABLE, CATALOG, DNS, GATEWAY, settings};
 use crate::table::{Action, Connection, Invocation, Row};
 use crate::{runtime, shared_flags};
@@ -127,6 +128,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     let problems = Problems::default();
     let renewal = Renewal::new(&cluster, given.text("data-dir").as_ref(), &problems);
     let follows_members = cluster.endpoints_file.is_some();
+    let host = host_id(&cluster);
     let mut signals = Signals::catch()?;
     // People send it after they have changed a file, which the agent notices by itself.
     let _hangups = signal(SignalKind::hangup()).map_err(|why| why.to_string())?;
@@ -155,7 +157,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
             .map(PathBuf::from),
         address: HostAddress::new(&address),
         problems: problems.clone(),
-        host: None,
+        host,
         lockout: renewal.lockout(),
     });
     let agent = agent.await?;

@@ -46,7 +46,8 @@ pub(crate) fn print(path: &[String]) -> Result<(), CommandError> {
 }
 
 pub(crate) fn overview() -> String {
-    let mut text = format!("Quorate is {TAGLINE}.\nUsage: quorate [COMMAND] [flags]\n");
+    let mut text = format!("Quorate is {TAGLINE}.\n");
+    text += "Usage: quorate [COMMAND] [flags]. For flags and examples: quorate help COMMAND\n";
     for (title, rows) in GROUPS {
         for (index, row) in rows.iter().enumerate() {
             let title = if index == 0 { *title } else { "" };
@@ -54,6 +55,5 @@ pub(crate) fn overview() -> String {
         }
     }
     let others: Vec<_> = OTHERS.iter().map(|row| row.name).collect();
-    text += &format!("{:9}{}\n", "Other", others.join(", "));
-    text + "Run 'quorate help COMMAND' for flags and examples, such as 'quorate help server'\n"
+    text + &format!("{:9}{}\n", "Other", others.join(", "))
 }

@@ -21,6 +21,7 @@ mod etcd_tools;
 mod gateway;
 mod grpc_proxy;
 mod help;
+mod host;
 mod init;
 mod install;
 mod join;

@@ -11,11 +11,14 @@ use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use ctl::Format;
 use ctl::session::Session;
-use services::{Listing, Source, Staleness, Unknown};
+use hosts::State;
+use services::{Listing, Source, Staleness, Unknown, VanishedInstance};
 
 use crate::runtime::with_log;
 use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
+
+const HOST_DRAINED: &str = " (its host is drained)";
 
 pub(crate) const ROW: Row = Row {
     name: "service",
@@ -35,7 +38,8 @@ const LIST: Row = Row {
     usage: "[NAME] [flags]",
     description: "\
 Lists the instances of all services, or of the service NAME, and the keys that are not valid
-registrations. With `-w json`, each listing is one line of JSON.",
+registrations. Without --watch, it also lists the instances that have vanished with their host.
+With `-w json`, each listing is one line of JSON.",
     flags: || {
         vec![
             flags::rest(),
@@ -97,8 +101,11 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         })
     };
     let source = Source::new(session.options.clone())?;
-    let listing = source.list(&prefixes, name).await?;
+    let mut listing = source.list(&prefixes, name).await?;
     if !given.is_on("watch") {
+        if let Err(why) = source.explain(&mut listing, name).await {
+            eprintln!("Warning: cannot read the hosts, so vanished instances are missing: {why}");
+        }
         // A user's permissions may be limited on purpose.
         let failure = listing.incomplete.filter(|why| *why != Unknown::Denied);
         say!("{}", text_of(listing)?);
@@ -123,13 +130,20 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
 }
 
 fn table(listing: &Listing) -> String {
-    let mut rows =
-        vec![["SERVICE", "ID", "ADDRESS", "WEIGHT", "TAGS", "HEALTH"].map(str::to_owned)];
+    let mut rows = vec![
+        [
+            "SERVICE", "ID", "ADDRESS", "WEIGHT", "TAGS", "HEALTH", "HOST",
+        ]
+        .map(str::to_owned),
+    ];
     for service in &listing.services {
         rows.extend(service.instances.iter().map(|instance| {
             let mut health = with_reason(instance.health, &instance.reason);
             if instance.unconfirmed {
                 health += " (unconfirmed)";
+            }
+            if instance.host_drain.is_some() {
+                health += HOST_DRAINED;
             }
             let tags = if instance.tags.is_empty() {
                 "-".to_owned()
@@ -138,14 +152,15 @@ fn table(listing: &Listing) -> String {
             };
             let weight = instance.weight.to_string();
             [
-                &service.name,
+                service.name.as_str(),
                 &instance.id,
                 &instance.address,
                 &weight,
                 &tags,
                 &health,
+                instance.host.as_deref().map_or("-", host_name),
             ]
-            .map(|text| harmless(text))
+            .map(harmless)
         }));
     }
     rows.extend(listing.absent.iter().map(|instance| {
@@ -157,9 +172,14 @@ fn table(listing: &Listing) -> String {
             "-",
             "-",
             &health,
+            "-",
         ]
         .map(harmless)
     }));
+    rows.extend(listing.vanished.iter().map(vanished_row));
+    if rows[1..].iter().all(|[.., host]| host == "-") {
+        rows.iter_mut().for_each(|[.., host]| host.clear());
+    }
 
     let lines = cli::output::columns(&rows).into_iter();
     let left_out = listing.left_out.iter().map(|left_out| {
@@ -176,6 +196,27 @@ fn table(listing: &Listing) -> String {
         .chain(incomplete)
         .chain(listing.stale.map(stale_line));
     lines.collect::<Vec<_>>().join("\n")
+}
+
+fn vanished_row(instance: &VanishedInstance) -> [String; 7] {
+    let mut health = match instance.host_state {
+        State::Stopped => "gone: its agent stopped".to_owned(),
+        State::Revoked => "gone: its host was revoked".to_owned(),
+        state => format!("gone: its host {}", state.name()),
+    };
+    if let Some(since) = instance.since {
+        health += &format!(" at {}", go::rfc3339::seconds(Duration::from_secs(since)));
+    }
+    if instance.host_drain.is_some() {
+        health += HOST_DRAINED;
+    }
+    let (service, host) = (instance.service.as_str(), host_name(&instance.host));
+    [service, &instance.id, "-", "-", "-", &health, host].map(harmless)
+}
+
+/// `GROUP/NAME`, or `NAME` for a host without a group.
+fn host_name(id: &str) -> &str {
+    id.strip_prefix("-/").unwrap_or(id)
 }
 
 fn stale_line(Staleness { age_ms }: Staleness) -> String {

@@ -2,6 +2,7 @@
 //! [`render`] formats them.
 
 mod agent;
+mod hosts;
 mod local;
 mod probe;
 mod render;
@@ -37,8 +38,9 @@ pub(crate) const ROW: Row = Row {
     usage: "[flags] [FILE]",
     description: "\
 Shows the members, leader, lag, failure tolerance, size, memory, alarms, backups and certificate
-expiry of a Quorate or etcd cluster, and a remedy for each problem. One endpoint is enough. It
-works without a quorum. Unless --command-timeout is set, it finishes within 3 seconds.
+expiry of a Quorate or etcd cluster, and a remedy for each problem. It also sums up the application
+hosts, which do not affect the result. One endpoint is enough. It works without a quorum. Unless
+--command-timeout is set, it finishes within 3 seconds.
 
 FILE is a member's configuration file or static pod manifest. It replaces the endpoints, and
 supplies the default certificates.
@@ -139,7 +141,8 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
             }
         }
 
-        let mut text = render::text(&diagnosis, has_color);
+        let hosts = diagnosis.cluster.and_then(|id| prober.take_hosts(id));
+        let mut text = render::text(&diagnosis, hosts.as_ref(), has_color);
         if text.contains("docs/") && Path::new(MANUAL).is_dir() {
             text += &format!("\nThe manual is in {MANUAL}.\n");
         }
@@ -149,7 +152,13 @@ fn report(call: &Invocation<'_>) -> Result<Health, CommandError> {
         }
 
         match session.format() {
-            Format::Json => say!("{}", serde_json::json!(diagnosis)),
+            Format::Json => {
+                let mut report = serde_json::json!(diagnosis);
+                if let Some(hosts) = hosts {
+                    report["hosts"] = serde_json::json!(hosts);
+                }
+                say!("{report}");
+            }
             _ if is_watching => {
                 let clear = if is_screen { CLEAR_SCREEN } else { "" };
                 say!("{clear}{}\n{text}", go::rfc3339::seconds(now));

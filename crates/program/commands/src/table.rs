@@ -40,6 +40,7 @@ crate::clean::ROW,
     ]),
     ("Network", &[
         crate::service::ROW,
+        crate::host::ROW,
         crate::agent::ROW,
         crate::template::ROW,
         crate::gateway::ROW,

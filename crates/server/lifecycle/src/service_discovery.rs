@@ -107,7 +107,7 @@ impl ServiceDiscovery {
         Ok(ServiceDiscovery {
             server: Server::start(settings, ports, source, environment)?,
             connections: connections.into(),
-            // The server only reads, and only the prefixes of services.
+            // The server only reads, and only the keys of services and hosts.
             user: (config.auth.services_publish && config.auth.services_user.is_empty())
                 .then_some(state::auth::ROOT),
         })

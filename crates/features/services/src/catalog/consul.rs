@@ -114,7 +114,7 @@ impl<'a> Call<'a> {
         json!({
             "Node": {
                 "ID": host,
-                "Node": host,
+                "Node": node(entry),
                 "Address": host,
                 "Datacenter": self.datacenter,
                 "TaggedAddresses": {},
@@ -131,6 +131,14 @@ impl<'a> Call<'a> {
             },
             "Checks": [check(entry)],
         })
+    }
+}
+
+/// The name of the instance's host, or else its address.
+fn node(Entry { instance, .. }: &Entry) -> String {
+    match &instance.host {
+        Some(host) => host.name().to_owned(),
+        None => instance.address.host.to_string(),
     }
 }
 
@@ -151,7 +159,7 @@ fn status(entry: &Entry) -> &'static str {
 /// `ModifyIndex` must change with anything in the instance.
 fn check(entry: &Entry) -> Value {
     json!({
-        "Node": entry.instance.address.host.to_string(),
+        "Node": node(entry),
         "CheckID": format!("service:{}", id(entry)),
         "Name": format!("Service '{}' check", entry.service),
         "Status": status(entry),

@@ -3,6 +3,7 @@
 
 mod blocking;
 mod consul;
+mod host_targets;
 mod lookup;
 mod metrics;
 mod prometheus;
@@ -24,20 +25,25 @@ use transport::{Caller, Handler, Incoming, ResponseFuture, origins};
 
 use crate::counters::Counters;
 use crate::directory::{Directory, Unknown};
+use crate::follow::Source;
 use crate::listing::Listing;
 use crate::names::quoted;
 use crate::shared_mirror::SharedMirror;
 use crate::value::Instance;
 use blocking::Blocking;
+use host_targets::{HostTargets, Selection};
 use lookup::Lookup;
 
 /// Time for which a request waits for the memory of responses that their clients have not read yet.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
+/// The header of a response that may lack instances.
+const INCOMPLETE: &str = "x-quorate-incomplete";
+
 /// The parameters of `/services/NAME`.
 const LOOKUP: [&str; 4] = ["tag", "failing", "index", "wait"];
 
-const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, /health and /metrics, \
+const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, /prometheus/hosts, /health and /metrics, \
     and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
 
 pub(crate) struct Catalog {
@@ -46,6 +52,7 @@ pub(crate) struct Catalog {
     /// `None`: Consul's paths are not served.
     datacenter: Option<String>,
     blocking: Blocking,
+    hosts: HostTargets,
     unsent: Arc<Semaphore>,
     /// All permits of `unsent`, including those in use.
     unsent_max: Cell<usize>,
@@ -125,11 +132,13 @@ impl Handler for Catalog {
 impl Catalog {
     pub(crate) fn new(
         mirror: Rc<SharedMirror>,
+        source: Rc<Source>,
         counters: Arc<Counters>,
         datacenter: Option<String>,
     ) -> Catalog {
         Catalog {
             blocking: Blocking::new(mirror.clone()),
+            hosts: HostTargets::new(source),
             mirror,
             counters,
             datacenter,
@@ -165,6 +174,7 @@ impl Catalog {
                 })
                 .await
             }
+            ("/prometheus/hosts", _) => self.hosts(&query).await,
             (_, Some(datacenter)) if path.starts_with("/v1/") => {
                 self.consul(path, &query, datacenter).await
             }
@@ -198,6 +208,18 @@ impl Catalog {
             Ok(Lookup::of(directory, &name, query, self.mirror.staleness())?.to_json())
         })
         .await
+    }
+
+    async fn hosts(&self, query: &Query) -> Result<Response<Body>, Refusal> {
+        let selection = Selection::parse(query)?;
+        // A process that may serve no instance, such as a corrupt member, serves no host either.
+        drop(self.directory()?);
+        let bytes_max = self.mirror.limits.get().unsent_bytes;
+        let targets = self.hosts.get(&selection, bytes_max).await?;
+
+        let mut response = self.json(None, |_| Ok(targets.to_json(&selection))).await?;
+        response.headers_mut().remove(INCOMPLETE);
+        Ok(response)
     }
 
     /// In the form of a member's `/health`.
@@ -295,9 +317,7 @@ impl Catalog {
         let mut response = respond(StatusCode::OK, "application/json", body);
         let service = service.map(str::to_ascii_lowercase);
         if self.directory()?.doubt(service.as_deref()).is_some() {
-            response
-                .headers_mut()
-                .insert("x-quorate-incomplete", boolean(true));
+            response.headers_mut().insert(INCOMPLETE, boolean(true));
         }
         Ok(response)
     }

@@ -39,6 +39,10 @@ pub(super) fn targets(directory: &Directory, query: &Query) -> Result<String, Un
             add("service", service);
             add("id", id);
             add("health", instance.health());
+            if let Some(host) = &instance.host {
+                add("host", host.name());
+                add("host_group", host.group().unwrap_or("-"));
+            }
             // With commas at both ends, so that `.*,TAG,.*` finds each tag.
             add("tags", &format!(",{},", instance.tags.join(",")));
             for (name, value) in &instance.metadata {

@@ -85,6 +85,18 @@ impl Directory {
         }
     }
 
+    /// The instances of the hosts with this lowercase name, in any group and of any health.
+    pub(crate) fn find_on_host(&self, name: &str) -> Result<Vec<&Entry>, Unknown> {
+        let wanted = super::reversed(name);
+        let found = self.hosts_from(wanted.clone());
+        let found = found.take_while(|(name, _)| *name == wanted);
+        let found = Vec::from_iter(found.map(|(_, entry)| entry));
+        match found.is_empty().then(|| self.doubt(None)).flatten() {
+            Some(why) => Err(why),
+            None => Ok(found),
+        }
+    }
+
     /// All instances that are kept. For counts, and never for the result of a lookup.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         let services = self.services.iter();

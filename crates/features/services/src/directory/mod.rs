@@ -33,6 +33,8 @@ pub(crate) use view::OwnCheck;
 const KEY_OVERHEAD: usize = 512;
 /// The same for each further table that it is the first in: those of its service and of its address.
 const TABLE_OVERHEAD: usize = 512;
+/// The same for its row in the table of hosts.
+const HOST_OVERHEAD: usize = 192;
 /// With more changed keys, [`Directory::take_changes`] no longer names them.
 const CHANGES_MAX: usize = 10_000;
 
@@ -132,6 +134,8 @@ pub(crate) struct Directory {
     dotted: BTreeSet<Vec<u8>>,
     /// The passing instances at each address.
     addresses: BTreeMap<IpAddr, BTreeMap<Key, Rc<Entry>>>,
+    /// The instances that name their host, by that name with its bytes reversed.
+    by_host: BTreeMap<(Vec<u8>, Key), Rc<Entry>>,
     /// By path, a zero byte and the key, because keys may differ only in their case.
     sky: BTreeMap<Box<[u8]>, SkyEntry>,
     /// The reason in each drain marker, by its key.
@@ -163,6 +167,7 @@ impl Directory {
             services: BTreeMap::new(),
             dotted: BTreeSet::new(),
             addresses: BTreeMap::new(),
+            by_host: BTreeMap::new(),
             sky: BTreeMap::new(),
             drains: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
@@ -366,6 +371,9 @@ impl Directory {
             let there = self.addresses.entry(ip).or_default();
             there.insert(entry.key.clone(), entry.clone());
         }
+        if let Some(place) = host_place(&entry) {
+            self.by_host.insert(place, entry.clone());
+        }
         Content::Instance(entry)
     }
 
@@ -407,6 +415,9 @@ impl Directory {
             if there.is_empty() {
                 self.addresses.remove(&ip);
             }
+        }
+        if let Some(place) = host_place(entry) {
+            self.by_host.remove(&place);
         }
     }
 
@@ -472,6 +483,19 @@ impl Directory {
         next.is_some_and(|name| name.starts_with(&start))
     }
 
+    /// Whether the name of an instance's host ends with a dot and `suffix`.
+    pub(crate) fn has_host_below(&self, suffix: &str) -> bool {
+        let start = Vec::from_iter(suffix.bytes().rev().chain(*b"."));
+        let next = self.hosts_from(start.clone()).next();
+        next.is_some_and(|(name, _)| name.starts_with(&start))
+    }
+
+    /// The instances with the reversed names of their hosts, from this one on.
+    fn hosts_from(&self, start: Vec<u8>) -> impl Iterator<Item = (&[u8], &Entry)> {
+        let found = self.by_host.range((start, Key::v3(Bytes::new()))..);
+        found.map(|((name, _), entry)| (&name[..], &**entry))
+    }
+
     /// Whether a passing instance has one of these addresses.
     pub(crate) fn has_address_in(&self, range: RangeInclusive<IpAddr>) -> bool {
         self.addresses.range(range).next().is_some()
@@ -519,7 +543,9 @@ fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
     let parsed = match content {
         Content::Instance(entry) => {
             let original = entry.original.as_ref().map_or(0, Bytes::len);
-            key.bytes.len() + original + 2 * entry.service.len() + entry.instance.heap_bytes()
+            let host = usize::from(entry.instance.host.is_some()) * HOST_OVERHEAD;
+            let names = key.bytes.len() + original + 2 * entry.service.len();
+            names + host + entry.instance.heap_bytes()
         }
         Content::Drain => value.len(),
         Content::Sky => 3 * key.bytes.len() + value.len(),
@@ -530,6 +556,11 @@ fn size_of_key(key: &Key, value: &[u8], content: &Content) -> usize {
 
 fn reversed(name: &str) -> Vec<u8> {
     name.bytes().rev().collect()
+}
+
+fn host_place(entry: &Entry) -> Option<(Vec<u8>, Key)> {
+    let host = entry.instance.host.as_ref()?;
+    Some((reversed(host.name()), entry.key.clone()))
 }
 
 fn passing_ip(entry: &Entry) -> Option<IpAddr> {

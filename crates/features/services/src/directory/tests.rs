@@ -35,6 +35,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
     let values = [
         "10.0.0.1:80",
         r#"{"host":"10.0.0.1"}"#,
+        r#"{"Addr":"10.0.0.1:80","Meta":{"quorate_host":"g/h"}}"#,
         r#"{"Failing":{"Addr":"10.0.0.1:80"}}"#,
         r#"{"Failing":{"Addr":"10.0.0.1:80"},"Drained":{"Reason":"own"}}"#,
         r#"{"Drained":{"Reason":"marker"}}"#,
@@ -45,6 +46,7 @@ fn any_history_gives_the_directory_of_its_last_keys() {
         let counts = (
             directory.at([10, 0, 0, 1].into()).count(),
             directory.sky.len(),
+            directory.find_on_host("h").map(|found| found.len()),
             directory.has_service_below("c"),
         );
         (Listing::of(directory, None, None), directory.used(), counts)

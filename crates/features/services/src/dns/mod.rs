@@ -11,6 +11,7 @@
 mod amplification;
 mod answer_cache;
 mod external;
+mod node;
 mod record;
 mod recursor;
 mod resolve;

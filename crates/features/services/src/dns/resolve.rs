@@ -192,6 +192,13 @@ impl Search<'_> {
         None
     }
 
+    /// The result for a name whose records may be wrong. The answer fails, and `note` is logged.
+    pub(super) fn fail(&mut self, note: String) -> Found {
+        self.has_unresolved = true;
+        self.note = Some(note);
+        None
+    }
+
     /// The records of this name server's own name.
     pub(super) fn own_address(&mut self, kind: RecordType) -> Vec<Record> {
         self.expires_ms = 0;

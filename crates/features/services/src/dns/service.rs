@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `[TAG.]NAME.service[.DC]` | A, AAAA, SRV, TXT of the passing instances |
 //! | `_NAME._TAG[.service][.DC]` | the same; `_tcp` and `_udp` mean all tags |
+//! | `HOST.node[.DC]` | see [`node`] |
 //! | `HEX.addr[.DC]` | the address of an instance: the target of its SRV record |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::rr::RecordType;
 
+use super::node;
 use super::record::{Glue, Record, Ttl};
 use super::resolve::{Found, Search};
 use crate::directory::Entry;
@@ -32,7 +34,7 @@ pub(super) fn find(search: &mut Search<'_>, name: &str, kind: RecordType) -> Fou
     }
     let labels = below(labels, &zones.datacenter).unwrap_or(labels);
     // Resolvers ask for each label in turn, and give up at one that does not exist (RFC 9156).
-    if ["", "service", "addr"].contains(&labels) {
+    if ["", "service", "addr", "node"].contains(&labels) {
         return Some(Vec::new());
     }
     if labels == SERVER {
@@ -45,6 +47,9 @@ pub(super) fn find(search: &mut Search<'_>, name: &str, kind: RecordType) -> Fou
         };
         let record = Record::address(ip, ttl(search, entry));
         return Some(Vec::from_iter((record.kind == kind).then_some(record)));
+    }
+    if let Some(host) = below(labels, "node") {
+        return node::find(search, name, host, kind);
     }
     let inner = below(labels, "service");
     let labels = inner.unwrap_or(labels);

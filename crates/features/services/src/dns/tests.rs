@@ -232,6 +232,61 @@ fn each_form_of_name_has_its_answer() {
 }
 
 #[test]
+fn a_host_has_the_addresses_of_its_instances_unless_its_name_is_ambiguous_or_unknown() {
+    let mut asked = Asked::new(&[]);
+    for (id, (host, address)) in [
+        ("a/app", r#""Addr":"10.0.0.1:80""#),
+        ("a/app", r#""Addr":"10.0.0.1:81""#),
+        ("a/app", r#""Addr":"127.0.0.1:80""#),
+        ("a/app", r#""Failing":{"Addr":"[fd00::1]:80"}"#),
+        ("a/myapp", r#""Addr":"10.0.0.2:80""#),
+        ("-/db.eu.example", r#""Addr":"10.0.0.3:80""#),
+        ("a/twin", r#""Addr":"10.0.0.4:80""#),
+        ("b/twin", r#""Addr":"10.0.0.5:80""#),
+        ("-/moved", r#""Addr":"10.0.0.6:80""#),
+        ("a/moved", r#""Addr":"10.0.0.6:81""#),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let key = format!("services/web/{id}");
+        let value = format!(r#"{{{address},"Meta":{{"quorate_host":"{host}"}}}}"#);
+        let directory = &mut asked.directory;
+        directory.put(Api::V3, key.as_bytes(), value.as_bytes(), Lifetime::Lasting);
+    }
+    let check = |asked: &mut Asked, name: &str, kind, expected: &str| {
+        let answer = asked.ask(&format!("{name}.quorate"), kind, UDP);
+        let mut parts = vec![format!("{:?}", answer.metadata.response_code)];
+        parts.extend(answer.answers.iter().map(|record| record.data.to_string()));
+        assert_eq!(parts.join(" "), expected, "{name} {kind}");
+    };
+
+    for (name, kind, expected) in [
+        ("APP.node", A, "NoError 10.0.0.1"),
+        ("app.node.dc1", AAAA, "NoError fd00::1"),
+        ("app.node", SRV, "NoError"),
+        ("db.eu.example.node", A, "NoError 10.0.0.3"),
+        ("eu.example.node", A, "NoError"),
+        ("node", A, "NoError"),
+        ("pp.node", A, "NXDomain"),
+        ("db.node", A, "NXDomain"),
+        ("twin.node", A, "ServFail"),
+        ("moved.node", A, "NoError 10.0.0.6"),
+    ] {
+        check(&mut asked, name, kind, expected);
+    }
+
+    let gap = Gap {
+        why: crate::directory::Unknown::Denied,
+        api: Api::V3,
+        span: Span::below(b"services/secret/"),
+    };
+    asked.directory.set_gaps(|_| true, vec![gap]);
+    check(&mut asked, "db.node", A, "ServFail");
+    check(&mut asked, "app.node", A, "NoError 10.0.0.1");
+}
+
+#[test]
 fn a_name_and_its_ancestors_exist_for_every_type_and_a_cname_stands_alone() {
     let mut asked = Asked::new(KEYS);
     for leaf in [

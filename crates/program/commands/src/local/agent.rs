@@ -2,6 +2,7 @@
 
 pub(crate) mod enrollment;
 pub(crate) mod evidence;
+pub(crate) mod host;
 pub(crate) mod report;
 
 use std::ffi::OsString;

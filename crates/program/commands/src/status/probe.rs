@@ -2,7 +2,7 @@
 //!
 //! Each response is recorded as it arrives, so a request that hangs hides nothing else.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,7 +12,9 @@ use client::{
 };
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all, join3};
-use health::{ConnectionError, Failure, MARKER, Member, Metrics, Overview, Probe, Read, Waiting};
+use health::{
+    ConnectionError, Failure, Id, MARKER, Member, Metrics, Overview, Probe, Read, Waiting,
+};
 use pki::x509::Certificate;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -20,6 +22,8 @@ use tokio::time::Instant;
 use transport::dial::{DialError, DialErrorKind};
 use transport::grpc::status::Status;
 use transport::http_client::Connection;
+
+use super::hosts::Hosts;
 
 /// Maximum number of probes. Further advertised URLs are skipped.
 const PROBES_MAX: usize = 128;
@@ -35,6 +39,8 @@ pub(super) struct Prober {
     /// Auth tokens by endpoint. `--watch` reuses them, because a login needs a quorum and writes a
     /// log entry.
     tokens: RefCell<BTreeMap<String, String>>,
+    /// The hosts that the last round has found, with their cluster.
+    hosts: Cell<Option<(Id, Hosts)>>,
 }
 
 impl Prober {
@@ -48,8 +54,14 @@ impl Prober {
                 None,
             )?,
             tokens: RefCell::default(),
+            hosts: Cell::default(),
             options,
         })
+    }
+
+    pub(super) fn take_hosts(&self, cluster: Id) -> Option<Hosts> {
+        let (own, hosts) = self.hosts.take()?;
+        (own == cluster).then_some(hosts)
     }
 
     /// Returns the probes of the given endpoints in their order, then those of advertised URLs,
@@ -64,10 +76,12 @@ impl Prober {
             .build();
         let runtime = runtime.map_err(|why| format!("cannot start the event loop: {why}"))?;
 
+        self.hosts.set(None);
         let round = Round {
             prober: self,
             deadline: Instant::now() + timeout,
             probes: RefCell::default(),
+            has_asked_hosts: Cell::new(false),
         };
         let endpoints = self.options.endpoints.iter();
         let mut targets: Vec<_> = endpoints
@@ -93,6 +107,7 @@ struct Round<'a> {
     prober: &'a Prober,
     deadline: Instant,
     probes: RefCell<Vec<Probe>>,
+    has_asked_hosts: Cell<bool>,
 }
 
 impl Round<'_> {
@@ -291,6 +306,26 @@ impl<'a> Target<'a> {
             Err(_) => Some(Read::Failed),
         };
         self.record().read = read;
+
+        if read == Some(Read::Served) && !self.round.has_asked_hosts.replace(true) {
+            let cluster = Id(status.header.map_or(0, |header| header.cluster_id));
+            let limit = self
+                .round
+                .deadline
+                .saturating_duration_since(Instant::now())
+                / 2;
+            let hosts = Hosts::read(self.options(), limit).await;
+            (self.round.prober.hosts).set(hosts.map(|hosts| (cluster, hosts)));
+        }
+    }
+
+    /// The connection to this endpoint, which never logs in.
+    fn options(&self) -> Options {
+        let given = &self.round.prober.options;
+        Options {
+            credentials: self.token().map_or(Credentials::None, Credentials::Token),
+            ..given.with_endpoints(vec![self.endpoint.clone()])
+        }
     }
 
     fn is_anonymous_and_remote(&self) -> bool {
@@ -332,14 +367,7 @@ impl<'a> Target<'a> {
 
     /// Makes a single attempt, so that a refused connection is reported immediately.
     async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, CallError> {
-        let channel = Channel::new(Options {
-            credentials: self.token().map_or(Credentials::None, Credentials::Token),
-            ..self
-                .round
-                .prober
-                .options
-                .with_endpoints(vec![self.endpoint.clone()])
-        });
+        let channel = Channel::new(self.options());
         let channel = channel.map_err(|why| CallError::Status(Status::internal(why)))?;
         channel.connect_once().await.map_err(CallError::Dial)?;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cli::harmless;
 use health::{Assessed, Diagnosis, Finding, Health, Member, Remedy, Report, Severity};
 
+use super::hosts::Hosts;
 use crate::page::wrap_within;
 use crate::terminal;
 use crate::units::size;
@@ -26,13 +27,14 @@ const GAP: usize = 2;
 /// The columns after the name, for a terminal that needs several tables: health, then resources.
 const NARROW_TABLES: [&[usize]; 2] = [&[1, 7, 2, 4], &[3, 5, 6]];
 
-pub(super) fn text(diagnosis: &Diagnosis, has_color: bool) -> String {
+pub(super) fn text(diagnosis: &Diagnosis, hosts: Option<&Hosts>, has_color: bool) -> String {
     let page = Page { has_color };
     let state = &diagnosis.state;
+    let hosts = hosts.map(|hosts| page.paragraph(DIM, "Hosts", &hosts.text()));
     let mut sections = vec![
         page.headline(diagnosis),
         page.members(state),
-        page.facts(diagnosis),
+        page.facts(diagnosis) + hosts.as_deref().unwrap_or_default(),
     ];
     let findings = state.assessment.findings.iter();
     sections.extend(findings.map(|finding| page.finding(finding, &state.overview.members)));

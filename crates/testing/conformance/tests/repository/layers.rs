@@ -146,6 +146,7 @@ const COMMANDS: Layers = Layers {
                 "gateway",
                 "grpc_proxy",
                 "help",
+                "host",
                 "init",
                 "install",
                 "join",
@@ -236,6 +237,10 @@ const SERVICES: Layers = Layers {
         Layer {
             modules: &["listing"],
             reason: "it is one presentation of a directory",
+        },
+        Layer {
+            modules: &["host_records"],
+            reason: "it makes calls on demand, which the mirror must never need",
         },
         Layer {
             modules: &["shared_mirror"],
