@@ -5,7 +5,7 @@
 #     -e ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 -e ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379 quorate
 #
 # Keep the Rust version equal to that of the release workflow: a PGO profile fits only one.
-FROM rust:1.95.0-slim-bookworm AS build
+FROM rust:1.100.1-slim-bookworm AS build
 WORKDIR /quorate
 COPY . .
 # The commit for `quorate version`, because the build context has no .git.

@@ -16,7 +16,7 @@ go test -C "$workloads" ./report
 
 linters=${tools%/*}/python-linters
 [[ -x $linters/bin/ruff ]] || scripts/install-peers.sh "${tools%/*}" python-linters
-"$linters/bin/ruff" check --no-cache --config 'src = ["examples/python"]' examples/python scripts site
+"$linters/bin/ruff" check --no-cache --target-version py315 --config 'src = ["examples/python"]' examples/python scripts site
 "$linters/bin/ruff" format --check --no-cache examples/python scripts site
 # etcd3 and grpc have no type information.
 PYTHONPATH=$linters python3 -m mypy --strict --ignore-missing-imports --cache-dir /dev/null examples/python scripts site

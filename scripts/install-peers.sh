@@ -55,7 +55,6 @@
 #   go-client-3.6/   client                   the same on 3.6.5
 #   go-programs/     mtls, register, …        the Go programs of examples/, and a client with a certificate
 #   rust-programs/   register, …              the Rust program of examples/, and one on the crate etcd-client
-#   rust-VERSION/    cargo, rustc             conda-forge's: the `rust-version` of Cargo.toml
 #   guest/           bin/, vmlinuz, initrd/   Debian's kernel, QEMU and mkfs programs, for scripts/guest.sh
 #   helm-3/          helm                     conda-forge's
 #   consul/          consul                   conda-forge's: the fleet test compares with it
@@ -78,7 +77,6 @@ scratch=$(mktemp -d "$peers/.scratch.XXXXXX")
 trap 'rm -rf "$scratch"' EXIT
 failed=0
 apt_fresh=
-rust_version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 
 say() { printf 'install-peers: %s\n' "$*"; }
 
@@ -204,7 +202,7 @@ etcd3_py() {
 }
 
 etcd3gw() {
-    python3 -m pip install --quiet --disable-pip-version-check --target . etcd3gw==2.7.0 && PYTHONPATH=. python3 -c 'import etcd3gw'
+    python3 -m pip install --quiet --disable-pip-version-check --target . etcd3gw==2.8.0 && PYTHONPATH=. python3 -c 'import etcd3gw'
 }
 
 node_etcd3() {
@@ -225,7 +223,7 @@ jetcd() {
 
 # Patroni brings its own python-etcd.
 patroni() {
-    python3 -m pip install --quiet --disable-pip-version-check --target . 'patroni[etcd]==4.1.5' psycopg2-binary==2.9.13 &&
+    python3 -m pip install --quiet --disable-pip-version-check --target . 'patroni[etcd]==4.1.6' psycopg2-binary==2.9.13 &&
         PYTHONPATH=. python3 -m patroni --version
 }
 
@@ -525,13 +523,6 @@ helm_3() { conda_helm "$1" 3.19.0; }
 
 helm_4() { conda_helm "$1" 4.2.0; }
 
-# Without its dependencies, so it uses the machine's C compiler and linker.
-oldest_rust() {
-    micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" --override-channels --channel conda-forge \
-        --no-deps "rust=$rust_version" "rust-std-$(uname -m)-unknown-linux-gnu=$rust_version" && mv conda/bin conda/lib . && rm -rf conda &&
-        bin/cargo --version && bin/rustc --version
-}
-
 # Its source is part of the repository; go.sum names the modules' hashes.
 go_client() {
     local go
@@ -621,7 +612,6 @@ on_request go-client-3.5 client go_client_3_5 "$clients/go"
 on_request go-client-3.6 client go_client_3_6 "$clients/go"
 on_request go-programs mtls go_programs examples/go "$clients/go"
 on_request rust-programs register rust_programs examples/rust "$clients/rust"
-on_request "rust-$rust_version" bin/rustc oldest_rust
 on_request guest vmlinuz guest
 on_request helm-3 helm helm_3
 on_request consul consul conda_consul

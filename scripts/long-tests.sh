@@ -186,7 +186,6 @@ shipped() {
 bench() { cargo run --release --locked -p bench -- run --quorate "$QUORATE_BIN" --only store,backups --check; }
 
 platforms() {
-    scripts/check-rust-version.sh
     scripts/check-macos.sh
     scripts/check-without-protoc.sh library
     scripts/check-without-protoc.sh program

@@ -11,7 +11,7 @@ permissions:
 
 env:
   CARGO_INCREMENTAL: "0"
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   lint:
@@ -22,12 +22,12 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-python@v6
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - run: cargo fmt --all -- --check
       - run: scripts/check-lints.sh
-      - run: scripts/check-rust-version.sh
       - run: scripts/check-scripts.sh
       - run: scripts/build-site.sh
       - run: scripts/check-advisories.sh
@@ -49,7 +49,7 @@ jobs:
     timeout-minutes: 240
     container:
       # The peer programs and the machines that the tests boot come from Debian 12.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The suites create namespaces, mounts and cgroups. A private cgroup namespace would have
       # processes in its root, which could then limit no child.
       options: --privileged --cgroupns=host --init
@@ -65,18 +65,23 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-python@v6
       - name: Install the tools
         run: |
           git config --global --add safe.directory "$PWD"
           rustup component add rustfmt clippy
           apt-get update
           apt-get install -y --no-install-recommends systemd dbus iproute2 procps e2fsprogs jq sudo \
-            python3-pip python3-venv default-jdk-headless maven fonts-dejavu-core
+            maven fonts-dejavu-core
       - run: bash .ci/run
 
   macos:

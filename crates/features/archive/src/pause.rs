@@ -1,6 +1,5 @@
 //! Pauses an upload before its last byte, so that another request can overtake it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -41,7 +40,7 @@ impl Pause {
             last
         });
         let frames = stream::iter([first]).chain(last).map(Frame::data);
-        let body = StreamBody::new(frames.map(Ok::<_, Infallible>).boxed());
+        let body = StreamBody::new(frames.map(Ok::<_, !>).boxed());
         let mut connection = client.connect(server).await?;
         let response = connection.send(Request::from_parts(head, body)).await?;
         let (head, body) = response.into_parts();

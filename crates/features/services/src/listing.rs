@@ -5,7 +5,6 @@
 mod vanished;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -291,7 +290,7 @@ pub async fn watch_listing(
     prefixes: Prefixes,
     name: Option<&str>,
     mut show: impl FnMut(Listing),
-) -> Infallible {
+) -> ! {
     let mirror =
         SharedMirror::new(prefixes, false, Environment::standalone()).without_skipped_log();
     let showing = async {

@@ -2,7 +2,6 @@
 
 mod connections;
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -155,7 +154,7 @@ impl Server {
     ///
     /// # Errors
     /// The thread has ended.
-    pub async fn accept(&self) -> Result<Infallible, String> {
+    pub async fn accept(&self) -> Result<!, String> {
         match (&self.transport, &self.catalog) {
             (Some(transport), Some(listener)) => transport.serve(listener, Protocols::Http).await,
             _ => std::future::pending().await,
@@ -173,7 +172,7 @@ async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>)
                 Publisher::new(source, &agent.counters, &environment.problems, instances)
             });
             let publisher = publisher.as_ref();
-            let publish = async { Some(publisher?.run_beside(Some(mirror)).await) };
+            let publish = async { publisher?.run_beside(Some(mirror)).await };
             let both = async {
                 tokio::select! {
                     never = mirror.follow(source, publisher.map(Publisher::subscriber)) => never,
@@ -189,11 +188,11 @@ async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>)
     };
     let keep = async {
         let cache = &agent?.cache;
-        Some(environment.restarting(|| cache.keep(mirror)).await)
+        environment.restarting(|| cache.keep(mirror)).await
     };
     tokio::select! {
         () = sessions => {}
-        Some(never) = keep => match never {},
+        Some(never) = keep => never,
     }
 }
 

@@ -4,7 +4,6 @@
 //! Start with [`SharedMirror::follow`].
 
 use std::cell::{Cell, Ref, RefCell};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -93,11 +92,7 @@ impl SharedMirror {
     }
 
     /// Follows the cluster. `also` shares the watch of v3.
-    pub(crate) async fn follow(
-        &self,
-        source: &Source,
-        also: Option<&dyn Subscriber>,
-    ) -> Infallible {
+    pub(crate) async fn follow(&self, source: &Source, also: Option<&dyn Subscriber>) -> ! {
         let mut subscribers: Vec<&dyn Subscriber> = vec![self];
         subscribers.extend(also);
         let follower = Follower::new(source, self.spans.clone(), &subscribers);
@@ -109,7 +104,7 @@ impl SharedMirror {
         }
     }
 
-    pub(crate) async fn follow_v2(&self, source: &Source) -> Infallible {
+    pub(crate) async fn follow_v2(&self, source: &Source) -> ! {
         loop {
             let is_allowed = self.state().follows_v2();
             tokio::select! {
@@ -120,7 +115,7 @@ impl SharedMirror {
         }
     }
 
-    async fn tick(&self, source: &Source) -> Infallible {
+    async fn tick(&self, source: &Source) -> ! {
         loop {
             sleep(STALE_POLL).await;
             let unreachable = source.channel.unreachable();
@@ -154,7 +149,7 @@ impl SharedMirror {
     }
 
     /// A full directory that gains room is loaded again.
-    async fn follow_limits(&self) -> Infallible {
+    async fn follow_limits(&self) -> ! {
         loop {
             sleep(LIMIT_POLL).await;
             if let Some(limits) = (self.environment.current_limits)() {

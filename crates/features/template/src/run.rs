@@ -89,7 +89,7 @@ impl Template {
     async fn following<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             result = work => result,
-            never = self.selection.follow() => match never {},
+            never = self.selection.follow() => never,
         }
     }
 

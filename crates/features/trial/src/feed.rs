@@ -5,7 +5,6 @@
 //! itself held up, it closes the watch without reading further.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -99,11 +98,7 @@ struct Shared {
 }
 
 impl Shared {
-    async fn receive(
-        &self,
-        dir: &Directory,
-        mut responses: Responses,
-    ) -> Result<Infallible, Interruption> {
+    async fn receive(&self, dir: &Directory, mut responses: Responses) -> Result<!, Interruption> {
         // Unlike the monotonic clock, the wall clock includes a suspension of the machine.
         let mut polled_ms = wall_ms();
         loop {

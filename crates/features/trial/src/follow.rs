@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -196,7 +195,7 @@ impl<'a> Trial<'a> {
             .map_err(|why| Error::Failed(format!("cannot start a thread: {why}")))
     }
 
-    async fn supervise(&self) -> Result<Infallible, Error> {
+    async fn supervise(&self) -> Result<!, Error> {
         loop {
             self.store.check()?;
             self.log_backup_events();
@@ -505,7 +504,7 @@ impl<'a> Trial<'a> {
         member: &Member,
         feed: &Feed,
         was_leader: bool,
-    ) -> Result<Infallible, Interruption> {
+    ) -> Result<!, Interruption> {
         // A huge revision looks like a frozen watch, so each failure doubles the limit.
         let limit = self.settings.timeout * (1 << member.failures.get().min(6));
         let mut silence = Duration::ZERO;

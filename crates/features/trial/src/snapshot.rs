@@ -2,7 +2,6 @@
 //!
 //! The download precedes the import, because etcd holds a read transaction while it sends.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -139,7 +138,7 @@ impl Trial<'_> {
         &self,
         source: &Source,
         mut guard: QuotaGuard,
-    ) -> Result<Infallible, Interruption> {
+    ) -> Result<!, Interruption> {
         let mut polled = Instant::now();
         let mut shown = String::new();
         loop {

@@ -1,7 +1,6 @@
 //! Applies one member's watch to the copy, and mirrors its leases and compactions.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -128,11 +127,7 @@ pub(crate) fn commit(writer: &mut Writer, revision: Option<Revision>) -> Result<
 }
 
 impl Trial<'_> {
-    pub(crate) async fn watch(
-        &self,
-        source: &Source,
-        feed: &Feed,
-    ) -> Result<Infallible, Interruption> {
+    pub(crate) async fn watch(&self, source: &Source, feed: &Feed) -> Result<!, Interruption> {
         loop {
             let messages = feed.next().await?;
             self.grant_leases(source, self.inspect(&messages)?).await?;

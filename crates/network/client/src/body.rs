@@ -1,6 +1,5 @@
 //! The messages of a call on their way to the server.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -19,12 +18,12 @@ pub(crate) enum Body {
 
 impl http_body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let data = match self.get_mut() {
             Body::Whole(data) => Poll::Ready(data.take()),
             Body::Messages(messages) => messages.poll_recv(cx),

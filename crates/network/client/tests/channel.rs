@@ -1,7 +1,6 @@
 //! Calls to small servers that answer as each test says.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -63,7 +62,7 @@ impl Server {
                         seen.lock().expect("no panic").push(call);
                         let answer = answers.lock().expect("no panic").pop_front();
                         let Some((messages, outcome)) = answer else {
-                            return std::future::pending().await;
+                            std::future::pending::<!>().await;
                         };
                         let mut data = BytesMut::new();
                         messages
@@ -75,7 +74,7 @@ impl Server {
                         };
                         let body = Full::new(data.freeze());
                         let body = body.with_trailers(async move { Some(Ok(trailers)) });
-                        Ok::<_, Infallible>(Response::new(body))
+                        Ok::<_, !>(Response::new(body))
                     }
                 });
                 let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

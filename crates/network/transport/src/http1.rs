@@ -1,7 +1,6 @@
 //! Serves HTTP/1 connections.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::error::Error;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -62,7 +61,7 @@ pub(crate) async fn serve<H: Handler>(
                 response.headers_mut().insert(header::CONNECTION, close);
             }
             next.set(RequestLineState::Method);
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     let mut connection = http1::Builder::new()

@@ -38,7 +38,6 @@ pub mod tls;
 pub mod unfinished;
 pub mod url;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -254,11 +253,7 @@ impl Transport {
     ///
     /// # Errors
     /// The threads have ended.
-    pub async fn serve(
-        &self,
-        listener: &Listener,
-        protocols: Protocols,
-    ) -> Result<Infallible, String> {
+    pub async fn serve(&self, listener: &Listener, protocols: Protocols) -> Result<!, String> {
         loop {
             let passed = self.accept(listener.next().await, protocols).await;
             passed.map_err(|why| why.to_string())?;

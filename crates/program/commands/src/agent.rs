@@ -162,11 +162,11 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     });
     let agent = agent.await?;
     tokio::select! {
-        never = renewal.run(gateway.as_ref().filter(|_| follows_members)) => match never {},
+        never = renewal.run(gateway.as_ref().filter(|_| follows_members)) => never,
         () = signals.next() => Ok(()),
         Err(why) = agent.run() => Err(why.into()),
-        Some(never) = async { Some(gateway::serve(gateway.as_ref()?, &problems).await) } => match never {},
+        Some(never) = async { gateway::serve(gateway.as_ref()?, &problems).await } => never,
         never = status_socket::serve(given.text("data-dir").as_ref(), &problems),
-            if given.text("listen-catalog").is_empty() => match never {},
+            if given.text("listen-catalog").is_empty() => never,
     }
 }

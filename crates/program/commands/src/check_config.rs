@@ -228,7 +228,7 @@ fn check_member(file: Option<(&str, &[u8])>) -> Result<(), CommandError> {
         ..Env::of_this_process()
     };
     let exit = config::check(file.map(|(path, _)| path), &env, &options, &preflight);
-    exit.act();
+    _ = exit.act();
     CommandError::exit_with(exit.code)
 }
 

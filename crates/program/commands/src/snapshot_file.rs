@@ -40,7 +40,10 @@ pub(crate) fn write_view(
     let finish = || {
         let mut new_file = File::options().read(true).append(true).open(&new)?;
         let mut hash = Sha256::new();
-        io::copy(&mut new_file, &mut hash)?;
+        let mut buffer = vec![0; 1 << 16];
+        while let count @ 1.. = io::Read::read(&mut new_file, &mut buffer)? {
+            hash.update(&buffer[..count]);
+        }
         new_file.write_all(&hash.finalize())?;
         new_file.sync_all()?;
         atomic_file::rename(&new, file).map_err(io::Error::from)

@@ -183,7 +183,7 @@ fn sample(pointer: *mut u8, size: usize) {
     if was_added {
         let live = &LIVE[slot(pointer as usize)];
         let add = |count: u8| count.checked_add(1);
-        let _ = live.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = live.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 
@@ -208,7 +208,7 @@ fn forget(pointer: *mut u8) {
     if was_sampled {
         let live = &LIVE[slot(pointer as usize)];
         let remove = |count: u8| (count < u8::MAX).then(|| count - 1);
-        let _ = live.fetch_update(Ordering::Relaxed, Ordering::Relaxed, remove);
+        let _ = live.try_update(Ordering::Relaxed, Ordering::Relaxed, remove);
     }
 }
 

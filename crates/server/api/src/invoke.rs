@@ -229,7 +229,6 @@ impl Stream for Open {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::StreamExt as _;
     use proto::error::Code;
     use proto::etcdserverpb::StatusResponse;
 

@@ -1,7 +1,6 @@
 //! Reports that the cluster in `--initial-cluster` has not formed: a member is missing, this one is
 //! a separate cluster, or an added one has bootstrapped its own. None of these stops the member.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster::identity::is_separate;
@@ -37,14 +36,14 @@ pub(crate) fn separate_message(config: &Config, installation: &Installation) -> 
 }
 
 /// Keeps each notice for as long as its cause lasts.
-pub(crate) async fn report(member: &Member, config: &Config) -> Infallible {
+pub(crate) async fn report(member: &Member, config: &Config) -> ! {
     tokio::select! {
         never = report_formation(member, config) => never,
         never = report_added(member) => never,
     }
 }
 
-async fn report_added(member: &Member) -> Infallible {
+async fn report_added(member: &Member) -> ! {
     loop {
         match added_as_new(member) {
             Some(url) => {
@@ -61,7 +60,7 @@ async fn report_added(member: &Member) -> Infallible {
     }
 }
 
-async fn report_formation(member: &Member, config: &Config) -> Infallible {
+async fn report_formation(member: &Member, config: &Config) -> ! {
     let notices = member.notices();
     while member.state().admitted_at().is_none() {
         let token = token_differs(member).map(|(url, other_url)| {

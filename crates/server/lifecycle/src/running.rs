@@ -251,7 +251,7 @@ impl Running {
                     _ => End::Fault(fault.into()),
                 },
                 end = guard.run(member, config) => end,
-                never = crate::initial_cluster::report(member, config) => match never {},
+                never = crate::initial_cluster::report(member, config) => never,
                 facts = member::cluster::quota::watch(member) => End::Fault(Cause::new(Reason::OverQuota, facts)),
                 panic = supervisor.failure() => End::internal(&panic),
                 loss = dir_monitor.until_lost(member) => End::DataGone(loss),

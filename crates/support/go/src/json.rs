@@ -91,7 +91,7 @@ fn count_plain(text: &[u8]) -> usize {
     // Numbers instead of truths, and no branch within a block: so the compiler compares many bytes
     // at once.
     let special = |byte: u8| {
-        [b'"', b'\\', b'<', b'>', b'&']
+        b"\"\\<>&"
             .iter()
             .fold(u8::from(!(b' '..=b'~').contains(&byte)), |any, other| {
                 any | u8::from(byte == *other)

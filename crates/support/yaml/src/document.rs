@@ -302,10 +302,10 @@ impl Node {
 
 /// Pairs keys and values. The first of the mappings of one merge key wins.
 fn entries(children: &[Rc<Node>], dialect: Dialect) -> Result<Vec<Entry>, Invalid> {
-    let mut pairs = Vec::from_iter(children.chunks_exact(2));
+    let mut pairs = Vec::from_iter(children.as_chunks::<2>().0);
     if dialect == Dialect::Untyped {
         // A later entry replaces an earlier one, so the mapping's own keys go last.
-        let is_merge = |pair: &&[Rc<Node>]| pair[0].meaning() == Some(ScalarType::Merge);
+        let is_merge = |pair: &&[Rc<Node>; 2]| pair[0].meaning() == Some(ScalarType::Merge);
         let (merges, own): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_merge);
         pairs = merges.into_iter().rev().chain(own).collect();
     }

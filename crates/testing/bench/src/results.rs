@@ -41,7 +41,8 @@ pub(crate) struct Results {
 
 /// The first twelve digits of the SHA-256.
 pub(crate) fn digest(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))[..12].to_owned()
+    let sum = Sha256::digest(bytes);
+    sum[..6].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl Setup {

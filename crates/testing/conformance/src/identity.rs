@@ -65,7 +65,11 @@ impl Identity {
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::pem_slice_iter(self.trusted.as_bytes());
         roots.add_parsable_certificates(trusted.flatten());
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .expect("the default versions")
+            .with_root_certificates(roots);
         let mut config = match &self.shown {
             Some(shown) => builder.with_client_cert_resolver(crate::tls::certified(shown)),
             None => builder.with_no_client_auth(),

@@ -240,3 +240,10 @@ impl World {
         flags
     }
 }
+
+/// Begins the configuration of a server with the default suites and versions.
+pub fn server_builder() -> rustls::ConfigBuilder<rustls::ServerConfig, rustls::WantsVerifier> {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let builder = rustls::ServerConfig::builder_with_provider(provider.into());
+    (builder.with_safe_default_protocol_versions()).expect("the default versions")
+}

@@ -48,7 +48,7 @@ impl MergedRoles {
             let merged = Intervals::merge(roles);
             let take = |left: usize| left.checked_sub(merged.count());
             let left = &self.intervals_left;
-            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            left.try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .ok()?;
             Some(merged)
         };

@@ -78,5 +78,5 @@ fn revisions_that_the_cluster_still_has_are_not_gaps() {
 
     let history = search.finish(Some(40));
     assert_eq!(history.not_searched, [71..=100, 41..=59]);
-    assert_eq!(history.gaps, [2..=40]);
+    assert_eq!(history.gaps, std::slice::from_ref(&(2..=40)));
 }

@@ -13,7 +13,6 @@ mod top;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +54,7 @@ struct Server {
 ///
 /// # Errors
 /// The port is taken, or the cluster does not answer or refuses the credentials.
-pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<Infallible, String> {
+pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<!, String> {
     let runtime = transport::runtime()?;
     runtime.block_on(async {
         let checked = Cluster::new(options.clone())?.check().await;

@@ -8,7 +8,6 @@ mod health;
 mod pages;
 mod servers;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +46,7 @@ pub struct Options {
 }
 
 /// Runs the gateway until a signal ends the process.
-pub fn run(options: Options) -> Result<Infallible, String> {
+pub fn run(options: Options) -> Result<!, String> {
     let log = Logger::open(&LogConfig::default());
     log.map_err(|why| format!("cannot open the log: {why}"))?
         .install();
@@ -62,7 +61,7 @@ pub fn run(options: Options) -> Result<Infallible, String> {
 }
 
 /// Serves for ever.
-async fn serve(options: Options) -> Result<Infallible, String> {
+async fn serve(options: Options) -> Result<!, String> {
     let records = if options.discovery_srv.is_empty() {
         Vec::new()
     } else {
@@ -90,7 +89,7 @@ async fn serve(options: Options) -> Result<Infallible, String> {
     }
     let gateway = Gateway::listen(&options.listen_addr, records, options.retry_delay).await?;
     service_manager::tell_ready();
-    Ok(gateway.serve().await)
+    gateway.serve().await
 }
 
 /// A gateway whose port is bound.
@@ -157,7 +156,7 @@ impl Gateway {
     }
 
     /// Carries connections for ever.
-    async fn serve(&self) -> Infallible {
+    async fn serve(&self) -> ! {
         loop {
             let accepted = self.listener.next().await;
             let servers = self.servers.borrow().clone();
@@ -172,7 +171,7 @@ impl Gateway {
 
     /// Carries the connections of programs for ever, and refuses the requests of web pages.
     /// Connections beyond `connections_max` wait in the kernel's queue.
-    pub async fn serve_programs(&self, connections_max: usize) -> Infallible {
+    pub async fn serve_programs(&self, connections_max: usize) -> ! {
         let room = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
             let permit = room.clone().acquire_owned().await;

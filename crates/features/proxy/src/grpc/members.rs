@@ -3,7 +3,6 @@
 //!
 //! Source of a registration's form: upstream `client/v3/naming/endpoints/internal/update.go`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use client::Endpoint;
@@ -74,7 +73,7 @@ pub(crate) async fn register(proxy: &Proxy) {
     }
 }
 
-async fn stay_registered(proxy: &Proxy) -> Result<Infallible, Status> {
+async fn stay_registered(proxy: &Proxy) -> Result<!, Status> {
     let (address, ttl) = (&proxy.options.advertised, proxy.options.resolver_ttl);
     let grant = pb::LeaseGrantRequest { ttl, id: 0 };
     let lease: pb::LeaseGrantResponse = call(proxy, Method::LeaseGrant, &grant).await?;

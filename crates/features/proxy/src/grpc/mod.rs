@@ -21,7 +21,6 @@ mod shared;
 mod unfinished;
 mod watch;
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ struct Proxy {
 }
 
 /// Runs the proxy until a signal ends the process.
-pub fn run(options: Options) -> Result<Infallible, String> {
+pub fn run(options: Options) -> Result<!, String> {
     let log = Logger::open(&LogConfig {
         level: if options.debug {
             Level::Debug
@@ -87,7 +86,7 @@ pub fn run(options: Options) -> Result<Infallible, String> {
     runtime.block_on(serve(Arc::new(options)))
 }
 
-async fn serve(options: Arc<Options>) -> Result<Infallible, String> {
+async fn serve(options: Arc<Options>) -> Result<!, String> {
     let (identities, notes) = TlsIdentities::load(&options.listen_tls, &Setup::default())?;
     notes.iter().for_each(logging::note);
     for suite in not_offered(&options.listen_tls.cipher_suites) {
@@ -216,7 +215,7 @@ async fn accept_all(
     listener: Option<Listener>,
     protocols: Protocols,
     transport: &Transport,
-) -> Result<Infallible, String> {
+) -> Result<!, String> {
     match listener {
         Some(listener) => transport.serve(&listener, protocols).await,
         None => std::future::pending().await,

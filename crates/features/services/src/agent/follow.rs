@@ -1,7 +1,6 @@
 //! Follows the services directory: reads it, reports its problems, saves it, and runs its checks.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -74,7 +73,7 @@ impl ServicesDir {
         instances: &watch::Sender<Instances>,
         counters: &Counters,
         problems: &Problems,
-    ) -> Infallible {
+    ) -> ! {
         let wanted = watch::Sender::default();
         let saved = watch::Sender::new(self.saved.clone().ok().flatten());
         let disk = || problems.reporter(Kind::Disk, self.saved_path.display().to_string());
@@ -96,7 +95,7 @@ impl ServicesDir {
         saved: &watch::Sender<Option<Saved>>,
         problems: &Problems,
         corruption: Reporter,
-    ) -> Infallible {
+    ) -> ! {
         let directory = self.path.display().to_string();
         let mut files = Files::new(&directory, self.prefixes.clone());
         match &self.saved {
@@ -163,7 +162,7 @@ async fn run_checks(
     mut wanted: watch::Receiver<Wanted>,
     instances: &watch::Sender<Instances>,
     counters: &Counters,
-) -> Infallible {
+) -> ! {
     let mut running = BTreeMap::<String, (Pairs, AbortHandle)>::new();
     let mut checks = FuturesUnordered::new();
     loop {

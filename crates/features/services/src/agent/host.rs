@@ -4,7 +4,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -96,7 +95,7 @@ impl Locator {
     }
 
     /// Keeps the members' addresses current. A failed lookup leaves the last result.
-    pub(super) async fn follow_members(&self) -> Infallible {
+    pub(super) async fn follow_members(&self) -> ! {
         loop {
             let listed = self.endpoints_file.as_deref();
             if let Some(Ok(endpoints)) = listed.map(client::endpoints_file::read) {

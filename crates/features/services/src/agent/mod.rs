@@ -22,7 +22,6 @@ mod service;
 mod validate;
 mod version;
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -148,29 +147,27 @@ impl Agent {
     ///
     /// # Errors
     /// The server's thread has ended.
-    pub async fn run(&self) -> Result<Infallible, String> {
+    pub async fn run(&self) -> Result<!, String> {
         machine::service_manager::tell_ready();
         let serve = async {
             match &self.registry {
                 Registry::Server(server) => server.accept().await,
                 Registry::Alone(source) => {
                     let instances = self.instances.subscribe();
-                    Ok(
-                        Publisher::new(source, &self.counters, &self.problems, instances)
-                            .run_alone()
-                            .await,
-                    )
+                    Publisher::new(source, &self.counters, &self.problems, instances)
+                        .run_alone()
+                        .await
                 }
             }
         };
         let check = async {
             let folder = self.services_dir.as_ref()?;
             let checks = folder.follow(&self.instances, &self.counters, &self.problems);
-            Some(checks.await)
+            checks.await
         };
         tokio::select! {
             ended = serve => ended,
-            Some(never) = check => match never {},
+            Some(never) = check => never,
         }
     }
 }

@@ -2,7 +2,6 @@
 //! `docs/internals/formats/agent.md` describes the format.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -81,10 +80,10 @@ pub(super) async fn keep(
     path: &Path,
     mut wanted: watch::Receiver<Option<Saved>>,
     problem: Reporter,
-) -> Infallible {
+) -> ! {
     loop {
         if wanted.changed().await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let Some(saved) = wanted.borrow_and_update().clone() else {
             continue;

@@ -158,7 +158,7 @@ pub(super) mod tests {
         let [first, _] = batches();
         let first_end = header(CACHE_SUM).len() + encode(&first).len();
         for at in 0..FIXTURE.len() {
-            let expected = Some(first.clone()).filter(|_| at >= first_end);
+            let expected = (at >= first_end).then(|| first.clone());
             let mut changed = FIXTURE.to_vec();
             changed[at] ^= 1;
             assert_eq!(decode(&changed, CACHE_SUM), expected, "byte {at}");

@@ -5,7 +5,6 @@ mod copy;
 mod journal;
 pub(crate) mod recorder;
 
-use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -83,7 +82,7 @@ impl CacheFile {
     }
 
     /// Records changes, and the last ones when it is dropped.
-    pub(crate) async fn keep(&self, mirror: &SharedMirror) -> Infallible {
+    pub(crate) async fn keep(&self, mirror: &SharedMirror) -> ! {
         let mut keeper = Keeper::new(self, mirror);
         loop {
             let written = keeper.written;

@@ -67,10 +67,10 @@ fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
     // A machine with several addresses must answer from the one that was asked.
     if address.is_ipv4() {
-        setsockopt(socket.as_raw_fd(), sockopt::Ipv4PacketInfo, &true)?;
+        setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
     } else {
         socket.set_only_v6(false)?;
-        setsockopt(socket.as_raw_fd(), sockopt::Ipv6RecvPacketInfo, &true)?;
+        setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
     }
     socket.set_recv_buffer_size(QUEUE_BYTES)?;
     socket.set_nonblocking(true)?;
@@ -204,7 +204,7 @@ impl Dns {
 
     async fn serve_udp(self: &Rc<Self>, socket: &Rc<UdpSocket>) {
         let (mut query, mut out) = (vec![0; QUERY_BYTES_MAX], Vec::new());
-        let mut control = Vec::with_capacity(64);
+        let mut control = vec![0; 64];
         while socket.readable().await.is_ok() {
             let mut exchange = || self.exchange(socket, &mut query, &mut control, &mut out);
             if (0..BATCH).all(|_| socket.try_io(Interest::READABLE, &mut exchange).is_ok()) {
@@ -218,13 +218,14 @@ impl Dns {
         self: &Rc<Self>,
         socket: &Rc<UdpSocket>,
         query: &mut [u8],
-        control: &mut Vec<u8>,
+        control: &mut [u8],
         out: &mut Vec<u8>,
     ) -> io::Result<()> {
         let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
         let mut buffers = [IoSliceMut::new(query)];
         let received = recvmsg::<SockaddrStorage>(fd, &mut buffers, Some(control), flags)?;
-        let (size, client, place) = (received.bytes, received.address, received.cmsgs().next());
+        let place = received.cmsgs().ok().and_then(|mut all| all.next());
+        let (size, client) = (received.bytes, received.address);
         let place = place.map(with_local_address);
         let Some((client, from)) = client.and_then(|client| Some((client, ip_of(&client)?))) else {
             return Ok(());
@@ -385,6 +386,6 @@ fn local_ip(place: &ControlMessageOwned) -> Option<IpAddr> {
 fn ip_of(client: &SockaddrStorage) -> Option<IpAddr> {
     let v4 = client
         .as_sockaddr_in()
-        .map(|client| IpAddr::V4(client.ip().into()));
+        .map(|client| IpAddr::V4(client.ip()));
     v4.or_else(|| Some(client.as_sockaddr_in6()?.ip().into()))
 }

@@ -1,6 +1,5 @@
 //! The way to a cluster, over the network or within a member's process.
 
-use std::convert::Infallible;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -155,7 +154,7 @@ impl Source {
     }
 
     /// Provides the failover during a wait that has no heartbeat. A denial serves as well as a result.
-    pub(super) async fn stay_connected(&self) -> Infallible {
+    pub(super) async fn stay_connected(&self) -> ! {
         sleep(PATIENCE).await;
         loop {
             let _ = self.channel.call_hedged(&any_read(), PATIENCE).await;
@@ -164,7 +163,7 @@ impl Source {
     }
 
     /// Undoes failovers, so that the hosts spread over the members again.
-    pub(super) async fn rebalance(&self) -> Infallible {
+    pub(super) async fn rebalance(&self) -> ! {
         let mut pauses = REBALANCE;
         loop {
             let pause = pauses.pause();

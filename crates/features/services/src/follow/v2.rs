@@ -7,7 +7,6 @@ pub(crate) mod tree;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -101,11 +100,7 @@ impl Shared<'_> {
 }
 
 /// Reads the keys below `prefixes`, and keeps `subscriber` up to date.
-pub(crate) async fn follow(
-    source: &Source,
-    prefixes: &Prefixes,
-    subscriber: &dyn Subscriber,
-) -> Infallible {
+pub(crate) async fn follow(source: &Source, prefixes: &Prefixes, subscriber: &dyn Subscriber) -> ! {
     let directories: Vec<_> = prefixes.v2_directories().collect();
     let shared = Shared {
         source,
@@ -120,7 +115,7 @@ pub(crate) async fn follow(
     unreachable!("there is a prefix, and its follower never ends")
 }
 
-async fn follow_directory(shared: &Shared<'_>, span: &Span, target: &str) -> Infallible {
+async fn follow_directory(shared: &Shared<'_>, span: &Span, target: &str) -> ! {
     loop {
         let Err(why) = session(shared, span, target).await else {
             continue;

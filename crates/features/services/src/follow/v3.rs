@@ -6,7 +6,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -122,7 +121,7 @@ impl<'a> Follower<'a> {
         Follower { position, ..self }
     }
 
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         let sessions = async {
             loop {
                 let outcome = self.session().await;
@@ -159,7 +158,7 @@ impl<'a> Follower<'a> {
     async fn session(&self) -> Result<End, Error> {
         let (mut watch, spans, member) = tokio::select! {
             opened = self.open() => opened?,
-            never = self.source.stay_connected() => match never {},
+            never = self.source.stay_connected() => never,
         };
         let (sender, server) = (watch.sender(), watch.server);
         tokio::select! {
@@ -430,7 +429,7 @@ impl<'a> Follower<'a> {
             biased;
             () = arrived => Ok(()),
             never = ask => never,
-            never = self.source.stay_connected() => match never {},
+            never = self.source.stay_connected() => never,
             () = sleep(CATCH_UP_MAX) => {
                 Err(Status::new(Code::Unavailable, "the watch has fallen behind").into())
             }

@@ -1,7 +1,6 @@
 //! Tests of ownership.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use serde_json::json;
 
@@ -12,7 +11,7 @@ use crate::calls::{delete, operations};
 struct Store(BTreeMap<Bytes, KeyValue>);
 
 impl Stored for Store {
-    type Error = Infallible;
+    type Error = !;
 
     fn revision(&self) -> i64 {
         7
@@ -22,7 +21,7 @@ impl Stored for Store {
         &self,
         key: &[u8],
         range_end: &[u8],
-    ) -> impl Iterator<Item = Result<KeyValue, Infallible>> + use<'_> {
+    ) -> impl Iterator<Item = Result<KeyValue, !>> + use<'_> {
         let is_in = |kv: &&KeyValue| match range_end {
             [] => kv.key == key,
             _ => key <= &kv.key[..] && &kv.key[..] < range_end,

@@ -94,7 +94,7 @@ impl Check {
             return Err("a check URL cannot contain a user or password".to_owned());
         }
         let scheme = scheme.to_ascii_lowercase();
-        let tls = Some(&settings.tls).filter(|_| scheme.ends_with('s'));
+        let tls = scheme.ends_with('s').then_some(&settings.tls);
         let connections = || Connections::new(tls, &[], CONNECT_MAX);
         let kind = match scheme.as_str() {
             "http" | "https" => Kind::Http(Box::new(WebCheck::new(&url, tls.is_some(), settings)?)),

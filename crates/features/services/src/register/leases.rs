@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -140,7 +139,7 @@ impl<'a> Leases<'a> {
     }
 
     /// Renews all leases, through any outage.
-    pub(super) async fn renew(&self, report: impl Fn(News)) -> Infallible {
+    pub(super) async fn renew(&self, report: impl Fn(News)) -> ! {
         let mut renewals = FuturesUnordered::new();
         loop {
             for (ttl_s, lease) in self.by_ttl.borrow_mut().iter_mut() {

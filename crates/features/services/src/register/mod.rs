@@ -20,7 +20,6 @@ mod slot;
 mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ pub(crate) async fn check_forever(
     registration: &Registration,
     instances: &watch::Sender<Instances>,
     counters: &Counters,
-) -> Infallible {
+) -> ! {
     let start = Instant::now();
     let mut health = Health::new(Rules {
         interval: registration.interval,
@@ -217,7 +216,7 @@ impl<'a> Registrar<'a> {
     }
 
     /// Checks the instance and keeps its key, also through outages.
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         let checks = check_forever(
             &self.key,
             &self.registration,

@@ -68,7 +68,7 @@ impl Subscriber for Observed {
             Update::Events(events) => {
                 for event in events {
                     let Some(kv) = &event.kv else { continue };
-                    let stored = Some(kv).filter(|_| event.r#type() == EventType::Put);
+                    let stored = (event.r#type() == EventType::Put).then_some(kv);
                     if self.note(&kv.key, kv.mod_revision, || Seen::of(stored)) {
                         self.changed.notify_one();
                     }

@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -87,12 +86,12 @@ impl<'a> Publisher<'a> {
         &self.observed
     }
 
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         self.run_beside(None).await
     }
 
     /// Like [`Publisher::run`], with a follower of its own keys.
-    pub(crate) async fn run_alone(&self) -> Infallible {
+    pub(crate) async fn run_alone(&self) -> ! {
         let mut instances = self.instances.clone();
         let follow = async {
             loop {
@@ -102,7 +101,7 @@ impl<'a> Publisher<'a> {
                 tokio::select! {
                     never = follower.run(), if !spans.is_empty() => return never,
                     true = async { instances.wait_for(differs).await.is_ok() } => {}
-                    else => return std::future::pending().await,
+                    else => std::future::pending::<!>().await,
                 }
             }
         };
@@ -113,7 +112,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Like [`Publisher::run`], and lets `mirror` believe this host's checks.
-    pub(crate) async fn run_beside(&self, mirror: Option<&SharedMirror>) -> Infallible {
+    pub(crate) async fn run_beside(&self, mirror: Option<&SharedMirror>) -> ! {
         let share_checks = || {
             if let Some(mirror) = mirror {
                 mirror.apply(Input::OwnChecks(self.own_checks()));
@@ -125,7 +124,7 @@ impl<'a> Publisher<'a> {
                 self.take_instances(&instances.borrow_and_update());
                 share_checks();
                 if instances.changed().await.is_err() {
-                    return std::future::pending().await;
+                    std::future::pending::<!>().await;
                 }
             }
         };
@@ -206,7 +205,7 @@ impl<'a> Publisher<'a> {
             .set((desired().count() - registered) as u64);
     }
 
-    async fn write_forever(&self, after_round: impl Fn()) -> Infallible {
+    async fn write_forever(&self, after_round: impl Fn()) -> ! {
         let mut pace = PACE;
         loop {
             self.count();

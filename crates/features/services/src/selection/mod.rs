@@ -10,7 +10,6 @@ mod query;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::rc::Rc;
 use std::time::Duration;
@@ -85,7 +84,7 @@ impl Selection {
         self.reselected.notify_one();
     }
 
-    pub async fn follow(&self) -> Infallible {
+    pub async fn follow(&self) -> ! {
         loop {
             // The old follower must not run again once the queries have changed.
             tokio::select! {
@@ -96,10 +95,10 @@ impl Selection {
         }
     }
 
-    async fn follow_queries(&self) -> Infallible {
+    async fn follow_queries(&self) -> ! {
         let spans = self.kept.borrow().spans();
         if spans.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
 
         let follower = Follower::new(&self.source, spans, &[self]).sharing(self.position.clone());

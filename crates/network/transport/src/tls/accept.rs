@@ -127,7 +127,7 @@ impl Acceptor {
                 match error {
                     HandshakeError::Closed => self.side.log_closed(from),
                     HandshakeError::Rejected { why, names } => {
-                        self.side.log_rejected(from, names.as_ref(), &why);
+                        self.side.log_rejected(from, names.as_deref(), &why);
                     }
                 }
                 if let Some(mut socket) = failed {
@@ -190,6 +190,7 @@ impl Acceptor {
             && let Err(why) = names.check_address(from.ip()).await
         {
             let names = Some(names.clone());
+            let names = names.map(Box::new);
             return Err(HandshakeError::Rejected { why, names });
         }
         drop(permit);
@@ -208,7 +209,7 @@ enum HandshakeError {
     Closed,
     Rejected {
         why: String,
-        names: Option<Names>,
+        names: Option<Box<Names>>,
     },
 }
 

@@ -245,14 +245,14 @@ impl TlsIdentity {
     /// Checks the files at intervals and logs certificates that expire soon. Never returns.
     pub(super) async fn watch(self: &Arc<Self>) {
         if self.files.0.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let mut reported = Vec::new();
-        for look in 0u32.. {
+        for look in (0..READ_EVERY).cycle() {
             self.log_ends(&mut reported);
             tokio::time::sleep(LOOK_EVERY).await;
             let side = self.clone();
-            let is_to_read = look % READ_EVERY == READ_EVERY - 1;
+            let is_to_read = look == READ_EVERY - 1;
             let _ = tokio::task::spawn_blocking(move || side.reload(is_to_read)).await;
         }
     }

@@ -1,6 +1,5 @@
 //! Runs the agent's gateway within its share of the open files.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use proxy::gateway::Gateway;
@@ -9,7 +8,7 @@ use services::problems::{Kind, Problems};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) async fn serve(gateway: &Gateway, problems: &Problems) -> Infallible {
+pub(super) async fn serve(gateway: &Gateway, problems: &Problems) -> ! {
     let limit = ConnectionLimits::of_process().gateway;
     let problem = problems.reporter(Kind::Lookup, "the gateway");
     let report = async {

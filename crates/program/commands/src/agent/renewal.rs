@@ -3,7 +3,6 @@
 //! After a failure the agent continues with the files that it has. Only [`evidence`] that its
 //! access has ended locks it out, until a poll succeeds again.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ impl Renewal {
         self.lockout.subscribe()
     }
 
-    pub(super) async fn run(&self, gateway: Option<&Gateway>) -> Infallible {
+    pub(super) async fn run(&self, gateway: Option<&Gateway>) -> ! {
         match (&self.enrollment, &self.tls) {
             (Some(enrollment), _) => self.renew(enrollment, gateway).await,
             (None, Some(tls)) => tls_files::watch(tls, &self.problems).await,
@@ -85,7 +84,7 @@ impl Renewal {
         }
     }
 
-    async fn renew(&self, enrollment: &Enrollment, gateway: Option<&Gateway>) -> Infallible {
+    async fn renew(&self, enrollment: &Enrollment, gateway: Option<&Gateway>) -> ! {
         let mut schedule = Schedule {
             turn: fastrand::usize(..1000),
             interval: INTERVAL_FIRST,

@@ -2,7 +2,6 @@
 //!
 //! The socket's file outlives the agent, so that a stopped agent refuses connections.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes the list in JSON to each connection. Without the socket, `status` reports that the
 /// agent's state is unknown.
-pub(super) async fn serve(data_dir: &Path, problems: &Problems) -> Infallible {
+pub(super) async fn serve(data_dir: &Path, problems: &Problems) -> ! {
     let path = data_dir.join(STATUS_SOCKET);
     let listener = loop {
         let _ = std::fs::remove_file(&path);

@@ -2,7 +2,6 @@
 //!
 //! No member confirms anything to such an agent, so this never ends its lookups.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use client::TlsOptions;
@@ -13,11 +12,11 @@ use crate::admin::show_time;
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) async fn watch(tls: &TlsOptions, problems: &Problems) -> Infallible {
+pub(super) async fn watch(tls: &TlsOptions, problems: &Problems) -> ! {
     let pair = tls.certificate.iter().flat_map(|(own, key)| [own, key]);
     // A pipe can be read only once.
     if !pair.chain(&tls.authorities).all(|path| path.is_file()) {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
 
     let problem = problems.reporter(Kind::Certificate, "");

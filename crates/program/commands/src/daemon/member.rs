@@ -134,7 +134,7 @@ fn run_once(config: &Config, signals: &Signals) -> Next {
         End::Removed => ExitCode::SUCCESS,
         End::Fault(why) | End::Restart(why) => fatal(explain(config, &why)),
         End::DataGone(why) => {
-            fatal(explain(config, &why));
+            _ = fatal(explain(config, &why));
             ExitCode::from(EXIT_DATA_GONE)
         }
     })

@@ -222,9 +222,7 @@ fn interfaces() -> Result<Vec<(String, IpAddr)>, String> {
     let up = all.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
     let named = up.filter_map(|interface| {
         let address = interface.address?;
-        let v4 = address
-            .as_sockaddr_in()
-            .map(|v4| Ipv4Addr::from(v4.ip()).into());
+        let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
         let v6 = address.as_sockaddr_in6().map(|v6| v6.ip().into());
         Some((interface.interface_name, v4.or(v6)?))
     });

@@ -56,7 +56,7 @@ impl LocalMember {
         let service = unit.as_ref().map(Unit::options).unwrap_or_default();
         let read = crate::settings::of_member(args, &Env::of_this_process(), &service);
         let (config, file) = read.map_err(|exit| {
-            exit.act();
+            _ = exit.act();
             CommandError::bare("", exit.code)
         })?;
 

@@ -95,7 +95,7 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
         }
         child.start(program)?;
         tokio::select! {
-            never = registrar.run() => match never {},
+            never = registrar.run() => never,
             ended = child.wait() => ended,
         }
     };

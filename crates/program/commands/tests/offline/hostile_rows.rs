@@ -35,8 +35,8 @@ fn rows_without_sense_are_refused_or_restored_and_never_more() {
             spoil(&mut dice, &mut rows);
         }
         write(&file, &rows);
-        etcdutl(&["snapshot", "status", text(&file)]);
-        etcdutl(&["hashkv", text(&file)]);
+        _ = etcdutl(&["snapshot", "status", text(&file)]);
+        _ = etcdutl(&["hashkv", text(&file)]);
         let code = etcdutl(&[
             "snapshot",
             "restore",

@@ -105,7 +105,7 @@ impl Printer {
 
     fn text(self, answer: &impl Printable) -> Result<Vec<u8>, CommandError> {
         let mut out = Out::default();
-        let line = |text: String| text.into_bytes().into_iter().chain([b'\n']).collect();
+        let line = |text: String| text.into_bytes().into_iter().chain(*b"\n").collect();
         let (name, text) = match self.format {
             Format::Simple => {
                 answer.simple(self, &mut out);

@@ -118,7 +118,7 @@ impl FairQueue {
             return None;
         }
         let add = |used: usize| (used < self.weight_max).then_some(used + weight);
-        self.weight.fetch_update(SeqCst, SeqCst, add).ok()?;
+        self.weight.try_update(SeqCst, SeqCst, add).ok()?;
         Some(QueuePermit {
             turns: self.clone(),
             weight,

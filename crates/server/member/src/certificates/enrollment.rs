@@ -4,7 +4,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -125,7 +124,7 @@ impl Joining {
                     "too many join requests",
                 ))
             };
-            Ok::<_, Infallible>(
+            Ok::<_, !>(
                 response
                     .unwrap_or_else(|rejection| *rejection)
                     .map(Full::new),

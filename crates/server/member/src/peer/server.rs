@@ -5,7 +5,6 @@
 //! There are limits that etcd lacks: on connections, and on the time for a header. Source: upstream
 //! `server/etcdserver/api/etcdhttp/peer.go`.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,7 +189,7 @@ impl Port {
             let answer = self.answer_unless_refused(request, certified).await;
             let (mut head, body) = answer.into_parts();
             let Body::Stream(body) = body else {
-                return Ok::<_, Infallible>(Response::from_parts(head, body));
+                return Ok::<_, !>(Response::from_parts(head, body));
             };
             head.version = version;
             let _ = divert.try_send((head, body));

@@ -132,7 +132,7 @@ impl Values {
     /// A random value. It shares nothing with the others, or a server could compress them together.
     pub fn pick(&mut self, random: &mut Random) -> &mut [u8] {
         self.last.resize(self.bytes.next_multiple_of(8), 0);
-        for word in self.last.chunks_exact_mut(8) {
+        for word in self.last.as_chunks_mut::<8>().0 {
             word.copy_from_slice(&random.next().to_le_bytes());
         }
         &mut self.last[..self.bytes]

@@ -502,7 +502,7 @@ impl Conn {
     }
 
     fn on_settings(&mut self, payload: &[u8]) -> Result<(), Broken> {
-        for entry in payload.chunks_exact(6) {
+        for entry in payload.as_chunks::<6>().0 {
             let value = be_u32(&entry[2..])?;
             match u16::from_be_bytes([entry[0], entry[1]]) {
                 1 => self.encoder.peer_table_size(value as usize),
@@ -516,7 +516,7 @@ impl Conn {
                 _ => {}
             }
         }
-        if !self.peer_ready && !payload.chunks_exact(6).any(|e| e[..2] == [0, 3]) {
+        if !self.peer_ready && !payload.as_chunks::<6>().0.iter().any(|e| e[..2] == [0, 3]) {
             // Until SETTINGS arrive we assume a modest limit. SETTINGS without a limit mean that
             // there is none.
             self.peer_streams_max = usize::MAX;

@@ -11,7 +11,6 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -51,10 +50,7 @@ fn server() -> (String, Arc<Store>) {
     (address, store)
 }
 
-async fn answer(
-    store: Arc<Store>,
-    request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn answer(store: Arc<Store>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     let (path, query) = (request.uri().path().to_owned(), request.uri().query());
     let (status, body) = if path == "/v2/stats/store" {
         let watchers = store.sets.receiver_count();

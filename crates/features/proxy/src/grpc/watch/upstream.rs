@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -257,7 +256,7 @@ impl State {
                 let sender = call.sender();
                 tokio::select! {
                     failed = self.read(call) => failed,
-                    never = self.write(sender) => match never {},
+                    never = self.write(sender) => never,
                 }
             }
             Err(status) => Err(status),
@@ -267,7 +266,7 @@ impl State {
         self.watches.take();
     }
 
-    async fn write(&self, sender: Sender) -> Infallible {
+    async fn write(&self, sender: Sender) -> ! {
         loop {
             let queued = self.requests.borrow_mut().pop_front();
             let request_union = queued.or_else(|| self.progress.borrow_mut().begin(Instant::now()));
@@ -282,7 +281,7 @@ impl State {
         }
     }
 
-    async fn read(&self, mut call: Relayed) -> Result<Infallible, Status> {
+    async fn read(&self, mut call: Relayed) -> Result<!, Status> {
         let (mut responses, mut bytes) = (0, 0);
         loop {
             let message = call.next().await?.ok_or_else(ended)?;

@@ -14,7 +14,7 @@ pub(super) fn command() -> Result<Command, String> {
     let config = match config::read(&[], &env) {
         Outcome::Run(config, _) => config,
         Outcome::Exit(exit) => {
-            exit.act();
+            _ = exit.act();
             return Err("cannot read the member's configuration".to_owned());
         }
     };

@@ -165,7 +165,7 @@ impl<'a> Rounds<'a> {
             }
             // A survey counts as the earlier one only after `LISTEN`, because undeclared members
             // need time to call.
-            earlier = Some(probes).filter(|_| self.begun.elapsed() >= LISTEN);
+            earlier = (self.begun.elapsed() >= LISTEN).then_some(probes);
         }
     }
 

@@ -2,7 +2,6 @@
 //!
 //! It confirms the member's own requests, and answers all others with "starting".
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,7 +41,7 @@ impl Ports {
         let listeners = self.listeners.iter().map(|(listener, _)| listener);
         tokio::select! {
             done = work => done,
-            never = serve_all(listeners, None, self.is_managed, &respond) => match never {},
+            never = serve_all(listeners, None, self.is_managed, &respond) => never,
         }
     }
 }
@@ -55,7 +54,7 @@ pub(super) async fn serve_all(
     marker: Option<&str>,
     is_managed: bool,
     respond: Respond<'_>,
-) -> Infallible {
+) -> ! {
     let serving = listeners.map(|listener| {
         let accepted = stream::repeat(listener).then(|listener| accept(listener, marker));
         accepted.for_each_concurrent(CONNECTIONS_MAX, |accepted| async move {
@@ -84,9 +83,7 @@ async fn serve(accepted: Accepted, is_managed: bool, respond: Respond<'_>) {
         return;
     }
     let service = service_fn(|request: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(
-            respond(&request, &remote).map(Body::from),
-        ))
+        std::future::ready(Ok::<_, !>(respond(&request, &remote).map(Body::from)))
     });
     let mut builder = http1::Builder::new();
     let builder = builder.keep_alive(false);

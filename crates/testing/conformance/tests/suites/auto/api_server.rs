@@ -43,7 +43,7 @@ impl ApiServer {
             ),
         ];
         let certified = tls::certified(&authority.issue(&CertSpec::default()));
-        let config = ServerConfig::builder()
+        let config = conformance::tls::server_builder()
             .with_no_client_auth()
             .with_cert_resolver(certified);
         let (config, server) = (Arc::new(config), ApiServer(Arc::default()));

@@ -144,7 +144,7 @@ fn existing_data_and_configuration_are_never_overwritten() {
 /// Runs a `join` against a mock that presents `shown` and responds with `hello`. Returns the
 /// command's output, and the heads of the requests that the mock has received.
 fn join_mock(listener: &TcpListener, token: &str, shown: &Issued, hello: &Value) -> [String; 2] {
-    let builder = ServerConfig::builder().with_no_client_auth();
+    let builder = conformance::tls::server_builder().with_no_client_auth();
     let mut config = builder.with_cert_resolver(conformance::tls::certified(shown));
     config.alpn_protocols = vec![identity::JOIN_PROTOCOL.into()];
     let (config, hello) = (Arc::new(config), hello.to_string());

@@ -213,7 +213,9 @@ fn prometheus_keeps_a_failed_host_as_a_target_and_alerts_only_about_that_one() {
     fleet.part("apps/repaired/drain", json!({}));
 
     let manual = read(programs::repository().join("docs/operate/monitoring.md"));
-    let mut blocks = manual.split("```").filter_map(|it| it.strip_prefix("yaml\n"));
+    let mut blocks = manual
+        .split("```")
+        .filter_map(|it| it.strip_prefix("yaml\n"));
     let block = blocks.find(|block| block.contains("/prometheus/hosts"));
     let settings = block
         .expect("a block")

@@ -185,7 +185,7 @@ fn listeners_judge_chains_as_go_does() {
 
 /// Shows a chain until a dialer has judged it. The receiver learns whether it was accepted.
 fn show(issued: &Issued) -> (SocketAddr, Receiver<bool>) {
-    let config = ServerConfig::builder().with_no_client_auth();
+    let config = conformance::tls::server_builder().with_no_client_auth();
     let mut config = config.with_cert_resolver(certified(issued));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Dialers retry after their listener has closed, so its port must not be reused soon, as one
