@@ -6,14 +6,12 @@ import random
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeAlias, TypeVar
 
 import etcd3
 import grpc
 from etcd3 import etcdrpc
 
-T = TypeVar("T")
-Client: TypeAlias = etcd3.Etcd3Client
+type Client = etcd3.Etcd3Client
 
 # A new connection logs in again, which resolves the two token errors.
 TEMPORARY = ("too many requests", "invalid auth token", "revision of auth store is old")
@@ -64,7 +62,7 @@ class Cluster:
         self.endpoints = itertools.cycle(endpoints.split(","))
         self.client: Client | None = None
 
-    def retry(self, call: Callable[[Client], T], seconds: float = 15) -> T:
+    def retry[T](self, call: Callable[[Client], T], seconds: float = 15) -> T:
         """Tries the members in turn. The call must be safe to repeat."""
         deadline = time.monotonic() + seconds
         pause = 0.1

@@ -8,7 +8,7 @@ from contextlib import suppress
 import grpc
 from etcd3.exceptions import RevisionCompactedError
 
-from cluster import Client, Cluster, T, watch
+from cluster import Client, Cluster, watch
 
 TTL = 10
 RENEWAL_INTERVAL = 2
@@ -37,7 +37,7 @@ class Session:
         """Seconds until the lease can expire, less one to stop the work."""
         return self.renewed + TTL - 1 - time.monotonic()
 
-    def retry(self, call: Callable[[Client], T]) -> T:
+    def retry[T](self, call: Callable[[Client], T]) -> T:
         """Retries only while the lease is valid."""
         try:
             return self.cluster.retry(call, self.remaining())

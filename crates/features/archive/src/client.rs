@@ -69,7 +69,9 @@ fn build(
             (has_own || uses_metadata).then(|| builder.with_bucket_name(name).build().map(boxed))
         }
         Cloud::Google => {
-            let builder = configured!(GoogleCloudStorageBuilder::new(), settings, wire);
+            // In a batch, a missing object cannot be told from a server without that route.
+            let builder = GoogleCloudStorageBuilder::new().with_disable_bulk_delete(true);
+            let builder = configured!(builder, settings, wire);
             let has = |key| builder.get_config_value(&key).is_some();
             let has_own = has(Google::ServiceAccount)
                 || has(Google::ServiceAccountKey)

@@ -156,7 +156,7 @@ pub fn refuse(status: &Status) -> Response<Body> {
     let mut response = json(Body::Full(Some(text.into())));
     *response.status_mut() = http_status(status.code);
     if status.code == Code::Unauthenticated
-        && let Ok(why) = HeaderValue::from_str(&status.message)
+        && let Ok(why) = HeaderValue::from_bytes(status.message.as_bytes())
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, why);
     }

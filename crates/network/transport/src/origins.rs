@@ -217,7 +217,8 @@ impl Access {
         for (name, value) in self.headers().iter() {
             let is_list = *name == VARY.0;
             let name = HeaderName::from_bytes(name.as_bytes()).expect("names are constants");
-            let value = HeaderValue::from_str(value).expect("a constant, or a listed origin");
+            let value =
+                HeaderValue::from_bytes(value.as_bytes()).expect("a constant, or a listed origin");
             if is_list {
                 answer.append(name, value);
             } else {
@@ -309,7 +310,7 @@ mod tests {
         let mut request = Request::builder().uri("http://db:2379/");
         for line in headers.lines() {
             let (name, value) = line.split_once(": ").expect("a header");
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         let request = request.body(()).expect("a request");
         let lists = Lists {

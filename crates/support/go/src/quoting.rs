@@ -33,9 +33,13 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
 }
 
 /// Go's `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the blank. Rust leaves
-/// the same ones unescaped, except at the start of a text, and knows a newer Unicode.
+/// the same ones unescaped, except for marks and the Hangul fillers, and knows a newer Unicode.
 fn is_printable(character: char) -> bool {
-    matches!(character, ' '..='~') || format!(" {character}").escape_debug().count() == 2
+    matches!(
+        character,
+        ' '..='~' | '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}'
+    ) || unicode_normalization::char::is_combining_mark(character)
+        || character.escape_debug().len() == 1
 }
 
 /// Reads a text in double quotes at the start of `text`; returns it and what follows. `None`: there

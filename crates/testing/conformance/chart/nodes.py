@@ -95,7 +95,7 @@ class Node:
         try:
             with urlopen(f"https://{self.address}:6443/readyz", context=tls, timeout=5):
                 return True
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
     def start(self) -> None:
@@ -129,7 +129,7 @@ class Node:
         file.write_text(with_image(file.read_text(), image))
         self.run("kubeadm", "init", "--config", file, "--skip-token-print")
 
-    def join(self, through: "Node") -> None:
+    def join(self, through: Node) -> None:
         shared = "kubernetes/pki/{{ca,front-proxy-ca,etcd/ca}.{crt,key},sa.{key,pub}}"
         archive = self.state / "pki.tar"
         through.shell(f'tar -C /etc -cf "$ARCHIVE" {shared}', ARCHIVE=str(archive))

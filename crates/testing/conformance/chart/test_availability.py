@@ -28,7 +28,7 @@ class Availability(Scenario):
                     connection.sock.settimeout(seconds + 1)
                     if b"revision" in connection.getresponse().read():
                         times.append(time.monotonic())
-                except (OSError, HTTPException):
+                except OSError, HTTPException:
                     connection.close()
 
         with ThreadPoolExecutor(clients) as pool:

@@ -8,10 +8,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from textwrap import dedent
-from typing import Any, TypeVar
+from typing import Any
 
 Json = Any
-T = TypeVar("T")
 
 REPOSITORY = Path(__file__).resolve().parents[4]
 CHART = REPOSITORY / "packaging/helm/quorate"
@@ -66,7 +65,7 @@ def follow(
     return run("bash", "-c", SHELL_PRELUDE + blocks(heading, page)[block], stdin=stdin, env=env)
 
 
-def until(what: str, condition: Callable[[], T | None]) -> T:
+def until[T](what: str, condition: Callable[[], T | None]) -> T:
     """Waits for a true result. Network errors count as false."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     error, pause = None, 0.2

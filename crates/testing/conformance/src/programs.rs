@@ -113,7 +113,7 @@ pub fn repository() -> PathBuf {
 }
 
 /// The folder into which cargo builds, found from the running test
-/// (`<target>/<profile>/deps/<test>`).
+/// (`<target>/<profile>/build/<package>/<hash>/out/<test>`).
 pub fn target_folder() -> PathBuf {
     profile_folder()
         .parent()
@@ -128,8 +128,8 @@ pub fn peers_folder() -> PathBuf {
 fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("a running test has a path");
     test.ancestors()
-        .nth(2)
-        .expect("cargo puts tests two folders below the target folder")
+        .nth(5)
+        .expect("cargo puts tests four folders below that of the profile")
         .to_path_buf()
 }
 

@@ -34,7 +34,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         Authority(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
     }
 
@@ -48,7 +48,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &self.0).expect("a certificate");
         (certificate.pem(), key.serialize_pem())
     }
@@ -256,7 +256,7 @@ async fn a_certificate_that_is_trusted_itself_is_good() {
     let mut bench = Bench::new(&authority, &["127.0.0.1"]);
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("names");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let own = params.self_signed(&key).expect("a certificate").pem();
     bench.put("cert", &own);
     bench.put("key", &key.serialize_pem());
@@ -628,7 +628,7 @@ fn changed_certificates_never_panic_and_need_their_signature() {
         SanType::Rfc822Name("\"a b\"@a.lan".try_into().expect("ASCII")),
     ]);
     params.not_after = rcgen::date_time_ymd(2100, 1, 1);
-    let key = || KeyPair::generate().expect("a key");
+    let key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut above = CertificateParams::default();
     above.distinguished_name.push(DnType::CommonName, "root");
     above.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));

@@ -82,7 +82,7 @@ pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Peer URLs as a header value; `None` if they contain a byte that a header cannot carry.
 pub(crate) fn urls_value(urls: &[Url]) -> Option<HeaderValue> {
     let urls: Vec<String> = urls.iter().map(Url::to_string).collect();
-    HeaderValue::from_str(&urls.join(",")).ok()
+    HeaderValue::from_bytes(urls.join(",").as_bytes()).ok()
 }
 
 /// Sends requests to other members. Cheap to clone; all clones share the idle connections.

@@ -602,8 +602,8 @@ fn a_downgrade_lowers_the_clusters_version_by_one() {
     assert_eq!(downgrade(&cluster, ENABLE, "3.6"), "3.7");
     wait(&cluster, "3.6.0");
     // It is not over: every member still runs the newer program, and says so.
-    for member in 0..3 {
-        let reply = http_get(cluster.members[member].peer_socket(), "/version");
+    for member in &cluster.members {
+        let reply = http_get(member.peer_socket(), "/version");
         let body = reply.expect("an answer").body;
         assert!(body.contains("\"etcdserver\":\"3.7.1\""), "{body}");
     }

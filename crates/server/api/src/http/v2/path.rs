@@ -39,7 +39,7 @@ pub(crate) fn redirect(method: &Method, path: &[u8], query: Option<&str>) -> Res
         let kind = HeaderValue::from_static("text/html; charset=utf-8");
         headers.insert(header::CONTENT_TYPE, kind);
     }
-    let value = HeaderValue::from_str(&location);
+    let value = HeaderValue::from_bytes(location.as_bytes());
     headers.insert(header::LOCATION, value.expect("all of it is printable"));
 
     if method == Method::GET {

@@ -61,7 +61,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
         Some(protocols.split_once("Bearer,")?.1.trim())
     };
     let token = cookies.next().or_else(protocol)?;
-    HeaderValue::from_str(&format!("Bearer {token}")).ok()
+    HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).ok()
 }
 
 fn cookie(pair: &str) -> Option<&str> {

@@ -176,7 +176,7 @@ fn only_root_manages_tokens_and_certificates_and_the_issuer_chooses_the_names() 
     }
     let (root, key) = (
         one.identity("m/admin"),
-        rcgen::KeyPair::generate().expect("a key"),
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
     );
     let send = |headers, field: &str, value| {
         let key = hex(key.public_key_raw());

@@ -12,7 +12,7 @@ use conformance::need;
 use conformance::programs::{self, Program};
 use conformance::server::{Launch, Server, free_ports};
 use conformance::tls::{Client, World, certified};
-use rustls::{Error, ServerConfig, ServerConnection};
+use rustls::{Error, ServerConnection};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Command;
