@@ -1,12 +1,12 @@
 //! The identity of agents, their revocation, and the permissions of their groups. See decision 0029.
 //!
-//! The cluster records no hosts. A certificate carries its [`Identity`], and [`Access`] judges it by
-//! the few records of tokens and revocations.
+//! A certificate carries its [`Identity`], and [`Access`] judges it by the few records of tokens and
+//! revocations. The records of hosts grant nothing.
 
 use std::collections::BTreeMap;
 
 use crate::protocol::{Scope, Target};
-use crate::registry::{Fact, Registry};
+use crate::registry::{Fact, Registry, token_id};
 use crate::{DAY, fingerprint, random, unhex};
 
 /// Precedes the group in the name of its user and role. No other certificate has a slash.
@@ -15,6 +15,8 @@ pub const USER_PREFIX: &str = "agent/";
 pub const LIFETIME_MAX: u64 = 30 * DAY;
 /// A revocation outlasts every certificate and token that it denies.
 pub const REVOCATION_LIFETIME: u64 = LIFETIME_MAX + DAY;
+/// Stands for all services in a [`Scope`].
+const ALL: &str = "*";
 /// The first byte of the serial number. The epoch, the host and random bytes follow.
 const SERIAL_FORMAT: &str = "21";
 
@@ -90,7 +92,7 @@ struct Grant {
 pub struct Access {
     /// By the hash of the secret.
     tokens: BTreeMap<String, Grant>,
-    /// The latest epoch for each revoked host ID or user.
+    /// The latest epoch for each revoked host ID, user, or `USER/HOST`.
     revoked: BTreeMap<String, u32>,
 }
 
@@ -111,7 +113,10 @@ impl Access {
                 }
                 Fact::AgentRevoked { target, epoch } => {
                     let subject = match target {
-                        Target::Host(name) => host_id(&name),
+                        Target::Host(name) => match name.split_once('/') {
+                            Some((group, name)) => format!("{}/{}", user(group), host_id(name)),
+                            None => host_id(&name),
+                        },
                         Target::Group(group) => user(&group),
                     };
                     let latest = access.revoked.entry(subject).or_default();
@@ -139,8 +144,22 @@ impl Access {
     }
 
     pub fn is_revoked(&self, identity: &Identity<'_>) -> bool {
-        let denies = |subject| self.revoked.get(subject) > Some(&identity.epoch);
-        denies(identity.host) || denies(identity.user)
+        let Identity { user, host, epoch } = identity;
+        let denies = |subject: &str| self.revoked.get(subject) > Some(epoch);
+        !self.revoked.is_empty()
+            && (denies(host) || denies(user) || denies(&format!("{user}/{host}")))
+    }
+
+    /// The public IDs of the tokens that enroll hosts into `group`.
+    pub fn tokens_of(&self, group: &str, now: u64) -> impl Iterator<Item = &str> {
+        let user = user(group);
+        let is_valid = move |grant: &Grant| {
+            grant.user == user
+                && grant.expires >= now
+                && self.revoked.get(&user) <= Some(&grant.epoch)
+        };
+        let valid = self.tokens.iter().filter(move |(_, grant)| is_valid(grant));
+        valid.map(|(hash, _)| token_id(hash))
     }
 
     /// The identity that a token gives to a host.
@@ -192,8 +211,11 @@ pub struct Permission {
 /// of services, and `allows` tests the role as it is. Only a new group gets defaults, so a later
 /// token widens nothing that it does not name.
 ///
+/// A group may write only the spelling of a root that its agents use, so that one
+/// `role revoke-permission` ends that access.
+///
 /// # Errors
-/// A name is invalid, or the role already allows more than the scope's limit.
+/// A name is invalid, a new group has none, or the role already allows more than the scope's limit.
 pub fn missing_permissions(
     scope: &Scope,
     roots: &[String],
@@ -202,31 +224,48 @@ pub fn missing_permissions(
 ) -> Result<Vec<Permission>, String> {
     let is_name = |name: &&String| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        !name.is_empty() && name.chars().all(is_allowed)
+        *name == ALL || !name.is_empty() && name.chars().all(is_allowed)
     };
     let mut names = scope.services.iter().chain(&scope.lookups);
     if let Some(name) = names.find(|name| !is_name(name)) {
         return Err(format!(
-            "invalid service name {name:?}: use ASCII letters, digits and the characters - _ ."
+            "invalid service name {name:?}: use ASCII letters, digits and the characters - _ . or \
+             '*' alone for all services"
         ));
     }
     if scope.reads.iter().any(String::is_empty) {
         return Err("--read needs a prefix".to_owned());
     }
+    if is_new && scope.services.is_empty() && scope.lookups.is_empty() {
+        return Err(
+            "a new group needs --service NAME for each service that its hosts may register, or \
+             --service '*' for all. If they only look services up, pass --lookup '*'"
+                .to_owned(),
+        );
+    }
 
-    let below = |name: &str, may_write| {
+    let below = |name: &str, may_write: bool| {
         let spellings = roots.iter().flat_map(|root| {
-            let root = root.trim().trim_matches('/');
-            [format!("{root}/{name}"), format!("/{root}/{name}")]
+            let (path, has_slash) = (root.trim().trim_matches('/'), root.trim().starts_with('/'));
+            [("", !has_slash), ("/", has_slash)].map(|(slash, is_used)| Permission {
+                prefix: format!("{slash}{path}/{name}"),
+                may_write: may_write && is_used,
+            })
         });
-        Vec::from_iter(spellings.map(|prefix| Permission { prefix, may_write }))
+        Vec::from_iter(spellings)
     };
     let mut wanted = Vec::new();
     for (flag, names, may_write) in [
         ("service", &scope.services, true),
         ("lookup", &scope.lookups, false),
     ] {
-        if !names.is_empty() && below("", may_write).iter().any(&allows) {
+        let all = below("", may_write);
+        if names.iter().any(|name| name == ALL) {
+            wanted.extend(all);
+            continue;
+        }
+        let is_granted = |one: &Permission| one.may_write == may_write && allows(one);
+        if !names.is_empty() && all.iter().any(is_granted) {
             return Err(format!(
                 "--{flag} would not limit this group, which already has that access to all \
                  services. Choose another group"
@@ -240,17 +279,22 @@ pub fn missing_permissions(
         }
     }
     if is_new && scope.lookups.is_empty() {
-        wanted.extend(below("", scope.services.is_empty()));
+        wanted.extend(below("", false));
     }
     wanted.extend(scope.reads.iter().map(|prefix| Permission {
-        prefix: prefix.clone(),
+        prefix: format!("{}/", prefix.strip_suffix('/').unwrap_or(prefix)),
         may_write: false,
     }));
 
     // A grant replaces an earlier one for the same prefix, so writing comes last.
     wanted.sort();
     wanted.dedup();
-    wanted.retain(|permission| !allows(permission));
+    let all = wanted.clone();
+    let is_implied = |one: &Permission| {
+        let covers = |other: &Permission| one.prefix.starts_with(&other.prefix) && other != one;
+        !one.may_write && all.iter().any(covers)
+    };
+    wanted.retain(|permission| !allows(permission) && !is_implied(permission));
     Ok(wanted)
 }
 
@@ -305,6 +349,17 @@ mod tests {
     }
 
     #[test]
+    fn a_name_with_a_group_revokes_no_namesake() {
+        let mut registry = Registry(Vec::new());
+        create(&mut registry, "first", "a");
+        create(&mut registry, "second", "b");
+        let access = revoke(&mut registry, Target::Host("a/Ubuntu".into()), NOW);
+        let host = host_id("ubuntu");
+        assert_eq!(access.enroll("first", &host, NOW), Err(Refusal::Revoked));
+        assert!(access.enroll("second", &host, NOW).is_ok());
+    }
+
+    #[test]
     fn a_forged_epoch_does_not_survive_a_renewal() {
         let host = host_id("a");
         let forged = Identity {
@@ -350,13 +405,17 @@ mod tests {
     fn a_later_token_adds_only_what_it_names() {
         let texts = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
         for (services, lookups, has, expected) in [
-            ("", "", "", Ok("/s/+ s/+")),
-            ("web", "", "", Ok("/s/ /s/web/+ s/ s/web/+")),
+            ("", "", "", Err("a new group needs --service")),
+            ("*", "", "", Ok("/s/+ s/")),
+            ("*", "", "/s/+ s/+", Ok("")),
+            ("", "*", "", Ok("/s/ s/")),
+            ("web", "", "", Ok("/s/ /s/web/+ s/")),
+            ("web*", "", "", Err("invalid service name")),
             ("", "db", "", Ok("/s/db/ s/db/")),
             ("", "", "s/db/", Ok("")),
-            ("web", "", "s/db/", Ok("/s/web/+ s/web/+")),
+            ("web", "", "s/db/", Ok("/s/web/+ s/web/")),
             ("", "web", "s/web/+ /s/web/+", Ok("")),
-            ("web", "", "s/+", Err("--service would not limit")),
+            ("web", "", "/s/+", Err("--service would not limit")),
             ("", "db", "/s/", Err("--lookup would not limit")),
             ("a/b", "", "", Err("invalid service name")),
         ] {

@@ -93,7 +93,7 @@ pub struct AgentResponse {
     pub options: Vec<(String, String)>,
 }
 
-/// The access of a group of agents. Without names, a new group may register and look up all services.
+/// The access of a group of agents. The name `*` stands for all services.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scope {
@@ -117,6 +117,7 @@ pub struct AgentToken {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Target {
+    /// `NAME` in every group, or `GROUP/NAME`.
     Host(String),
     Group(String),
 }
@@ -168,6 +169,12 @@ pub enum Command {
     /// Returns warnings.
     AgentRevoke {
         target: Target,
+        /// Although the name is unknown or ambiguous.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+        /// Whether the host's token stays valid. `None`: it ends, unless others may need it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        keeps_token: Option<bool>,
     },
     /// Returns [`crate::registry::TokenRow`]s.
     TokenList,

@@ -17,5 +17,5 @@ pub use id::{HostId, METADATA_NAME, PREFIX, Part};
 pub use owner::Owner;
 pub use read::{find, list};
 pub use record::{Absence, Activity, Agent, Drain, Enrollment, RECORD_BYTES_MAX, Record};
-pub use removal::{MARKER_SUFFIX, Removal, Removed, remove};
+pub use removal::{MARKER_SUFFIX, Removal, Removed, put_if_unchanged, remove};
 pub use sweep::{Expiry, note_absences};

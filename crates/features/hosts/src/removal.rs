@@ -196,3 +196,21 @@ pub(crate) async fn commit(client: &impl Client, changes: Vec<Request>) -> Resul
     }
     Ok(())
 }
+
+/// Does nothing unless the key still has `mod_revision`, which is 0 for a missing one.
+///
+/// # Errors
+/// The call has failed.
+pub async fn put_if_unchanged(
+    client: &impl Client,
+    key: Bytes,
+    mod_revision: i64,
+    value: Bytes,
+) -> Result<(), Error> {
+    let put = Request::RequestPut(pb::PutRequest {
+        key: key.clone(),
+        value,
+        ..pb::PutRequest::default()
+    });
+    commit(client, vec![if_unchanged(key, mod_revision, put)]).await
+}

@@ -50,15 +50,29 @@ const REVOKE: Row = Row {
 Revokes all certificates of a user, or one certificate and its renewals with the same key. Members
 close their open connections within two seconds. The user and its role remain.
 
-A revoked agent cannot renew its certificate, and only a token that is created later admits its name
-again. Whoever has an unexpired token can enroll under another name, so revoke that too.",
+When the revocation of a host returns, its connections, instances and drains are gone. Only a token
+that is created later admits its name again. Its own token is revoked too; if other hosts have also
+used that, pass --revoke-token or --keep-token.",
     flags: || {
         vec![
             flags::rest(),
             dir_flag(),
-            flags::text("host", "revoke the agent of this host").value_name("NAME"),
+            flags::text(
+                "host",
+                "revoke the agent of this host, as NAME or GROUP/NAME",
+            )
+            .value_name("NAME"),
             flags::text("group", "revoke all agents of this group, and its tokens")
                 .value_name("NAME"),
+            flags::switch(
+                "force",
+                "revoke a host or group whose name is unknown or ambiguous",
+            ),
+            flags::switch(
+                "revoke-token",
+                "revoke the host's token, although other hosts have used it",
+            ),
+            flags::switch("keep-token", "leave the host's token valid"),
         ]
     },
     examples: &[
@@ -139,7 +153,16 @@ async fn list(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 async fn revoke(call: &Invocation<'_>) -> Result<(), CommandError> {
     let name = |flag| Some(call.given.text(flag).trim().to_owned()).filter(|name| !name.is_empty());
+    let is_on = |flag| call.given.is_on(flag);
+    if name("host").is_none() && (is_on("keep-token") || is_on("revoke-token")) {
+        return Err(CommandError::bad_args(
+            "--keep-token and --revoke-token require --host",
+        ));
+    }
     match (name("host"), name("group"), call.args().len()) {
+        (None, None, _) if is_on("force") => {
+            return Err(CommandError::bad_args("--force requires --host or --group"));
+        }
         (None, None, _) => {}
         (Some(host), None, 0) => return revoke_agents(call, Target::Host(host)).await,
         (None, Some(group), 0) => return revoke_agents(call, Target::Group(group)).await,
@@ -163,7 +186,20 @@ async fn revoke_agents(call: &Invocation<'_>, target: Target) -> Result<(), Comm
         Target::Host(name) => format!("the agent of {name}"),
         Target::Group(name) => format!("the agents and tokens of the group {name}"),
     };
-    let command = Command::AgentRevoke { target };
+    let keeps_token = match ["keep-token", "revoke-token"].map(|flag| call.given.is_on(flag)) {
+        [true, true] => {
+            return Err(CommandError::bad_args(
+                "expected only one of --keep-token and --revoke-token",
+            ));
+        }
+        [keeps, revokes] => (keeps || revokes).then_some(keeps),
+    };
+    let force = call.given.is_on("force");
+    let command = Command::AgentRevoke {
+        target,
+        force,
+        keeps_token,
+    };
     let warnings: Vec<String> = send(&connection::session(call)?, &command).await?;
     say!("Revoked {what}.");
     for warning in warnings {

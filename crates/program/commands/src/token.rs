@@ -36,8 +36,8 @@ const CREATE: Row = Row {
 Prints a token for `quorate join`, and nothing else, on standard output.
 
 With `--agent`, the token enrolls application hosts until it expires. They share the user and role
-`agent/GROUP`. A new group may register and look up all services, unless `--service` or `--lookup`
-limits it. An existing group keeps its permissions, and gains the given ones.",
+`agent/GROUP`. A new group needs `--service` or `--lookup`. It may look up all services unless
+`--lookup` limits that. An existing group keeps its permissions, and gains the given ones.",
     flags: || {
         vec![
             dir_flag(),
@@ -47,14 +47,17 @@ limits it. An existing group keeps its permissions, and gains the given ones.",
                 "enroll agents into this group, instead of a member",
             )
             .value_name("GROUP"),
-            flags::repeated("service", "let the group register only this service")
-                .value_name("NAME"),
             flags::repeated(
-                "lookup",
-                "let it look up only this service, and register only those of --service",
+                "service",
+                "let the group register this service, or '*' for all",
             )
             .value_name("NAME"),
-            flags::repeated("read", "let it read the keys with this prefix").value_name("PREFIX"),
+            flags::repeated(
+                "lookup",
+                "let it look up only this service and its own, or '*' for all",
+            )
+            .value_name("NAME"),
+            flags::repeated("read", "let it read the keys below this prefix").value_name("PREFIX"),
         ]
     },
     examples: &[

@@ -2,7 +2,6 @@
 //!
 //! Methods that write files block. [`super::service`] decides when they run.
 
-mod polls;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -38,7 +37,6 @@ pub struct Managed {
     /// See [`Registry::lasting`].
     kept: ArcSwap<Vec<Record>>,
     agents: ArcSwap<Access>,
-    polls: Mutex<polls::Polls>,
     /// The auth revision from which `revoked`, `kept` and `agents` were last updated. Locked during
     /// an update.
     learned: Mutex<Option<u64>>,
@@ -101,7 +99,6 @@ impl Managed {
         let (authority, kept) = (dir.load()?, dir.load_records()?);
         Ok(Some(Arc::new(Managed {
             agents: ArcSwap::from_pointee(Access::of(&Registry::of(&authority, kept.clone()))),
-            polls: Mutex::default(),
             kept: ArcSwap::from_pointee(kept),
             learned: Mutex::default(),
             tables: Mutex::default(),

@@ -1,10 +1,12 @@
 //! Managed certificates in a running cluster. [`run`] keeps this member's files current,
-//! [`commands`] serves `quorate token` and `quorate cert`, `join` admits new members, and `agents`
-//! enrolls application hosts.
+//! [`commands`] serves `quorate token` and `quorate cert`, `join` admits new members, `agents`
+//! enrolls application hosts, and `lockout` revokes them.
 
 pub(super) mod agents;
 pub mod commands;
+mod enrollments;
 pub(super) mod join;
+mod lockout;
 mod records;
 pub(crate) mod rotation;
 
@@ -67,6 +69,12 @@ impl From<&'static RpcError> for Failure {
         } else {
             Failure::Unavailable(why.text.to_owned())
         }
+    }
+}
+
+impl From<client::Error> for Failure {
+    fn from(why: client::Error) -> Failure {
+        Failure::Unavailable(why.to_string())
     }
 }
 

@@ -212,7 +212,7 @@ fn summary(
         installation.flag()
     );
     text += &format!(
-        "Application hosts share one token:\n  quorate token create --agent apps{}\n",
+        "Application hosts share one token:\n  quorate token create --agent apps --service NAME{}\n",
         installation.flag()
     );
     text += "To use the cluster:\n";

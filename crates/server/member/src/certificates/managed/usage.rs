@@ -28,6 +28,8 @@ pub(super) struct Tables {
     seen: BTreeMap<String, Entry>,
     /// When this member began to serve, and the certificates that existed then.
     start: Option<(Instant, BTreeSet<String>)>,
+    /// The later of that time and the last change of its CAs.
+    polled_since: Option<Instant>,
     /// The last responses of the other members. `None` until they have been asked.
     peers: Option<Vec<Option<(Instant, Usage)>>>,
     /// Serial numbers of the certificates that the last assessment found to be replaced.
@@ -133,14 +135,30 @@ impl Managed {
         SETTLE_MAX.min(Duration::from_secs(self.lifetime / 4))
     }
 
+    /// The longest time between two polls of an agent.
+    pub(crate) fn poll_interval(&self) -> Duration {
+        self.settle_time()
+    }
+
+    pub(super) fn restart_polls(&self) {
+        self.tables().polled_since = Some(Instant::now());
+    }
+
     /// This member's table. `None` until it serves clients.
     pub(crate) fn usage(&self) -> Option<Usage> {
         let tables = self.tables();
         let now = Instant::now();
         let (since, known) = tables.start.as_ref()?;
 
+        let window = self.poll_interval() * 3 / 2;
         let mut usage = Usage {
-            agents: self.agent_usage(),
+            agents: AgentUsage {
+                is_settled: tables
+                    .polled_since
+                    .is_some_and(|since| now - since >= window),
+                outdated: Vec::new(),
+                epoch: Some(self.agents().epoch()),
+            },
             ..Usage::default()
         };
         if now - *since < self.settle_time() {

@@ -1,29 +1,34 @@
-//! Creates the tokens of agents, issues their certificates, and revokes them. See decision 0029.
+//! Creates the tokens of agents, and issues their certificates. See decision 0029.
 //!
-//! An agent's request costs a read barrier and a signature. It writes nothing to the log or the disk.
+//! An agent's request costs a read barrier, and for a new certificate a signature and one write.
 
 use std::collections::BTreeSet;
 
 use ca::agent::{self, Identity, Permission, Refusal};
 use ca::protocol::{
-    AgentRequest, AgentResponse, AgentToken, Scope, TOKEN_DAYS_MAX, Target, check_name, check_ttl,
+    AgentRequest, AgentResponse, AgentToken, Scope, TOKEN_DAYS_MAX, check_name, check_ttl,
 };
-use ca::registry::Fact;
+use ca::registry::{Fact, token_id};
 use ca::usage::AgentUsage;
 use ca::{Token, TokenKind, fingerprint};
 use client::concurrency::end_of_prefix;
+use hosts::{Enrollment, HostId};
 use proto::authpb::permission::Type;
 use proto::{authpb, etcdserverpb as pb};
 use state::ReadView;
 use transport::listen::Remote;
 
-use super::commands::{record, store_token};
-use super::{Failure, records, rotation};
+use super::commands::store_token;
+use super::enrollments::{self, Policy};
+use super::{Failure, records};
 use crate::Member;
 use crate::certificates::managed::Managed;
 use crate::certificates::revocations::learn;
 use crate::cluster::administrator::Administrator;
+use crate::own_client::OwnClient;
 
+/// Hosts that a message names.
+const NAMED_MAX: usize = 20;
 const SERVICES_PREFIX: &str = "ETCD_SERVICES_PREFIX";
 /// The options that agents take from the members: the variable, and the agent's flag.
 const INHERITED: [(&str, &str); 3] = [
@@ -62,7 +67,7 @@ pub(crate) async fn respond(
             ));
         }
     };
-    let view = member.view.load();
+    let view = member.view.load_full();
     // Only a poll learns that its access has ended. An enrollment had none.
     let ended = match presented {
         Some(_) => Failure::Ended,
@@ -81,11 +86,37 @@ pub(crate) async fn respond(
     let issue = |key| (authority.client).issue_to_agent(identity, key, now, lifetime);
     let chain = request.public_key.as_deref().filter(|_| is_due).map(issue);
     let chain = chain.transpose().map_err(Failure::rejected)?;
-    if request.public_key.is_some() {
-        managed.record_poll(&name, has_old_ca);
+    let remote = remote
+        .address
+        .map(|address| address.ip().to_canonical().to_string());
+    let group = identity.user.strip_prefix(agent::USER_PREFIX);
+    if let (Some(_), Ok(id)) = (&request.public_key, HostId::new(group, &name)) {
+        // A renewed certificate counts once the host has stored it, and polls with it.
+        let (issuer, expires) = presented
+            .map_or((&authority.client.name, now + lifetime), |names| {
+                (&names.issuer, names.not_after)
+            });
+        let seen = Enrollment {
+            token: (request.secret.as_ref())
+                .map(|secret| token_id(&fingerprint(secret)).to_owned()),
+            address: remote.clone().unwrap_or_default(),
+            expires,
+            issuer: issuer.clone(),
+            revoked: None,
+        };
+        let issuer = &authority.client.name;
+        let policy = Policy {
+            issuer,
+            lifetime,
+            now,
+        };
+        let is_revoked = || {
+            learn(member, managed);
+            managed.agents().is_revoked(&identity)
+        };
+        enrollments::note(member, &id, seen, &policy, is_revoked).await?;
     }
     if chain.is_some() && presented.is_none() {
-        let remote = remote.address.map(|address| address.ip().to_string());
         tracing::info!(
             host = name,
             user = identity.user,
@@ -162,7 +193,7 @@ pub(super) async fn create_token(
     }
 
     let user = agent::user(group);
-    set_up_group(member, by, &user, scope).await?;
+    set_up_group(member, by, group, scope).await?;
     let view = member.view.load_full();
     check_group(&view, &user, Failure::Rejected)?;
 
@@ -176,6 +207,7 @@ pub(super) async fn create_token(
 
     let prefixes = |is_readable: bool| {
         let granted = permissions_of(&view, &user).iter();
+        let granted = granted.filter(|one| !one.key.starts_with(hosts::PREFIX.as_bytes()));
         let granted = granted.filter(|one| (one.perm_type() == Type::Read) == is_readable);
         Vec::from_iter(granted.map(|one| String::from_utf8_lossy(&one.key).into_owned()))
     };
@@ -195,12 +227,13 @@ fn permissions_of<'a>(view: &'a ReadView, role: &str) -> &'a [authpb::Permission
 async fn set_up_group(
     member: &Member,
     by: &Administrator,
-    name: &str,
+    group: &str,
     scope: &Scope,
 ) -> Result<(), Failure> {
-    let view = member.view.load_full();
+    let (view, name) = (member.view.load_full(), &*agent::user(group));
     let user = view.auth().user(name);
-    let is_new = user.is_none();
+    // A role outlives its user, and the certificates of its hosts may too.
+    let is_new = user.is_none() && permissions_of(&view, name).is_empty();
     let roots = member.settings().shared.get(SERVICES_PREFIX);
     let roots = roots.map_or("services", String::as_str).split(',');
     let roots = roots.filter(|root| !root.trim().trim_matches('/').is_empty());
@@ -217,7 +250,12 @@ async fn set_up_group(
         })
     };
     let missing = agent::missing_permissions(scope, &roots, is_new, allows);
-    let missing = missing.map_err(Failure::Rejected)?;
+    let mut missing = missing.map_err(Failure::Rejected)?;
+    let records = Permission {
+        prefix: HostId::group_prefix(group),
+        may_write: true,
+    };
+    missing.extend((!allows(&records)).then_some(records));
 
     if view.auth().role(name).is_none() {
         let request = pb::AuthRoleAddRequest { name: name.into() };
@@ -260,47 +298,8 @@ async fn set_up_group(
     Ok(())
 }
 
-/// Returns warnings.
-pub(super) async fn revoke(
-    member: &Member,
-    managed: &std::sync::Arc<Managed>,
-    by: &Administrator,
-    target: Target,
-) -> Result<Vec<String>, Failure> {
-    let (Target::Host(name) | Target::Group(name)) = &target;
-    check_name(name).map_err(Failure::Rejected)?;
-    let mut warnings = Vec::new();
-    match &target {
-        Target::Host(name) if !managed.has_polled(&name.to_lowercase()) => warnings.push(format!(
-            "no agent named {name} has contacted this member since it started. Check the name: the \
-             members log it at the enrollment"
-        )),
-        Target::Group(name) if member.view.load().auth().user(&agent::user(name)).is_none() => {
-            warnings.push(format!("no group is named {name}; see `etcdctl user list`"));
-        }
-        _ => {}
-    }
-
-    learn(member, managed);
-    let now = ca::now();
-    let epoch = managed.agents().next_epoch(now);
-    let fact = Fact::AgentRevoked { target, epoch };
-    let expires = now + agent::REVOCATION_LIFETIME;
-    records::add(member, by, &record(managed, expires, fact)).await?;
-
-    rotation::exchange(member, managed).await;
-    if (managed.clients(&member.view.load()).agents.iter()).any(Option::is_none) {
-        warnings.push(
-            "a member has not confirmed the revocation. One that is down enforces it when it \
-             returns"
-                .to_owned(),
-        );
-    }
-    Ok(warnings)
-}
-
-/// Fails if the end of the rotation may lock a running agent out.
-pub(super) fn check_rotated(
+/// Fails if the end of the rotation may lock a host out.
+pub(super) async fn check_rotated(
     member: &Member,
     managed: &Managed,
     members: &[Option<AgentUsage>],
@@ -309,13 +308,29 @@ pub(super) fn check_rotated(
     if !users.iter().any(|user| agent::is_user(user)) {
         return Ok(());
     }
-    let outdated = members.iter().flatten().flat_map(|usage| &usage.outdated);
-    let outdated = Vec::from_iter(BTreeSet::from_iter(outdated.map(String::as_str)));
+    let (known, now) = (hosts::list(&OwnClient(member), None).await?, ca::now());
+    let current = &managed.authority().client.name;
+    let is_outdated = |host: &&hosts::Host| {
+        let has_old_ca = (host.enrollment.as_ref()).is_some_and(|own| own.issuer != *current);
+        has_old_ca && host.expires().is_some_and(|expires| expires > now)
+    };
+    let recorded = known.iter().filter(is_outdated);
+    let recorded = recorded.map(|host| format!("{} ({})", host.id, host.state().name()));
+    let polled = members
+        .iter()
+        .flatten()
+        .flat_map(|usage| usage.outdated.clone());
+    let outdated = Vec::from_iter(recorded.chain(BTreeSet::from_iter(polled)));
     if !outdated.is_empty() {
+        let mut names = outdated[..outdated.len().min(NAMED_MAX)].join(", ");
+        if outdated.len() > NAMED_MAX {
+            names += &format!(" and {} more", outdated.len() - NAMED_MAX);
+        }
         return Err(Failure::Rejected(format!(
-            "these agents cannot replace their certificate of the old CA: {}. Run `quorate status` \
-             on them, or add --force to lock them out",
-            outdated.join(", ")
+            "these hosts still have a certificate of the old CA: {names}. A running agent renews it \
+             within {} seconds, or else `quorate status` on its host says why. Start the others, \
+             run `quorate host forget` for those that are gone, or add --force to lock them out",
+            managed.poll_interval().as_secs()
         )));
     }
     if members.iter().flatten().any(|usage| !usage.is_settled) {

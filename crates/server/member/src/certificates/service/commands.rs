@@ -9,7 +9,7 @@ use ca::{Issued, Subject, Token, TokenKind, fingerprint};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::{Failure, agents, records, rotation, update_files};
+use super::{Failure, agents, lockout, records, rotation, update_files};
 use crate::Member;
 use crate::certificates::managed::Managed;
 use crate::cluster::administrator::Administrator;
@@ -37,8 +37,17 @@ pub async fn run(
         Command::AgentTokenCreate { ttl, group, scope } => {
             json!(agents::create_token(member, managed, by, ttl, &group, &scope).await?)
         }
-        Command::AgentRevoke { target } => {
-            json!(agents::revoke(member, managed, by, target).await?)
+        Command::AgentRevoke {
+            target,
+            force,
+            keeps_token,
+        } => {
+            let request = lockout::Request {
+                target,
+                force,
+                keeps_token,
+            };
+            json!(lockout::revoke(member, managed, by, request).await?)
         }
         Command::TokenList => json!(managed.registry(&member.view.load()).tokens()),
         Command::TokenRevoke { id } => match revoke_tokens(member, managed, by, Some(&id)).await? {
@@ -145,7 +154,7 @@ pub(super) async fn store_token(
 }
 
 /// Revokes the token with this ID, or all tokens. Returns their number.
-async fn revoke_tokens(
+pub(super) async fn revoke_tokens(
     member: &Member,
     managed: &Managed,
     by: &Administrator,

@@ -95,7 +95,7 @@ pub(super) async fn finish(
         return Err(Failure::rejected(exposed));
     }
     if !force {
-        check_clients(member, managed)?;
+        check_clients(member, managed).await?;
     }
 
     let finish = move |managed: &Managed| managed.adopt(own.finished());
@@ -112,7 +112,7 @@ pub(super) async fn finish(
 }
 
 /// Fails if the end of the rotation may lock a client out.
-fn check_clients(member: &Member, managed: &Managed) -> Result<(), Failure> {
+async fn check_clients(member: &Member, managed: &Managed) -> Result<(), Failure> {
     managed.forget_conclusions();
     let clients = managed.clients(&member.view.load());
     let old = clients.of_old_cas(&managed.authority().client.name);
@@ -121,7 +121,7 @@ fn check_clients(member: &Member, managed: &Managed) -> Result<(), Failure> {
         .map(|(name, reason)| format!("{name} ({})", reason.unwrap_or("not renewed")))
         .collect();
     if old.is_empty() {
-        return agents::check_rotated(member, managed, &clients.agents);
+        return agents::check_rotated(member, managed, &clients.agents).await;
     }
     Err(Failure::Rejected(format!(
         "these clients still have a certificate of the old CA: {}. For each, run `quorate cert \
