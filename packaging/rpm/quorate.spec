@@ -33,6 +33,7 @@ mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions
 rm usr/share/quorate/etcd.service usr/share/quorate/etcd.conf usr/share/quorate/00-etcd-debian.conf usr/share/doc/quorate/changelog.Debian.gz
 install -D -m 0644 %{stage}/etcd.service usr/lib/systemd/system/etcd.service
 install -D -m 0644 %{stage}/quorate-agent.service usr/lib/systemd/system/quorate-agent.service
+install -D -m 0644 %{stage}/quorate-leave.service usr/lib/systemd/system/quorate-leave.service
 install -D -m 0644 %{stage}/quorate-template.service usr/lib/systemd/system/quorate-template.service
 install -D -m 0644 %{stage}/etcd.conf etc/etcd/etcd.conf
 install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
@@ -43,6 +44,7 @@ install -D -m 0644 %{stage}/LICENSE usr/share/licenses/quorate/LICENSE
 /usr/bin/etcd*
 /usr/lib/systemd/system/etcd.service
 /usr/lib/systemd/system/quorate-agent.service
+/usr/lib/systemd/system/quorate-leave.service
 /usr/lib/systemd/system/quorate-template.service
 /usr/share/quorate
 /usr/share/bash-completion/completions/*

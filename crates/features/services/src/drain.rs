@@ -126,7 +126,10 @@ impl DrainRequest {
                     return why;
                 }
                 let folder = prefixes.key(&self.name, "");
-                let text = format!("{why}: this needs readwrite permission on the prefix {folder}");
+                let text = format!(
+                    "{why}: this needs readwrite permission on the prefix {folder}, and an \
+                     application host may drain only its own instances"
+                );
                 Status::new(Code::PermissionDenied, text).into()
             })
     }
@@ -227,7 +230,9 @@ impl DrainRequest {
     ) -> Result<(), Error> {
         let key = &target.key.bytes;
         let wanted: Option<Arc<str>> = self.drained.then(|| match &target.instance.drained {
-            Some(reason) if self.reason.is_empty() => reason.clone(),
+            Some(reason) if self.reason.is_empty() && !marker::is_host_drain(reason) => {
+                reason.clone()
+            }
             _ => self.reason.as_str().into(),
         });
         let marker_writes: Vec<Request> = match &wanted {
@@ -239,6 +244,7 @@ impl DrainRequest {
                     marker,
                     &Marker {
                         address,
+                        host: target.instance.host.as_deref().cloned(),
                         ..Marker::new(reason)
                     },
                 )]
@@ -258,10 +264,16 @@ impl DrainRequest {
                 break;
             }
             let is_ours = stored.lease != 0 && is_registrar_value(&stored.value);
+            let is_host_drained = instance
+                .drained
+                .as_deref()
+                .is_some_and(marker::is_host_drain);
+            let stays = "the instance stays drained with its host, until `quorate host undrain`";
             let warning = self.check_registrar(is_ours, &instance)?;
+            let warning = warning.or((is_host_drained && !self.drained).then_some(stays));
 
             let mut writes = marker_writes.clone();
-            if is_ours && instance.drained != wanted {
+            if is_ours && !is_host_drained && instance.drained != wanted {
                 instance.drained.clone_from(&wanted);
                 writes.push(Request::RequestPut(pb::PutRequest {
                     key: key.clone(),

@@ -62,7 +62,7 @@ pub use limits::{ConnectionLimits, Limits};
 pub use listing::{
     IgnoredKey, ListedInstance, ListedService, Listing, VanishedInstance, watch_listing,
 };
-pub use marker::is_drain_marker;
+pub use marker::{is_drain_marker, is_host_drain};
 pub use mirror::Staleness;
 pub use server::{Ports, Server};
 pub use settings::{Given, OptionError, Settings};

@@ -14,6 +14,8 @@ use crate::value::VALUE_BYTES_MAX;
 
 pub(crate) const SUFFIX: &str = hosts::MARKER_SUFFIX;
 pub(crate) const REASON_BYTES_MAX: usize = 512;
+/// Begins the reason in the value of an instance whose host is drained.
+const HOST_DRAIN: &str = "host drain";
 
 /// The two keys that can drain an instance.
 pub(crate) struct MarkerKeys {
@@ -110,4 +112,18 @@ pub fn is_drain_marker(key: &[u8], value: &[u8]) -> bool {
 /// A registrar copies the reason into its own value, whose size is limited.
 pub(crate) fn is_valid_reason(reason: &str) -> bool {
     reason.len() <= REASON_BYTES_MAX && !reason.contains(char::is_control)
+}
+
+/// The reason that the instances of a host get from its drain.
+pub(crate) fn host_drain(reason: &str) -> Arc<str> {
+    if reason.is_empty() || !is_valid_reason(reason) {
+        return HOST_DRAIN.into();
+    }
+    format!("{HOST_DRAIN}: {reason}").into()
+}
+
+/// Whether an instance has this reason from the drain of its host.
+pub fn is_host_drain(reason: &str) -> bool {
+    let rest = reason.strip_prefix(HOST_DRAIN);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
 }

@@ -19,7 +19,7 @@ use crate::environment::Environment;
 use crate::follow::Source;
 use crate::limits::ConnectionLimits;
 use crate::mirror::Input;
-use crate::register::{Instances, Publisher};
+use crate::register::{AgentLink, Instances, Publisher};
 use crate::settings::Settings;
 use crate::shared_mirror::SharedMirror;
 use crate::update::Update;
@@ -58,6 +58,7 @@ pub(crate) struct AgentParts {
     pub cache: CacheFile,
     pub instances: watch::Receiver<Instances>,
     pub counters: Arc<Counters>,
+    pub link: AgentLink,
 }
 
 /// DNS and the catalog. Dropping it ends their thread.
@@ -170,6 +171,7 @@ async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>)
             let publisher = agent.map(|agent| {
                 let instances = agent.instances.clone();
                 Publisher::new(source, &agent.counters, &environment.problems, instances)
+                    .for_agent(&agent.link)
             });
             let publisher = publisher.as_ref();
             let publish = async { publisher?.run_beside(Some(mirror)).await };

@@ -1,6 +1,7 @@
 //! `quorate agent`: DNS, the service catalog, health checks and the TCP gateway.
 
 mod gateway;
+mod leave_socket;
 mod renewal;
 mod status_socket;
 mod tls_files;
@@ -158,13 +159,14 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
         address: HostAddress::new(&address),
         problems: problems.clone(),
         host,
+        registers: !renewal.is_copy,
         lockout: renewal.lockout(),
     });
     let agent = agent.await?;
     tokio::select! {
         never = renewal.run(gateway.as_ref().filter(|_| follows_members)) => never,
-        () = signals.next() => Ok(()),
-        Err(why) = agent.run() => Err(why.into()),
+        ended = agent.run(signals.next()) => Ok(ended?),
+        never = leave_socket::serve(given.text("data-dir").as_ref(), &agent) => never,
         Some(never) = async { gateway::serve(gateway.as_ref()?, &problems).await } => never,
         never = status_socket::serve(given.text("data-dir").as_ref(), &problems),
             if given.text("listen-catalog").is_empty() => never,

@@ -3,6 +3,7 @@
 mod drain;
 mod fleet;
 mod forget;
+mod leave;
 mod list;
 
 use crate::table::{Action, Connection, Row};
@@ -16,6 +17,12 @@ Manages the application hosts that the cluster knows. A host is named as NAME, o
 several groups have that name.",
     connection: Connection::Used(&[]),
     exit_statuses: list::ROW.exit_statuses,
-    action: Action::Subcommands(&[list::ROW, drain::DRAIN, drain::UNDRAIN, forget::ROW]),
+    action: Action::Subcommands(&[
+        list::ROW,
+        drain::DRAIN,
+        drain::UNDRAIN,
+        leave::ROW,
+        forget::ROW,
+    ]),
     ..Row::DEFAULT
 };

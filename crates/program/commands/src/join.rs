@@ -81,6 +81,7 @@ address of its services, by default the one from which it reaches the cluster.",
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     cli::output::ignore_errors();
+    machine::process::hide_arguments(&call.args());
     let token = given_token(call)?;
     match &token {
         Some(token) if token.kind == TokenKind::Agent => {

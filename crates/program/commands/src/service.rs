@@ -142,7 +142,7 @@ fn table(listing: &Listing) -> String {
             if instance.unconfirmed {
                 health += " (unconfirmed)";
             }
-            if instance.host_drain.is_some() {
+            if instance.host_drain.is_some() && !services::is_host_drain(&instance.reason) {
                 health += HOST_DRAINED;
             }
             let tags = if instance.tags.is_empty() {

@@ -24,6 +24,14 @@ pub fn boot_id() -> Option<String> {
     os::boot_id()
 }
 
+/// The identifier of this installation, which a prepared image gets at its first boot. Keep it secret.
+#[must_use]
+pub fn machine_id() -> Option<String> {
+    let text = std::fs::read_to_string("/etc/machine-id").ok()?;
+    // Before the first boot it is empty, or a word.
+    Some(text.trim().to_owned()).filter(|id| id.len() == 32)
+}
+
 /// Up to 256 bytes from the kernel's secure generator. Blocks until the generator is seeded.
 ///
 /// # Panics

@@ -67,6 +67,12 @@ fn network_count(netstat: &str, name: &str) -> Option<u64> {
     numbers.split_whitespace().nth(at)?.parse().ok()
 }
 
+/// Overwrites each argument that is one of `secrets` in the command line that other processes see,
+/// where the platform allows it. [`std::env::args`] then has the changed ones too.
+pub fn hide_arguments(secrets: &[String]) {
+    let _ = os::hide_arguments(secrets);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

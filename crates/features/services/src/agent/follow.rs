@@ -18,9 +18,11 @@ use super::service::Pairs;
 use crate::counters::Counters;
 use crate::layout::Prefixes;
 use crate::problems::{Kind, Problems, Reporter};
-use crate::register::{Instances, check_forever};
+use crate::register::{Instances, check_forever, check_last};
 
 const READ_EVERY: Duration = Duration::from_millis(800);
+/// After this time, the instances count as complete although a file keeps changing.
+const FIRST_READ_MAX: Duration = Duration::from_secs(5);
 
 /// The services directory, and what an earlier process has saved of it.
 pub(super) struct ServicesDir {
@@ -29,7 +31,7 @@ pub(super) struct ServicesDir {
     saved: Result<Option<Saved>, String>,
     is_upgrade: bool,
     prefixes: Prefixes,
-    locator: Locator,
+    wanted: watch::Sender<Wanted>,
 }
 
 impl ServicesDir {
@@ -42,7 +44,6 @@ impl ServicesDir {
         data_dir: &Path,
         may_have_run: bool,
         prefixes: Prefixes,
-        locator: Locator,
     ) -> std::io::Result<ServicesDir> {
         let path = PathBuf::from_iter(std::path::absolute(path)?.components());
         let saved_path = data_dir.join(saved::NAME);
@@ -63,35 +64,47 @@ impl ServicesDir {
             saved,
             is_upgrade,
             prefixes,
-            locator,
+            wanted: watch::Sender::default(),
         })
     }
 
     /// Keeps `instances` equal to the files and the results of their checks.
     pub(super) async fn follow(
         &self,
+        locator: &Locator,
         instances: &watch::Sender<Instances>,
         counters: &Counters,
         problems: &Problems,
     ) -> ! {
-        let wanted = watch::Sender::default();
         let saved = watch::Sender::new(self.saved.clone().ok().flatten());
         let disk = || problems.reporter(Kind::Disk, self.saved_path.display().to_string());
         // Both subscribe before the first read.
-        let checks = run_checks(wanted.subscribe(), instances, counters);
+        let checks = run_checks(self.wanted.subscribe(), instances, counters);
         let writes = saved::keep(&self.saved_path, saved.subscribe(), disk());
         tokio::select! {
             biased;
-            never = self.locator.follow_members() => never,
-            never = self.read_forever(&wanted, &saved, problems, disk()) => never,
+            never = self.read_forever(locator, instances, &saved, problems, disk()) => never,
             never = writes => never,
             never = checks => never,
         }
     }
 
+    /// Checks each instance once more, after [`ServicesDir::follow`] has ended.
+    pub(super) async fn check_last(
+        &self,
+        instances: &watch::Sender<Instances>,
+        counters: &Counters,
+    ) {
+        let wanted = self.wanted.borrow().clone();
+        let checks =
+            (wanted.iter()).map(|(key, (_, one))| check_last(key, one, instances, counters));
+        futures_util::future::join_all(checks).await;
+    }
+
     async fn read_forever(
         &self,
-        wanted: &watch::Sender<Wanted>,
+        locator: &Locator,
+        instances: &watch::Sender<Instances>,
         saved: &watch::Sender<Option<Saved>>,
         problems: &Problems,
         corruption: Reporter,
@@ -112,12 +125,13 @@ impl ServicesDir {
         let mut reporters = BTreeMap::new();
         // The loss matters as long as a file that was invalid at the start stays so.
         let mut affected: Option<Vec<String>> = None;
+        let mut first_read = Some(Instant::now());
         loop {
             let listing = folder::read(&self.path, |path| files.is_in_use(path));
             let is_read = listing.is_ok();
-            if files.update(Instant::now(), listing, || self.locator.locate()) {
+            if files.update(Instant::now(), listing, || locator.locate()) {
                 report(&files, problems, &mut reporters);
-                wanted.send_replace(files.wanted().clone());
+                self.wanted.send_replace(files.wanted().clone());
 
                 let new = Some(Saved {
                     directory: directory.clone(),
@@ -135,6 +149,10 @@ impl ServicesDir {
                 }
             }
             let is_settling = files.is_settling();
+            let is_over = |start: &mut Instant| !is_settling || start.elapsed() > FIRST_READ_MAX;
+            if first_read.take_if(is_over).is_some() {
+                instances.send_modify(|all| all.expect(files.wanted().keys()));
+            }
             tokio::time::sleep(if is_settling { SETTLE } else { READ_EVERY }).await;
         }
     }

@@ -17,6 +17,7 @@ mod folder;
 mod follow;
 mod host;
 mod json;
+mod lease_file;
 mod saved;
 mod service;
 mod validate;
@@ -24,22 +25,32 @@ mod version;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use hosts::Activity;
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use crate::cache::CacheFile;
 use crate::counters::Counters;
 use crate::environment::Environment;
 use crate::follow::Source;
-use crate::problems::Problems;
-use crate::register::{Instances, Publisher};
+use crate::problems::{Kind, Problems, Reporter};
+use crate::register::{AgentLink, Instances, Progress, Publisher};
 use crate::server::{AgentParts, Ports, Server};
 use crate::settings::Settings;
 use client::Client as _;
 use follow::ServicesDir;
 pub use host::HostAddress;
 use host::Locator;
+use lease_file::LeaseFile;
 pub use validate::{Validation, Verdict, outer_keys};
+
+/// Time for the cluster to take the last word of an agent that stops, and of a host that leaves.
+const STOP_MAX: Duration = Duration::from_secs(2);
+const LEAVE_MAX: Duration = Duration::from_secs(3);
+/// The interval at which the host's address is determined for its record.
+const LOCATE_EVERY: Duration = Duration::from_secs(2);
 
 /// The settings of an agent.
 pub struct Options {
@@ -54,6 +65,8 @@ pub struct Options {
     pub problems: Problems,
     /// `None`: the agent writes no record, and its instances name no host.
     pub host: Option<hosts::HostId>,
+    /// False: it only serves lookups, and writes nothing to the cluster.
+    pub registers: bool,
     /// See [`Environment::lockout`].
     pub lockout: watch::Receiver<Option<String>>,
 }
@@ -66,6 +79,10 @@ pub struct Agent {
     counters: Arc<Counters>,
     problems: Problems,
     services_dir: Option<ServicesDir>,
+    locator: Locator,
+    link: AgentLink,
+    lease_file: Option<LeaseFile>,
+    departure: Reporter,
 }
 
 /// The owner of the one connection to the cluster. The files and checks stay on the caller's thread, so
@@ -94,20 +111,37 @@ impl Agent {
             services_dir,
             address,
             problems,
-            host: _,
+            host,
+            registers,
             lockout,
         } = options;
         // Release 0.5.0 leaves no trace of an agent without listeners.
         let may_have_run = has_served(&data_dir) || !settings.listens();
-        let services_dir = services_dir.map(|path| {
+        let locator = Locator::new(address, &cluster);
+        let services_dir = services_dir.filter(|_| registers).map(|path| {
             let prefixes = settings.prefixes.clone();
-            let locator = Locator::new(address, &cluster);
-            ServicesDir::open(&path, &data_dir, may_have_run, prefixes, locator)
+            ServicesDir::open(&path, &data_dir, may_have_run, prefixes)
                 .map_err(|why| format!("--services-dir {}: {why}", path.display()))
         });
         let services_dir = services_dir.transpose()?;
         let source = Source::lasting(cluster)?;
-        let instances = watch::Sender::default();
+        let instances = watch::Sender::<Instances>::default();
+        if services_dir.is_none() {
+            instances.send_modify(|all| all.expect([].iter()));
+        }
+        let has_data_dir = settings.listens() || services_dir.is_some();
+        let lease_file = has_data_dir.then(|| LeaseFile::open(&data_dir, host.as_ref()));
+        let lease_file = lease_file.flatten().filter(|_| registers);
+        let (run, leases) = match &lease_file {
+            Some(file) => (file.run.clone(), file.found.clone()),
+            None => (format!("{:016x}", fastrand::u64(..)), Default::default()),
+        };
+        let link = AgentLink {
+            host: host.filter(|_| registers),
+            run,
+            leases: watch::Sender::new(leases),
+            progress: watch::Sender::default(),
+        };
         let counters = Arc::<Counters>::default();
         let registry = if settings.listens() {
             let ports = Ports::bind(&settings)
@@ -118,6 +152,7 @@ impl Agent {
                 cache: cache.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?,
                 instances: instances.subscribe(),
                 counters: counters.clone(),
+                link: link.clone(),
             };
             let server = Server::with(
                 settings,
@@ -138,36 +173,110 @@ impl Agent {
             registry,
             instances,
             counters,
+            departure: problems.reporter(Kind::Registration, ""),
             problems,
             services_dir,
+            locator,
+            link,
+            lease_file,
         })
     }
 
-    /// Serves the catalog, and keeps the services of the folder registered.
+    /// Serves the catalog, and keeps the services of the folder registered, until `stop`. It then
+    /// withdraws the instances that fail a last check, and leaves the others to their leases.
     ///
     /// # Errors
     /// The server's thread has ended.
-    pub async fn run(&self) -> Result<!, String> {
+    pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), String> {
         machine::service_manager::tell_ready();
         let serve = async {
             match &self.registry {
                 Registry::Server(server) => server.accept().await,
                 Registry::Alone(source) => {
                     let instances = self.instances.subscribe();
-                    Publisher::new(source, &self.counters, &self.problems, instances)
-                        .run_alone()
-                        .await
+                    let publisher =
+                        Publisher::new(source, &self.counters, &self.problems, instances);
+                    publisher.for_agent(&self.link).run_alone().await
                 }
             }
         };
-        let check = async {
-            let folder = self.services_dir.as_ref()?;
-            let checks = folder.follow(&self.instances, &self.counters, &self.problems);
-            checks.await
+        let check_until_stopped = async {
+            let check = async {
+                let folder = self.services_dir.as_ref()?;
+                (folder.follow(
+                    &self.locator,
+                    &self.instances,
+                    &self.counters,
+                    &self.problems,
+                ))
+                .await
+            };
+            tokio::select! {
+                () = stop => {}
+                Some(never) = check => never,
+            }
+            self.stop().await;
         };
         tokio::select! {
-            ended = serve => ended,
-            Some(never) = check => never,
+            biased;
+            never = self.locator.follow_members() => never,
+            never = self.follow_address() => never,
+            Some(never) = async { self.lease_file.as_ref()?.keep(&self.link.leases).await } => never,
+            Err(why) = serve => Err(why),
+            () = check_until_stopped => Ok(()),
         }
+    }
+
+    async fn follow_address(&self) -> ! {
+        loop {
+            let address = self.locator.locate().address.unwrap_or_default();
+            if self.instances.borrow().address != address {
+                self.instances.send_modify(|all| all.address = address);
+            }
+            sleep(LOCATE_EVERY).await;
+        }
+    }
+
+    async fn stop(&self) {
+        let is_running = |all: &Instances| all.activity == Activity::Running && all.is_complete();
+        if !is_running(&self.instances.borrow()) {
+            return;
+        }
+        if let Some(folder) = &self.services_dir {
+            folder.check_last(&self.instances, &self.counters).await;
+        }
+        self.announce(Activity::Stopped, STOP_MAX).await;
+    }
+
+    /// Withdraws all instances until the agent is restarted. Lookups continue, and so must
+    /// [`Agent::run`]. Returns the number of instances that clients may still be using.
+    ///
+    /// # Errors
+    /// The cluster has not confirmed it in time. The agent keeps trying.
+    pub async fn leave(&self) -> Result<usize, String> {
+        let passing = self.instances.borrow().passing_count();
+        self.departure.report(
+            "this host has left, so none of its instances is registered",
+            "`quorate host leave` has run",
+            "restart the agent, unless the host is shutting down",
+        );
+        if self.announce(Activity::Left, LEAVE_MAX).await {
+            return Ok(passing);
+        }
+        Err(format!(
+            "the cluster has not confirmed the withdrawal within {} seconds",
+            LEAVE_MAX.as_secs()
+        ))
+    }
+
+    /// Returns whether the cluster has the instances as they are now.
+    async fn announce(&self, activity: Activity, limit: Duration) -> bool {
+        self.instances.send_modify(|all| all.activity = activity);
+        let mut progress = self.link.progress.subscribe();
+        let is_done = |done: &Progress| {
+            done.instances == activity && (done.record == activity || self.link.host.is_none())
+        };
+        let _ = timeout(limit, progress.wait_for(is_done)).await;
+        progress.borrow().instances == activity
     }
 }

@@ -154,7 +154,7 @@ impl Source {
     }
 
     /// Provides the failover during a wait that has no heartbeat. A denial serves as well as a result.
-    pub(super) async fn stay_connected(&self) -> ! {
+    pub(crate) async fn stay_connected(&self) -> ! {
         sleep(PATIENCE).await;
         loop {
             let _ = self.channel.call_hedged(&any_read(), PATIENCE).await;

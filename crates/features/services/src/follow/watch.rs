@@ -1,5 +1,7 @@
 //! One stream with a watcher for each span.
 
+use std::time::Duration;
+
 use client::cost::{Allowance, Backlog, Server, WatchPlan};
 use client::{Error, Sender, Stream};
 use proto::error::Code;
@@ -9,6 +11,8 @@ use transport::grpc::status::Status;
 
 use super::Source;
 use crate::layout::Span;
+
+const MOVE_POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Watch {
     stream: Stream,
@@ -76,6 +80,37 @@ impl Watch {
         }
         let span = self.ids.iter().position(|id| *id == response.watch_id);
         Ok((span, response))
+    }
+}
+
+impl Source {
+    /// Calls `changed` once a watcher of `span` exists, and after each change. It makes no further
+    /// calls, so it leaves the failover to others, and returns when they have moved the channel.
+    ///
+    /// # Errors
+    /// The stream or the watcher has ended.
+    pub(crate) async fn notice_changes(
+        &self,
+        span: &Span,
+        changed: impl Fn(),
+    ) -> Result<(), Error> {
+        let connection = self.channel.connection_count();
+        let watch = async {
+            let mut watch = Watch::open(self, std::slice::from_ref(span), None).await?;
+            loop {
+                watch.next().await?;
+                changed();
+            }
+        };
+        let moved = async {
+            while self.channel.connection_count() == connection {
+                tokio::time::sleep(MOVE_POLL).await;
+            }
+        };
+        tokio::select! {
+            failed = watch => failed,
+            () = moved => Ok(()),
+        }
     }
 }
 

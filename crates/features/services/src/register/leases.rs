@@ -1,18 +1,19 @@
 //! A host's leases: one for each TTL in use.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::lease::KeepAlive;
 use client::{Client as _, Error};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use proto::error;
 use proto::etcdserverpb as pb;
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::remedy::{self, remedy};
@@ -33,7 +34,15 @@ pub(super) struct Leases<'a> {
     /// By TTL, until a lease with that TTL has proved stable.
     losses: RefCell<BTreeMap<i64, Reporter>>,
     granted: Notify,
+    /// Held while leases are granted or resumed.
+    acquiring: Mutex<()>,
+    /// Those of the previous process until [`Leases::resume`], and then the present ones.
+    saved: watch::Sender<LeaseIds>,
+    has_resumed: Cell<bool>,
 }
+
+/// By TTL.
+pub(crate) type LeaseIds = BTreeMap<i64, i64>;
 
 struct Lease {
     id: i64,
@@ -61,6 +70,55 @@ impl<'a> Leases<'a> {
             by_ttl: RefCell::default(),
             losses: RefCell::default(),
             granted: Notify::new(),
+            acquiring: Mutex::new(()),
+            saved: watch::Sender::default(),
+            has_resumed: Cell::new(false),
+        }
+    }
+
+    pub(super) fn saved_in(self, saved: watch::Sender<LeaseIds>) -> Self {
+        Leases { saved, ..self }
+    }
+
+    pub(super) fn ids(&self) -> LeaseIds {
+        let by_ttl = self.by_ttl.borrow();
+        by_ttl.iter().map(|(ttl_s, one)| (*ttl_s, one.id)).collect()
+    }
+
+    fn save(&self) {
+        let ids = self.ids();
+        if self.has_resumed.get() && *self.saved.borrow() != ids {
+            self.saved.send_replace(ids);
+        }
+    }
+
+    /// Continues with the saved leases that still exist, unless it has done so.
+    pub(super) async fn resume(&self) -> Result<(), Error> {
+        if self.has_resumed.get() {
+            return Ok(());
+        }
+        let _turn = self.acquiring.lock().await;
+        let saved = self.saved.borrow().clone();
+        for (ttl_s, id) in saved {
+            // Without the list of its keys, those that are no longer wanted would stay forever.
+            if self.id(ttl_s).is_none() && self.keys(id).await?.is_some() {
+                self.insert(ttl_s, id);
+            }
+        }
+        self.has_resumed.set(true);
+        self.save();
+        Ok(())
+    }
+
+    /// `None`: the lease has ended, or the user may not list its keys.
+    pub(super) async fn keys(&self, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
+        self.source.log_in().await?;
+        let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+        match self.source.call(&request).await {
+            Ok(lease) => Ok((lease.ttl > 0).then_some(lease.keys)),
+            Err(why) if is_refusal(&why) || why.is_too_large() => Ok(None),
+            Err(why) if why.is(&error::LEASE_NOT_FOUND) => Ok(None),
+            Err(why) => Err(why),
         }
     }
 
@@ -73,22 +131,30 @@ impl<'a> Leases<'a> {
         (by_ttl.values()).any(|lease| lease.id == id && !lease.is_overdue)
     }
 
-    /// Grants a lease with this TTL, unless there is one.
-    pub(super) async fn ensure(&self, ttl_s: i64) -> Result<(), Error> {
-        if self.id(ttl_s).is_none() {
-            self.source.log_in().await?;
-            let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
-            let lease = Lease {
-                id: self.source.call(&request).await?.id,
-                granted_at: Instant::now(),
-                is_renewing: false,
-                is_overdue: false,
-                problem: self.reporter(ttl_s),
-            };
-            self.by_ttl.borrow_mut().insert(ttl_s, lease);
-            self.granted.notify_one();
+    /// Grants a lease with this TTL, unless there is one. Returns its ID.
+    pub(super) async fn ensure(&self, ttl_s: i64) -> Result<i64, Error> {
+        let _turn = self.acquiring.lock().await;
+        if let Some(id) = self.id(ttl_s) {
+            return Ok(id);
         }
-        Ok(())
+        self.source.log_in().await?;
+        let request = pb::LeaseGrantRequest { ttl: ttl_s, id: 0 };
+        let id = self.source.call(&request).await?.id;
+        self.insert(ttl_s, id);
+        self.save();
+        Ok(id)
+    }
+
+    fn insert(&self, ttl_s: i64, id: i64) {
+        let lease = Lease {
+            id,
+            granted_at: Instant::now(),
+            is_renewing: false,
+            is_overdue: false,
+            problem: self.reporter(ttl_s),
+        };
+        self.by_ttl.borrow_mut().insert(ttl_s, lease);
+        self.granted.notify_one();
     }
 
     fn reporter(&self, ttl_s: i64) -> Reporter {
@@ -119,9 +185,9 @@ impl<'a> Leases<'a> {
 
     /// Lets the leases expire that `is_used` does not name by TTL and ID.
     pub(super) fn keep_only(&self, is_used: impl Fn(i64, i64) -> bool) {
-        let mut by_ttl = self.by_ttl.borrow_mut();
-        by_ttl.retain(|ttl_s, lease| is_used(*ttl_s, lease.id));
+        (self.by_ttl.borrow_mut()).retain(|ttl_s, lease| is_used(*ttl_s, lease.id));
         (self.losses.borrow_mut()).retain(|ttl_s, _| is_used(*ttl_s, 0));
+        self.save();
     }
 
     /// Revokes all leases, with their keys. Returns whether there were any.

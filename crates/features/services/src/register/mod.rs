@@ -12,6 +12,8 @@ mod check;
 mod health;
 mod leases;
 mod observed;
+mod orphans;
+mod presence;
 mod publisher;
 pub(crate) mod reconcile;
 mod registration;
@@ -23,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use hosts::{Activity, HostId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,11 +37,14 @@ use crate::problems::Problems;
 use crate::value::Instance;
 use check::Failure;
 use health::{Health, Rules, Verdict};
+pub(crate) use leases::LeaseIds;
 pub use publisher::Publisher;
 pub use registration::{FIELDS, Field, Registration};
 
 /// If its first result takes longer, an instance is published without one, before its key expires.
 const FIRST_RESULT_MAX: Duration = Duration::from_millis(250);
+/// Time for the checks of an agent that stops.
+const LAST_CHECK_MAX: Duration = Duration::from_secs(1);
 const STARTING: &str = "it is starting";
 const CHECKING: &str = "its first check is still running";
 
@@ -48,6 +54,31 @@ pub struct Instances {
     by_key: BTreeMap<String, Desired>,
     /// The keys without a verdict. Each stays passing if it was before, at the same address.
     undecided: BTreeSet<String>,
+    /// `SERVICE/ID` of each.
+    names: BTreeMap<String, String>,
+    /// The keys of an agent's files that are not here yet. `None` until it has read those.
+    awaited: Option<BTreeSet<String>>,
+    /// The host's address, or nothing.
+    pub(crate) address: String,
+    pub(crate) activity: Activity,
+}
+
+/// What an agent shares with its publisher, which may run on another thread.
+#[derive(Clone)]
+pub(crate) struct AgentLink {
+    /// `None`: it writes no record, and its instances name no host.
+    pub host: Option<HostId>,
+    /// The same for all processes that use one data directory during one boot.
+    pub run: String,
+    pub leases: watch::Sender<LeaseIds>,
+    pub progress: watch::Sender<Progress>,
+}
+
+/// The last activity that a publisher has dealt with, for the instances and for the host's record.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub instances: Activity,
+    pub record: Activity,
 }
 
 #[derive(Clone, Debug)]
@@ -68,8 +99,27 @@ impl Instances {
                 ..registration.instance.clone()
             },
         };
+        self.remove(key);
         self.by_key.insert(key.to_owned(), desired);
-        self.undecided.remove(key);
+        let name = format!("{}/{}", registration.name, registration.id);
+        self.names.insert(key.to_owned(), name);
+    }
+
+    /// Names all keys that an agent has at its start.
+    pub(crate) fn expect<'a>(&mut self, keys: impl Iterator<Item = &'a String>) {
+        let missing = keys.filter(|key| !self.by_key.contains_key(*key));
+        self.awaited = Some(missing.cloned().collect());
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.awaited.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
+    /// The number of those that may be in use.
+    pub(crate) fn passing_count(&self) -> usize {
+        let all = self.by_key.iter();
+        all.filter(|(key, one)| one.instance.failing.is_none() || self.undecided.contains(*key))
+            .count()
     }
 
     /// `reason` applies unless the instance was passing before a restart or an edit.
@@ -81,6 +131,10 @@ impl Instances {
     pub(crate) fn remove(&mut self, key: &str) {
         self.by_key.remove(key);
         self.undecided.remove(key);
+        self.names.remove(key);
+        if let Some(awaited) = &mut self.awaited {
+            awaited.remove(key);
+        }
     }
 }
 
@@ -118,6 +172,30 @@ pub(crate) async fn check_forever(
         }
         sleep(step.pause).await;
         result = check_once(registration, counters).await;
+    }
+}
+
+/// Withdraws an instance that has died, because no further check follows. A refused connection
+/// suffices. Other failures must reach the threshold, in quick succession.
+pub(crate) async fn check_last(
+    key: &str,
+    registration: &Registration,
+    instances: &watch::Sender<Instances>,
+    counters: &Counters,
+) {
+    let checks = async {
+        let mut remaining = registration.failures;
+        loop {
+            let failure = check_once(registration, counters).await.err()?;
+            remaining -= 1;
+            if failure.is_refused || remaining == 0 {
+                return Some(failure.reason);
+            }
+            sleep(LAST_CHECK_MAX / 10).await;
+        }
+    };
+    if let Ok(Some(reason)) = timeout(LAST_CHECK_MAX, checks).await {
+        publish(key, registration, &Verdict::Failing(reason), instances);
     }
 }
 
@@ -176,12 +254,13 @@ pub struct Registrar<'a> {
 }
 
 impl<'a> Registrar<'a> {
-    /// `source` must be [lasting](Source::lasting).
+    /// `source` must be [lasting](Source::lasting). The instance names `host`, and follows its drain.
     pub fn new(
         source: &'a Source,
         counters: &'a Counters,
         prefixes: &Prefixes,
         registration: Registration,
+        host: Option<HostId>,
     ) -> Self {
         let key = prefixes.key(&registration.name, &registration.id);
         let (instances, receiver) = watch::channel(Instances::default());
@@ -190,7 +269,8 @@ impl<'a> Registrar<'a> {
             registration,
             instances,
             counters,
-            publisher: Publisher::new(source, counters, &Problems::default(), receiver),
+            publisher: Publisher::new(source, counters, &Problems::default(), receiver)
+                .on_host(host),
         }
     }
 
@@ -228,6 +308,11 @@ impl<'a> Registrar<'a> {
             never = checks => never,
             never = self.publisher.run_alone() => never,
         }
+    }
+
+    /// Whether clients may be using the instance.
+    pub fn is_passing(&self) -> bool {
+        self.instances.borrow().passing_count() > 0
     }
 
     /// Removes the key. If the cluster is away, the lease ends by itself.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use backoff::Backoff;
 use bytes::Bytes;
 use client::{Client as _, Error};
+use hosts::{Activity, HostId, Part};
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -18,13 +19,14 @@ use proto::etcdserverpb::response_op::Response;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::Instances;
 use super::leases::{Leases, News};
 use super::observed::Observed;
+use super::presence::Presence;
 use super::reconcile::{Seen, Step, Write};
 use super::remedy::{self, remedy};
 use super::slot::Slot;
 use super::transaction::transaction;
+use super::{AgentLink, Instances, orphans};
 use crate::calls::{self, operations};
 use crate::counters::Counters;
 use crate::directory::OwnCheck;
@@ -56,6 +58,13 @@ pub struct Publisher<'a> {
     /// For rounds that fail as a whole.
     trouble: Reporter,
     problems: Problems,
+    presence: Option<Presence<'a>>,
+    /// `None`: it is not an agent's.
+    link: Option<AgentLink>,
+    /// The activity of the instances that the slots have, once those are complete.
+    taken: Cell<Option<Activity>>,
+    /// Whether the leases may have keys that no slot knows.
+    has_orphans: Cell<bool>,
 }
 
 /// Writes with their slots' names.
@@ -78,7 +87,30 @@ impl<'a> Publisher<'a> {
             connection: Cell::new(0),
             trouble: problems.reporter(Kind::Registration, ""),
             problems: problems.clone(),
+            presence: None,
+            link: None,
+            taken: Cell::new(None),
+            has_orphans: Cell::new(false),
         }
+    }
+
+    /// Lets the instances name this host, and follow its drain.
+    #[must_use]
+    pub(super) fn on_host(self, host: Option<HostId>) -> Self {
+        let presence = host.map(|id| Presence::new(self.source, id));
+        Publisher { presence, ..self }
+    }
+
+    /// Also writes the host's record, and continues with the leases of the previous process.
+    #[must_use]
+    pub(crate) fn for_agent(self, link: &AgentLink) -> Self {
+        let publisher = Publisher {
+            leases: self.leases.saved_in(link.leases.clone()),
+            link: Some(link.clone()),
+            has_orphans: Cell::new(!link.leases.borrow().is_empty()),
+            ..self
+        };
+        publisher.on_host(link.host.clone())
     }
 
     /// The subscriber that a [`Follower`] of the services must have while [`Publisher::run`] runs.
@@ -123,8 +155,10 @@ impl<'a> Publisher<'a> {
             loop {
                 self.take_instances(&instances.borrow_and_update());
                 share_checks();
-                if instances.changed().await.is_err() {
-                    std::future::pending::<!>().await;
+                tokio::select! {
+                    Ok(()) = instances.changed() => {}
+                    Some(()) = async { self.presence.as_ref()?.drain_changed.notified().await; Some(()) } => {}
+                    else => std::future::pending().await,
                 }
             }
         };
@@ -140,6 +174,21 @@ impl<'a> Publisher<'a> {
             never = follow_instances => never,
             never = renew => never,
             never = self.write_forever(share_checks) => never,
+            never = self.be_present() => never,
+        }
+    }
+
+    async fn be_present(&self) -> ! {
+        match (&self.presence, &self.link) {
+            (Some(presence), Some(link)) => {
+                let instances = self.instances.clone();
+                tokio::select! {
+                    never = presence.follow() => never,
+                    never = presence.keep_record(&self.leases, instances, &self.problems, link) => never,
+                }
+            }
+            (Some(presence), None) => presence.follow().await,
+            (None, _) => std::future::pending().await,
         }
     }
 
@@ -164,13 +213,15 @@ impl<'a> Publisher<'a> {
     }
 
     fn take_instances(&self, instances: &Instances) {
+        let has_left = instances.activity == Activity::Left;
+        (self.taken).set(instances.is_complete().then_some(instances.activity));
         let mut slots = self.slots.borrow_mut();
         for (key, slot) in slots.iter_mut() {
-            if !instances.by_key.contains_key(key) {
+            if has_left || !instances.by_key.contains_key(key) {
                 slot.remove();
             }
         }
-        for (key, desired) in &instances.by_key {
+        for (key, desired) in instances.by_key.iter().filter(|_| !has_left) {
             let slot = slots.entry(key.clone());
             let slot = slot.or_insert_with(|| Slot::new(key, desired));
             slot.take(desired, instances.undecided.contains(key));
@@ -217,6 +268,7 @@ impl<'a> Publisher<'a> {
                 Ok(false) => {
                     pace = PACE;
                     self.trouble.clear();
+                    self.report_progress();
                     self.wait_for_work().await;
                     continue;
                 }
@@ -227,6 +279,15 @@ impl<'a> Publisher<'a> {
                 }
             }
             sleep(pace.pause()).await;
+        }
+    }
+
+    /// Tells an agent that stops or leaves that the cluster has its last word.
+    fn report_progress(&self) {
+        if let (Some(link), Some(activity)) = (&self.link, self.taken.get())
+            && (activity != Activity::Left || self.slots.borrow().is_empty())
+        {
+            link.progress.send_modify(|done| done.instances = activity);
         }
     }
 
@@ -257,6 +318,12 @@ impl<'a> Publisher<'a> {
 
     /// Takes one step for each instance. Returns whether any was necessary.
     async fn round(&self) -> Result<bool, Error> {
+        if let Some(presence) = &self.presence
+            && !self.slots.borrow().is_empty()
+        {
+            presence.look_once().await?;
+        }
+        self.leases.resume().await?;
         self.grant_leases().await?;
 
         let (reads, mut writes) = self.plan();
@@ -272,7 +339,29 @@ impl<'a> Publisher<'a> {
                 self.write(batch).await?;
             }
         }
-        Ok(!reads.is_empty() || !writes.is_empty())
+        if !reads.is_empty() || !writes.is_empty() {
+            return Ok(true);
+        }
+
+        if !self.has_orphans.get() || self.taken.get().is_none() {
+            return Ok(false);
+        }
+        let needed = |lease| self.needed_keys(lease);
+        let is_done = orphans::delete(self.source, &self.leases, needed).await?;
+        self.has_orphans.set(!is_done);
+        Ok(true)
+    }
+
+    fn needed_keys(&self, lease: i64) -> BTreeSet<Bytes> {
+        let slots = self.slots.borrow();
+        let of_instances = slots.values().flat_map(|slot| {
+            (slot.claim).needed_keys(&slot.check.address, lease, slot.rejection.is_none())
+        });
+        let alive = self
+            .presence
+            .iter()
+            .map(|own| own.id.key(Part::Alive).into());
+        of_instances.chain(alive).collect()
     }
 
     async fn grant_leases(&self) -> Result<(), Error> {
@@ -292,7 +381,7 @@ impl<'a> Publisher<'a> {
                 Err(why) if why.is(&error::NO_SPACE) => {
                     names.iter().for_each(|name| self.reject(name, why.clone()));
                 }
-                outcome => outcome?,
+                outcome => _ = outcome?,
             }
         }
         Ok(())
@@ -301,7 +390,13 @@ impl<'a> Publisher<'a> {
     /// Returns the keys to read and the writes, and forgets what no instance needs any more.
     fn plan(&self) -> (BTreeSet<Bytes>, Vec<(String, Write)>) {
         let connection = self.source.channel.connection_count();
-        let has_reconnected = self.connection.replace(connection) != connection;
+        let previous = self.connection.replace(connection);
+        let has_reconnected = previous != connection;
+        if has_reconnected && previous != 0 && self.link.is_some() {
+            self.has_orphans.set(true);
+        }
+        let host = self.presence.as_ref();
+        let drain = host.and_then(Presence::drain);
         let (mut reads, mut writes) = (BTreeSet::new(), Vec::new());
         let mut relevant = BTreeSet::new();
 
@@ -323,6 +418,10 @@ impl<'a> Publisher<'a> {
                 return true;
             }
 
+            if let (Some(desired), Some(host)) = (&mut slot.desired, host) {
+                (desired.instance.host).get_or_insert_with(|| host.id.clone().into());
+                desired.instance.drained.clone_from(&drain);
+            }
             let desired = slot.desired.as_ref();
             let lease = match desired {
                 Some(desired) => self.leases.id(desired.ttl_s),
@@ -335,10 +434,11 @@ impl<'a> Publisher<'a> {
                     .relevant_keys(desired, lease, &|key| self.observed.get(key)),
             );
             let waiting = slot.waiting();
+            let is_withdrawn = slot.check.failing.is_some() || drain.is_some();
             let desired = match waiting {
                 None => desired,
                 // A full cluster accepts no new health, but still a deletion.
-                Some(one) if one.why.is(&error::NO_SPACE) && slot.check.failing.is_some() => None,
+                Some(one) if one.why.is(&error::NO_SPACE) && is_withdrawn => None,
                 Some(_) => return true,
             };
 
@@ -354,7 +454,10 @@ impl<'a> Publisher<'a> {
         self.observed.keep_only(&relevant);
         self.leases.keep_only(|ttl_s, id| {
             let wants = |slot: &Slot| slot.desired.as_ref().is_some_and(|one| one.ttl_s == ttl_s);
-            (slots.values()).any(|slot| wants(slot) || slot.claim.lease() == Some(id))
+            // A saved lease stays until it is known which of its keys are still wanted.
+            self.has_orphans.get()
+                || host.is_some_and(|host| host.ttl_s.get() == Some(ttl_s))
+                || (slots.values()).any(|slot| wants(slot) || slot.claim.lease() == Some(id))
         });
         (reads, writes)
     }

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hosts::Owner;
 
 use super::Desired;
 use crate::alias::Alias;
-use crate::marker::{Marker, MarkerKeys};
+use crate::marker::{Marker, MarkerKeys, is_host_drain};
 use crate::names::Address;
 use crate::value::Instance;
 
@@ -161,6 +162,23 @@ impl Claim {
         keys
     }
 
+    /// The keys on `lease` that the instance needs. Unless `is_settled`, it may still take any.
+    pub(crate) fn needed_keys(
+        &self,
+        address: &Address,
+        lease: i64,
+        is_settled: bool,
+    ) -> Vec<Bytes> {
+        let mut keys = Vec::from_iter(self.attempted.iter().cloned());
+        if !is_settled || self.held.is_none() {
+            keys.extend(self.candidates(address, lease));
+        }
+        if let Some(alias) = &self.alias {
+            keys.extend(Vec::from_iter(keys.iter().map(|key| alias.key(key))));
+        }
+        keys
+    }
+
     /// All keys that [`Claim::next_step`] may look at.
     pub(crate) fn relevant_keys(
         &self,
@@ -172,6 +190,8 @@ impl Claim {
         if let Some(Desired { instance, .. }) = desired {
             for key in self.candidates(&instance.address, lease) {
                 keys.extend(MarkerKeys::of(&key, &instance.address, lease).both());
+                let unconfirmed = self.alias().filter(|_| self.held.is_none());
+                keys.extend(unconfirmed.map(|alias| alias.key(&key)));
                 keys.push(key);
             }
             let by_id = MarkerKeys::of(&self.preferred, &instance.address, lease).by_id;
@@ -211,10 +231,13 @@ impl Claim {
 
         let mut instance = instance.clone();
         instance.is_drainable = !marked.contains(&Seen::Hidden);
+        // The host's drain is in the value, so that the end of the instance's own does not clear it.
+        let of_host = instance.drained.take();
         instance.drained = if instance.is_drainable {
-            marked.iter().find_map(|seen| Some(seen.marker()?.reason))
+            of_host.or_else(|| marked.iter().find_map(|seen| Some(seen.marker()?.reason)))
         } else {
-            (own.value()).and_then(|value| Instance::parse(value).ok()?.drained)
+            let stored = (own.value()).and_then(|value| Instance::parse(value).ok()?.drained);
+            stored.filter(|reason| !is_host_drain(reason)).or(of_host)
         };
         let wanted = Written {
             key: key.clone(),
@@ -223,15 +246,18 @@ impl Claim {
         };
         let is_current = match own {
             Seen::Hidden => self.held.as_ref() == Some(&wanted) && !self.is_in_doubt,
-            Seen::Missing => false,
-            Seen::Stored { value, lease, .. } => (value, *lease) == (&wanted.value, wanted.lease),
+            seen => seen.is(&wanted),
         };
 
         let mut write = self.cleanup(Some(&key), lease, look)?;
         let is_newcomer = self.narrow_drain(&mut write, address, &key, &marked[1], look)?;
         // A drain rewrites the instance's value, but not its alias.
-        let is_current =
-            is_current && (self.alias().is_none() || self.held.as_ref() == Some(&wanted));
+        let is_current = is_current
+            && match (self.alias(), &self.held) {
+                (None, _) => true,
+                (Some(_), Some(held)) => *held == wanted,
+                (Some(alias), None) => require([&alias.key(&key)], look)?[0].is(&wanted),
+            };
         if is_current && write.deletes.is_empty() && write.more.is_empty() {
             return Ok(Step::Done(Some(wanted)));
         }
@@ -242,7 +268,7 @@ impl Claim {
         Ok(Step::Write(Write {
             put: Some(wanted),
             rival,
-            drained: instance.drained.filter(|_| !is_newcomer),
+            drained: (instance.drained).filter(|reason| !is_newcomer && !is_host_drain(reason)),
             ..write
         }))
     }
@@ -296,9 +322,11 @@ impl Claim {
         };
         let MarkerKeys { by_address, by_id } = keys(target);
         write.deletes.push(by_id);
-        write
-            .more
-            .push(lasting(by_address, &Marker::new(&marker.reason)));
+        let narrowed = Marker {
+            host: marker.host.filter(|_| *target == drained),
+            ..Marker::new(&marker.reason)
+        };
+        write.more.push(lasting(by_address, &narrowed));
         Ok(target != own)
     }
 
@@ -336,7 +364,11 @@ impl Claim {
         let other = Instance::parse(value).ok()?.address;
         // With a new lease, another one with this address is taken for its predecessor, from before a
         // restart or from a backup. If that one's process is alive, it moves to the next key.
-        let may_replace = other == *address && (*lease == 0 || self.lease() != Some(own_lease));
+        // The key of another host is out of reach until its lease ends.
+        let owners = Owner::of_lease(*lease).zip(Owner::of_lease(own_lease));
+        let may_replace = other == *address
+            && (*lease == 0 || self.lease() != Some(own_lease))
+            && owners.is_none_or(|(other, own)| other == own);
         (!self.owns(seen, own_lease) && !may_replace).then_some(other)
     }
 
@@ -370,6 +402,10 @@ impl Claim {
 }
 
 impl Seen {
+    fn is(&self, wanted: &Written) -> bool {
+        matches!(self, Seen::Stored { value, lease, .. } if (value, *lease) == (&wanted.value, wanted.lease))
+    }
+
     fn value(&self) -> Option<&Bytes> {
         match self {
             Seen::Stored { value, .. } => Some(value),

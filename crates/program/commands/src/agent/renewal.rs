@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ca::Key;
 use ca::protocol::AgentResponse;
+use ca::{Issued, Key};
 use client::TlsOptions;
 use proxy::gateway::Gateway;
 use services::problems::{Kind, Problems, Reporter};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::tls_files;
+use crate::admin::show_time;
 use crate::local::agent::enrollment::Enrollment;
 use crate::local::agent::evidence;
 use crate::local::contact::Failure;
@@ -34,6 +35,8 @@ const FAILING: &str = "cannot keep the certificate up to date";
 pub(super) struct Renewal {
     /// `None`: the agent has not joined with a token.
     enrollment: Option<Enrollment>,
+    /// Whether it has the identity of another machine, which it must not keep alive.
+    pub(super) is_copy: bool,
     tls: Option<TlsOptions>,
     problems: Problems,
     certificate: Reporter,
@@ -61,8 +64,23 @@ impl Renewal {
             certificate.report("the certificate will not be renewed", &cause, remedy);
             None
         });
+        let mut enrollment = enrollment.filter(|own| own.is_in(data_dir));
+        let copied = enrollment.take_if(|own| own.is_copy());
+        if let Some(original) = &copied {
+            certificate.report(
+                "this machine registers nothing, and does not renew its certificate",
+                &format!(
+                    "it is a copy of the host {}, with another machine ID and host name",
+                    original.name
+                ),
+                &original.remedy_for_copy(),
+            );
+        }
+        // Without the marks, the cluster still notices two agents that run as one host.
+        let _ = enrollment.as_mut().map(Enrollment::follow_machine);
         Renewal {
-            enrollment: enrollment.filter(|own| own.is_in(data_dir)),
+            enrollment,
+            is_copy: copied.is_some(),
             tls: cluster.tls.clone(),
             problems: problems.clone(),
             certificate,
@@ -134,7 +152,7 @@ impl Renewal {
                     let wanted = Duration::from_millis(accepted.0.interval_ms);
                     schedule.interval = wanted.clamp(INTERVAL_MIN, INTERVAL_MAX);
                     schedule.failing_since = None;
-                    return self.accept(enrollment, url, accepted).await;
+                    return self.accept(enrollment, urls, url, accepted).await;
                 }
                 Err(why) => {
                     errors.push(format!("{url}: {why}"));
@@ -163,16 +181,29 @@ impl Renewal {
     }
 
     /// Stores the response of the member at `url`.
-    async fn accept(&self, enrollment: &Enrollment, url: &str, (response, key): Accepted) {
+    async fn accept(
+        &self,
+        enrollment: &Enrollment,
+        urls: &[String],
+        url: &str,
+        (response, key): Accepted,
+    ) {
         if self.lockout.send_replace(None).is_some() {
             tracing::info!("this host has access again");
         }
 
-        let has_certificate = response.chain.is_some();
-        // A slow disk must not delay the health checks on this thread.
-        let own = enrollment.clone();
-        let stored = tokio::task::spawn_blocking(move || own.store(&response, &key)).await;
-        let stored = stored.unwrap_or_else(|why| Err(why.to_string()));
+        let issued = response.chain.as_deref().and_then(Issued::read);
+        let has_certificate = issued.is_some();
+        let mut stored = on_disk(enrollment, move |own| own.store(&response, &key)).await;
+        if let Some(issued) = issued.filter(|_| stored.is_ok()) {
+            let tested = test(enrollment, urls, url, &issued).await;
+            let is_accepted = tested.is_ok();
+            stored = on_disk(enrollment, move |own| own.settle_candidate(is_accepted)).await;
+            if let Err(cause) = tested {
+                let remedy = "synchronize the clocks of the members and of this host";
+                return (self.certificate).report("kept the old certificate", &cause, remedy);
+            }
+        }
         match &stored {
             Ok(()) => drop(self.disk.clear()),
             Err(cause) => self.report_disk(cause),
@@ -196,6 +227,40 @@ impl Renewal {
         let remedy = "free some space, or correct the permissions, before the certificate expires";
         self.disk.report(FAILING, cause, remedy);
     }
+}
+
+/// A slow disk must not delay the health checks on this thread.
+async fn on_disk(
+    enrollment: &Enrollment,
+    work: impl FnOnce(&Enrollment) -> Result<(), String> + Send + 'static,
+) -> Result<(), String> {
+    let own = enrollment.clone();
+    let done = tokio::task::spawn_blocking(move || work(&own)).await;
+    done.unwrap_or_else(|why| Err(why.to_string()))
+}
+
+/// Fails unless a new certificate works. One machine's clock may be wrong, so two must agree:
+/// that of `issuer`, and this host's or another member's.
+async fn test(
+    enrollment: &Enrollment,
+    urls: &[String],
+    issuer: &str,
+    issued: &Issued,
+) -> Result<(), String> {
+    let has_begun = issued.not_before <= ca::now();
+    let others = urls.iter().map(String::as_str).filter(|url| *url != issuer);
+    for url in has_begun.then_some(issuer).into_iter().chain(others) {
+        if let Ok(Ok(())) = timeout(POLL_TIMEOUT, enrollment.test_candidate(url)).await {
+            return Ok(());
+        }
+    }
+    Err(match has_begun {
+        true => format!("no member accepts the new one from {issuer}"),
+        false => format!(
+            "the new one from {issuer} begins only at {}, and no other member accepts it",
+            show_time(issued.not_before)
+        ),
+    })
 }
 
 async fn poll(enrollment: &Enrollment, url: &str) -> Result<Accepted, Failure> {

@@ -13,19 +13,12 @@ use tokio::time::{sleep, timeout};
 use crate::local::agent::STATUS_SOCKET;
 
 /// Time for a client to read the list, and the pause after a failure.
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes the list in JSON to each connection. Without the socket, `status` reports that the
 /// agent's state is unknown.
 pub(super) async fn serve(data_dir: &Path, problems: &Problems) -> ! {
-    let path = data_dir.join(STATUS_SOCKET);
-    let listener = loop {
-        let _ = std::fs::remove_file(&path);
-        match UnixListener::bind(&path) {
-            Ok(listener) => break listener,
-            Err(_) => sleep(TIMEOUT).await,
-        }
-    };
+    let listener = bind(&data_dir.join(STATUS_SOCKET)).await;
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
             sleep(TIMEOUT).await;
@@ -33,5 +26,16 @@ pub(super) async fn serve(data_dir: &Path, problems: &Problems) -> ! {
         };
         let json = serde_json::to_vec(&problems.current()).expect("texts");
         let _ = timeout(TIMEOUT, stream.write_all(&json)).await;
+    }
+}
+
+/// Replaces the socket of the previous process. Waits until that is possible.
+pub(super) async fn bind(path: &Path) -> UnixListener {
+    loop {
+        let _ = std::fs::remove_file(path);
+        match UnixListener::bind(path) {
+            Ok(listener) => return listener,
+            Err(_) => sleep(TIMEOUT).await,
+        }
     }
 }

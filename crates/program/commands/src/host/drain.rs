@@ -33,7 +33,7 @@ Drains the present and future instances of each host until `host undrain`, also 
 Without NAME, it drains this host.
 
 The host's agent withdraws the instances. The command waits for that, for 10 seconds or
---command-timeout, and fails if they are still served. The drain then stays stored.",
+the time of --command-timeout, and fails if they are still served. The drain then stays stored.",
     flags: || {
         vec![
             flags::rest(),

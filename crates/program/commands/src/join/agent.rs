@@ -78,11 +78,32 @@ pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), Strin
     let is_current = |own: &Enrollment, token: &Token| {
         let certificate = place.as_user(|| Ok(own.certificate())).ok().flatten();
         own.token == fingerprint(&token.secret)
+            && !own.is_copy()
+            && chosen_name(given).is_none_or(|name| name == own.name)
             && certificate.is_some_and(|issued| issued.not_after > ca::now())
     };
     let enrollment = match (existing, token) {
+        (Some(mut own), None) if own.is_copy() && chosen_name(given) == Some(own.name.clone()) => {
+            place.as_user(|| own.claim())?;
+            if place.unit.as_ref().is_some_and(Unit::is_active) {
+                unit::systemctl_of(UNIT, &["stop"])?;
+            }
+            own
+        }
+        (Some(own), None) if chosen_name(given).is_some_and(|name| name != own.name) => {
+            return Err(format!(
+                "this host is enrolled as {}; another name needs a token",
+                own.name
+            ));
+        }
+        (Some(own), None) if own.is_copy() && place.unit.is_some() => {
+            let (name, remedy) = (&own.name, own.remedy_for_copy());
+            return Err(format!(
+                "this machine is a copy of the host {name}; {remedy}"
+            ));
+        }
         (Some(own), token) if token.is_none_or(|token| is_current(&own, token)) => {
-            if ["name", "address", "set"].iter().any(is_typed) {
+            if ["address", "set"].iter().any(is_typed) {
                 let conf = place.conf.display();
                 eprintln!("This host is enrolled already, and keeps the options in {conf}.");
             }
@@ -179,19 +200,29 @@ fn service() -> Result<Unit, String> {
     Ok(unit)
 }
 
+fn chosen_name(given: &ArgMatches) -> Option<String> {
+    Some(given.text("name").trim().to_lowercase()).filter(|name| !name.is_empty())
+}
+
 fn enroll(
     given: &ArgMatches,
     place: &Place,
     token: &Token,
-    former: Option<Enrollment>,
+    mut former: Option<Enrollment>,
 ) -> Result<Enrollment, String> {
     let is_running = place.unit.as_ref().is_some_and(Unit::is_active);
     let mut draft = conf::Draft::new(given, &place.conf, &place.dir)?;
     if !is_running {
         draft.check_ports()?;
     }
-    let chosen = Some(given.text("name").trim().to_lowercase()).filter(|name| !name.is_empty());
-    let name = chosen.or(former.map(|former| former.name));
+    let copied = former.take_if(|former| former.is_copy());
+    let name = chosen_name(given).or(former.map(|former| former.name));
+    if let Some(original) = copied {
+        eprintln!(
+            "This machine is a copy of {}, and gets an identity of its own.",
+            original.name
+        );
+    }
     if let Some(name) = &name {
         check_name(name).map_err(|why| format!("--name: {why}"))?;
     }
@@ -207,6 +238,7 @@ fn enroll(
     }
     let enrollment = Enrollment::new(&place.dir, name, fingerprint(&token.secret));
     place.as_user(|| enrollment.store(&response, &key))?;
+    place.as_user(|| enrollment.settle_candidate(true))?;
     let services = place.services_dir();
     fs::create_dir_all(&services).map_err(|why| cli::path_error("create", &services, &why))?;
     draft.write()?;
@@ -248,7 +280,7 @@ async fn ask(
                 contact.url,
                 harmless(&why)
             ))),
-            // The request changes nothing, so it can be repeated.
+            // The request is safe to repeat.
             Err(why) => Err(Failure::Busy(harmless(&why.to_string()))),
         }
     };

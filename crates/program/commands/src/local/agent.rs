@@ -20,6 +20,9 @@ use enrollment::{Enrollment, SERVICE_DIR};
 
 /// The socket in the data directory at which an agent without a catalog lists its problems.
 pub(crate) const STATUS_SOCKET: &str = "status.sock";
+/// The socket in the data directory at which an agent takes [`LEAVE_REQUEST`].
+pub(crate) const LEAVE_SOCKET: &str = "leave.sock";
+pub(crate) const LEAVE_REQUEST: &[u8] = b"leave\n";
 pub(crate) const UNIT: &str = "quorate-agent.service";
 /// The default of `--advertise-address`. Release 0.5.0 ignores this variable after a rollback,
 /// whereas it would take `auto` in the flag for a host name.

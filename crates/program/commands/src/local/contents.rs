@@ -34,6 +34,7 @@ macro_rules! packaged {
 #[rustfmt::skip]
 pub(crate) const UNITS: &[Packaged] = &[
     packaged!("quorate-agent.service"),
+    packaged!("quorate-leave.service"),
     packaged!("quorate-template.service"),
     packaged!("etcd.service"),
 ];

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
 
 use cli::CommandError;
 use machine::signals::{is_from_terminal, is_ignored, terminate_with_parent};
@@ -73,6 +74,21 @@ impl Child {
 
     /// Waits for the end of the command, or without one for a signal that ends this process.
     pub(super) async fn wait(&mut self) -> Result<(), CommandError> {
+        self.next(false).await.unwrap_or(Ok(()))
+    }
+
+    /// Like [`Child::wait`], but keeps a SIGTERM from the command, and then returns `None`.
+    pub(super) async fn wait_unless_terminated(&mut self) -> Option<Result<(), CommandError>> {
+        self.next(true).await
+    }
+
+    pub(super) fn terminate(&self) {
+        if let Some(process) = &self.process {
+            let _ = kill_process(Pid::from_child(process), Signal::TERM);
+        }
+    }
+
+    async fn next(&mut self, holds_termination: bool) -> Option<Result<(), CommandError>> {
         while let Some((number, origin)) = self.signals.recv().await {
             let signal = Signal::from_named_raw(number).expect("only named signals are caught");
             let Some(process) = &mut self.process else {
@@ -82,11 +98,17 @@ impl Child {
                 continue;
             };
             // Only this call frees the process's id, so no other process gets a signal.
-            if let Some(status) = process.try_wait().map_err(|why| why.to_string())? {
-                return match status.code().or(status.signal().map(|signal| 128 + signal)) {
-                    Some(0) => Ok(()),
-                    code => Err(CommandError::bare("", code.map_or(1, |code| code as u8))),
-                };
+            if let Some(status) = process.try_wait().transpose() {
+                let code =
+                    |status: ExitStatus| status.code().or(status.signal().map(|it| 128 + it));
+                return Some(match status.map(code) {
+                    Ok(Some(0)) => Ok(()),
+                    Ok(code) => Err(CommandError::bare("", code.map_or(1, |code| code as u8))),
+                    Err(why) => Err(why.to_string().into()),
+                });
+            }
+            if holds_termination && signal == Signal::TERM {
+                return None;
             }
             // The terminal has sent it to the command, too, and many programs end at once at a second one.
             let has_it = is_from_terminal(origin)
@@ -96,6 +118,6 @@ impl Child {
                 let _ = kill_process(Pid::from_child(process), signal);
             }
         }
-        Ok(())
+        Some(Ok(()))
     }
 }

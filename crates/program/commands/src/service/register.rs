@@ -1,6 +1,7 @@
 //! `service register`: keeps an instance registered until a signal comes, or while a command runs.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::{Arg, ArgMatches};
 use cli::CommandError;
@@ -10,6 +11,7 @@ use services::register::{FIELDS, Registrar, Registration};
 use services::{Counters, Source};
 
 use super::child::Child;
+use crate::local::agent::host::host_id;
 use crate::runtime::with_log;
 use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
@@ -21,7 +23,8 @@ pub(super) const ROW: Row = Row {
     description: "\
 Keeps an instance registered until this process is interrupted, and registers it again after a
 cluster outage. With a COMMAND, the registration lasts as long as that command: signals are
-forwarded to it, and its exit status is returned.",
+forwarded to it, and its exit status is returned. At SIGTERM, a passing instance is first withdrawn,
+and the command gets the signal after --stop-delay, or at a second SIGTERM.",
     flags,
     connection: Connection::Used(&[]),
     examples: &[
@@ -58,8 +61,16 @@ fn flags() -> Vec<Arg> {
                 .value_name(kind)
                 .default_value(default),
         });
+    let delay = flags::duration(
+        "stop-delay",
+        "time for clients to notice the withdrawal before COMMAND gets SIGTERM",
+    );
     fields
-        .chain([flags::rest(), services_prefix_flag()])
+        .chain([
+            delay.default_value("5s"),
+            flags::rest(),
+            services_prefix_flag(),
+        ])
         .collect()
 }
 
@@ -84,22 +95,52 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
         pairs.extend(values.map(|value| (field.name.to_owned(), text(value.as_encoded_bytes()))));
     }
     let registration = Registration::new(&pairs).map_err(CommandError::bad_args)?;
-    let source = Source::lasting(Session::new(given)?.options)?;
+    let options = Session::new(given)?.options;
+    // Any other user may be registering the instance of another machine.
+    let host = host_id(&options).filter(|host| host.group().is_some());
+    let source = Source::lasting(options)?;
     let counters = Counters::default();
-    let registrar = Registrar::new(&source, &counters, &services_prefixes(given)?, registration);
+    let registrar = Registrar::new(
+        &source,
+        &counters,
+        &services_prefixes(given)?,
+        registration,
+        host,
+    );
     let mut child = Child::catch_signals()?;
     let lasting = async {
-        tokio::select! {
-            begun = registrar.begin(!program.is_empty()) => begun?,
-            ended = child.wait() => return ended,
+        let begun = tokio::select! {
+            begun = registrar.begin(!program.is_empty()) => begun,
+            ended = child.wait() => return Some(ended),
+        };
+        if let Err(why) = begun
+            .map_err(Into::into)
+            .and_then(|()| child.start(program))
+        {
+            return Some(Err(why));
         }
-        child.start(program)?;
         tokio::select! {
             never = registrar.run() => never,
-            ended = child.wait() => ended,
+            ended = child.wait_unless_terminated() => ended,
         }
     };
-    let ended = lasting.await;
-    registrar.end().await;
-    ended
+    if let Some(ended) = lasting.await {
+        registrar.end().await;
+        return ended;
+    }
+
+    // The delay runs beside the withdrawal, so that an unreachable cluster does not add to it.
+    let delay = if registrar.is_passing() {
+        given.duration("stop-delay")
+    } else {
+        Duration::ZERO
+    };
+    let stop = async {
+        if let Ok(Some(ended)) = tokio::time::timeout(delay, child.wait_unless_terminated()).await {
+            return ended;
+        }
+        child.terminate();
+        child.wait().await
+    };
+    tokio::join!(registrar.end(), stop).1
 }

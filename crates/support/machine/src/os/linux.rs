@@ -84,6 +84,25 @@ pub(crate) fn start_time() -> Option<Duration> {
     Some(Duration::from_secs(boot.trim().parse().ok()?) + from_ticks(ticks))
 }
 
+pub(crate) fn hide_arguments(secrets: &[String]) -> Option<()> {
+    use std::os::unix::fs::FileExt as _;
+
+    let mut place = stat_field(&read_kernel_file("/proc/self/stat")?, 48)?;
+    let memory = File::options().write(true).open("/proc/self/mem").ok()?;
+    for argument in std::fs::read("/proc/self/cmdline")
+        .ok()?
+        .split(|byte| *byte == 0)
+    {
+        if secrets.iter().any(|secret| secret.as_bytes() == argument) {
+            memory
+                .write_all_at(&vec![b'x'; argument.len()], place)
+                .ok()?;
+        }
+        place += argument.len() as u64 + 1;
+    }
+    Some(())
+}
+
 /// A field of `/proc/PID/stat`, numbered as in proc(5).
 fn stat_field(stat: &str, number: usize) -> Option<u64> {
     // Field 2 is the program's name in parentheses. It may contain anything, even parentheses.

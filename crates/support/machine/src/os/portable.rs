@@ -17,6 +17,10 @@ pub(crate) fn read_kernel_file(_path: &str) -> Option<String> {
     None
 }
 
+pub(crate) fn hide_arguments(_secrets: &[String]) -> Option<()> {
+    None
+}
+
 pub(crate) fn boot_id() -> Option<String> {
     None
 }

@@ -21,6 +21,8 @@ pub(crate) const SERVICE_DIR: &str = "/var/lib/quorate-agent";
 pub(crate) const CA: &str = "ca.crt";
 pub(crate) const CERTIFICATE: &str = "agent.pem";
 pub(crate) const ENDPOINTS: &str = "endpoints";
+/// A renewed certificate during its test.
+const CANDIDATE: &str = "agent.pem.new";
 const STATE: &str = "agent.json";
 const VERSION: u32 = 1;
 
@@ -32,8 +34,28 @@ pub(crate) struct Enrollment {
     pub(crate) name: String,
     /// Fingerprint of the token's secret.
     pub(crate) token: String,
+    /// `None`: release 0.5.0 has enrolled it, or it has no machine ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    machine: Option<Machine>,
     #[serde(skip)]
     dir: PathBuf,
+}
+
+/// The marks by which a machine differs from a copy of its disk.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Machine {
+    /// Fingerprint of its machine ID.
+    id: String,
+    hostname: String,
+}
+
+impl Machine {
+    fn this() -> Option<Machine> {
+        Some(Machine {
+            id: ca::fingerprint(format!("quorate {}", machine::host::machine_id()?)),
+            hostname: machine::host::name().to_lowercase(),
+        })
+    }
 }
 
 impl Enrollment {
@@ -42,8 +64,42 @@ impl Enrollment {
             version: VERSION,
             name,
             token,
+            machine: Machine::this(),
             dir: dir.to_owned(),
         }
+    }
+
+    /// Whether another machine has enrolled. Either mark can also change on the same machine, so
+    /// both must differ.
+    pub(crate) fn is_copy(&self) -> bool {
+        let both = self.machine.as_ref().zip(Machine::this());
+        both.is_some_and(|(own, this)| own.id != this.id && own.hostname != this.hostname)
+    }
+
+    /// Notes the marks of this machine if they are missing, or if it was renamed.
+    pub(crate) fn follow_machine(&mut self) -> Result<(), String> {
+        let Some(this) = Machine::this() else {
+            return Ok(());
+        };
+        if (self.machine.as_ref()).is_none_or(|own| own.id == this.id && *own != this) {
+            self.claim()?;
+        }
+        Ok(())
+    }
+
+    /// Declares that this machine is the one that has enrolled.
+    pub(crate) fn claim(&mut self) -> Result<(), String> {
+        self.machine = Machine::this();
+        self.commit()
+    }
+
+    /// The advice for a machine that [`Enrollment::is_copy`].
+    pub(crate) fn remedy_for_copy(&self) -> String {
+        format!(
+            "run `quorate join TOKEN` to give it an identity of its own. If it is the same machine, \
+             run `quorate join --name {}`",
+            self.name
+        )
     }
 
     pub(crate) fn exists(dir: &Path) -> bool {
@@ -108,7 +164,32 @@ impl Enrollment {
         url: &str,
         key: Option<&Key>,
     ) -> Result<AgentResponse, Failure> {
-        let own = self.dir.join(CERTIFICATE);
+        self.poll_with(CERTIFICATE, url, key).await
+    }
+
+    /// Whether a member accepts the certificate that [`Enrollment::store`] has set aside.
+    pub(crate) async fn test_candidate(&self, url: &str) -> Result<(), Failure> {
+        self.poll_with(CANDIDATE, url, None).await.map(drop)
+    }
+
+    /// Replaces the certificate with the one that was set aside, or else deletes that.
+    pub(crate) fn settle_candidate(&self, is_accepted: bool) -> Result<(), String> {
+        let candidate = self.dir.join(CANDIDATE);
+        let outcome = match is_accepted {
+            true => machine::atomic_file::rename(&candidate, &self.dir.join(CERTIFICATE))
+                .map_err(Into::into),
+            false => std::fs::remove_file(&candidate),
+        };
+        outcome.map_err(|why| cli::path_error("move", &candidate, &why))
+    }
+
+    async fn poll_with(
+        &self,
+        certificate: &str,
+        url: &str,
+        key: Option<&Key>,
+    ) -> Result<AgentResponse, Failure> {
+        let own = self.dir.join(certificate);
         let connector = Connector::for_tool(&TlsOptions {
             certificate: Some((own.clone(), own)),
             authorities: Some(self.dir.join(CA)),
@@ -167,12 +248,13 @@ impl Enrollment {
         Ok(())
     }
 
-    /// Writes what has changed. The CAs come first, because the new certificate may need them.
+    /// Writes what has changed. The CAs come first, because the new certificate may need them. That
+    /// is only set aside until [`Enrollment::settle_candidate`].
     pub(crate) fn store(&self, response: &AgentResponse, key: &Key) -> Result<(), String> {
         Enrollment::check(response, key)?;
         write_file(&self.dir.join(CA), &response.trusted, 0o644)?;
         if let Some(chain) = &response.chain {
-            write_file(&self.dir.join(CERTIFICATE), key.pem() + chain, 0o600)?;
+            write_file(&self.dir.join(CANDIDATE), key.pem() + chain, 0o600)?;
         }
 
         let mut endpoints = response.endpoints.clone();
@@ -202,5 +284,6 @@ mod tests {
         let enrollment = Enrollment::load(dir.path()).unwrap().unwrap();
         assert_eq!(enrollment.name, "app1");
         assert_eq!(enrollment.token, ca::fingerprint("secret"));
+        assert!(!enrollment.is_copy());
     }
 }
