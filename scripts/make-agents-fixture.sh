@@ -52,11 +52,11 @@ enroll() {
 wait_for grep 'is ready' "$log"
 admin etcdctl put services/web/1 10.0.0.1:80
 admin etcdctl put services/gone/1 10.0.0.2:80
-for group in apps closed; do admin token create --agent $group --ttl 30d >$group.token; done
+for group in apps closed; do admin token create --agent $group --service '*' --ttl 30d >$group.token; done
 enroll 11 apps
 enroll 12 apps
 enroll 13 closed
-admin cert revoke --host app12
+admin cert revoke --host app12 --keep-token
 admin cert revoke --group closed
 
 admin etcdctl del services/gone/1

@@ -66,6 +66,10 @@ impl Process {
         Process { child, log }
     }
 
+    pub fn terminate(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("a process");
+    }
+
     pub fn log(&self) -> String {
         read_log(self.log.as_ref(), Some(self.child.id()))
     }

@@ -105,6 +105,23 @@ impl Machine {
         self.quorate(&format!("join {} {flags}", token.trim()))
     }
 
+    /// Starts the enabled services, as a boot does. From now on, `systemctl reboot` stops all units
+    /// in the real order, but not systemd itself.
+    pub fn start_enabled(&self) {
+        let unit = "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n\
+                    [Service]\nType=oneshot\nExecStart=/bin/true\n";
+        self.write(
+            "/etc/systemd/system/systemd-reboot.service",
+            unit.as_bytes(),
+        );
+        self.insist("systemctl daemon-reload && systemctl start multi-user.target");
+    }
+
+    /// Waits for the end of a shutdown after [`Machine::start_enabled`].
+    pub fn until_down(&self) {
+        self.wait_for("systemctl is-active reboot.target");
+    }
+
     /// Copies a folder of the peer programs to `/opt`.
     pub fn bring_peer(&self, folder: &str) {
         self.bring(

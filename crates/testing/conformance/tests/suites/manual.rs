@@ -3,6 +3,7 @@
 
 mod disaster_recovery;
 mod quickstart;
+mod reboots;
 mod root_password;
 mod shell;
 mod tutorial;

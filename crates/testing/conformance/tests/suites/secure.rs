@@ -56,6 +56,7 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             .flatten()
             .flat_map(|entry| files(&entry.path()))
             .collect(),
+        Err(_) if path.extension().is_some_and(|it| it == "sock") => BTreeMap::new(),
         Err(_) => [(path.into(), fs::read(path).expect("a file"))].into(),
     }
 }

@@ -19,7 +19,7 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     let steps = in_both_languages("docs/start/quickstart")
         .into_iter()
         .flatten();
-    let steps: [Step; 8] = Vec::from_iter(steps).try_into().expect("the whole page");
+    let steps: [Step; 11] = Vec::from_iter(steps).try_into().expect("the whole page");
     let [
         init,
         join,
@@ -28,6 +28,9 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
         register,
         look_up,
         status,
+        list,
+        reboot,
+        list_again,
         revoke,
     ] = steps;
     need!(SUITE, programs::peer("dns-tools", "bin/dig"));
@@ -45,10 +48,17 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     create.run(&two);
     let token = printed_token(&two);
     let enroll = enroll.with("TOKEN", &token);
+    app.start_enabled();
     enroll.run(&app);
     register.run(&app);
     look_up.poll(&app);
     status.poll(&app);
+    list.poll(&two);
+    reboot.run(&app);
+    app.until_down();
+    list_again.run(&two);
+    app.start_enabled();
+    look_up.poll(&app);
 
     // A configuration tool repeats the command, which must not restart the agent.
     let process = || app.insist("systemctl show -p MainPID quorate-agent");
@@ -91,6 +101,13 @@ fn both_pages_lead_from_the_binary_to_a_lookup_on_an_application_host() {
     app.quorate("join");
 
     let name = app.insist("quorate status -w json | grep -o '\"name\":\"[^\"]*' | cut -c9-");
+    let refusal = one.refuse(
+        &revoke
+            .with("NAME", name.trim())
+            .commands
+            .replace("--revoke-token", ""),
+    );
+    assert!(refusal.contains("also serves 1 other host"), "{refusal}");
     revoke.with("NAME", name.trim()).run(&one);
     app.wait_for("{ quorate status || true; } | grep 'was revoked'");
     assert!(

@@ -22,9 +22,12 @@ struct Host {
     process: Process,
 }
 
+/// The group may register all services, unless flags after its name limit that.
 #[track_caller]
 fn agent_token(node: &Member, group: &str) -> String {
-    let token = node.ok(&format!("token create --dir m --agent {group}"));
+    let is_limited = group.contains("--service") || group.contains("--lookup");
+    let all = if is_limited { "" } else { " --service *" };
+    let token = node.ok(&format!("token create --dir m --agent {group}{all}"));
     token.trim().to_owned()
 }
 
@@ -67,6 +70,13 @@ impl Host {
         })
     }
 
+    /// Sends SIGTERM, and waits for the exit.
+    fn terminate(&mut self) {
+        self.process.terminate();
+        let status = wait::for_answer(LIMIT, "the exit", || self.process.status());
+        assert_eq!(status, 0, "{}", self.process.log());
+    }
+
     fn define(&self, service: &str, address: &str) {
         let text = format!("name: {service}\naddress: {address}:80\n");
         self.home
@@ -89,6 +99,17 @@ fn until_resolved(server: IpAddr, service: &str, address: &str) {
     wait::until(LIMIT, service, || {
         resolve(SocketAddr::new(server, 8600), service) == expected
     });
+}
+
+/// Waits until `host list` has this value in a field of the host. Returns the host.
+#[track_caller]
+fn until_listed(node: &Member, name: &str, field: &str, value: impl Into<Value>) -> Value {
+    let value = value.into();
+    wait::for_answer(LIMIT, &format!("{name} has {field} {value}"), || {
+        let said = run(&mut node.quorate(&format!("host list {name} -w json --dir m"))).out;
+        let host = serde_json::from_str::<Value>(&said).ok()?["hosts"][0].take();
+        (host[field] == value).then_some(host)
+    })
 }
 
 #[test]
@@ -144,6 +165,7 @@ fn a_mistake_is_named_before_anything_changes() {
     let _taken = std::net::UdpSocket::bind("127.0.0.14:8600").expect("a port");
     for (line, cause) in [
         ("token create --agent= --dir m", "--agent: invalid name"),
+        ("token create --agent a --dir m", "needs --service"),
         ("token create --service web --dir m", "need --agent"),
         (
             "token create --agent a --service= --dir m",
@@ -193,8 +215,15 @@ fn a_limited_group_registers_and_reads_only_its_services_and_the_agent_says_so()
     for name in ["db", "secret"] {
         one.ctl(&format!("put registry/{name}/1 10.0.0.5:1"));
     }
-    agent_token(&one, "web --service web --lookup db");
-    let mut host = Host::join(11, &agent_token(&one, "web"));
+    agent_token(&one, "web --service web --lookup db --read /config/web");
+    let role = one.ctl("role get agent/web");
+    let (read, written) = role.split_once("KV Write:").expect(&role);
+    assert_has(read, "(prefix /config/web/)");
+    assert_has(written, "(prefix /registry/web/)");
+    assert!(!written.contains("(prefix registry/"), "{role}");
+    // Neither a later token nor a new user widens the role.
+    one.ctl("user delete agent/web");
+    let mut host = Host::join(11, one.ok("token create --dir m --agent web").trim());
     host.define("web", "10.0.0.1");
     host.define("db", "10.0.0.6");
     host.until_resolved("web", "10.0.0.1");
@@ -243,7 +272,7 @@ fn an_agent_follows_renewals_a_rotation_and_the_replacement_of_every_member() {
     wait::until(LIMIT, "the agent that holds the rotation up", || {
         let answer = run(&mut two.quorate("cert rotate-ca --finish --dir m"));
         assert_ne!(answer.code, 0);
-        answer.err.contains("old CA: app12.")
+        answer.err.contains("old CA: apps/app12 (alive).")
     });
     ok(Command::new("umount").arg(&ca));
     finish_rotation(&two);
@@ -268,7 +297,7 @@ fn a_revoked_host_loses_its_connections_and_returns_only_with_a_later_token() {
     other.until_resolved("web", "10.0.0.1");
     let stolen = lost.identity();
 
-    one.ok("cert revoke --host APP11 --dir m");
+    one.ok("cert revoke --host APP11 --keep-token --dir m");
     assert_has(&lost.until_status("was revoked"), "is unavailable");
     wait::until(LIMIT, "the withdrawal", || {
         resolve((other.home.socket().ip(), 8600).into(), "web")

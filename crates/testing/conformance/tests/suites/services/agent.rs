@@ -235,12 +235,12 @@ fn an_agent_with_a_password_leaves_a_member_whose_disk_hangs() {
     cluster.kill(member);
 }
 
-/// The member that has the only watch.
+/// The member that has the only watches: of the services, and of the agent's host.
 fn agents_member(cluster: &Cluster) -> usize {
     let streams = "etcd_debugging_mvcc_watch_stream_total";
     wait::for_answer(Duration::from_secs(90), "a watch", || {
         let mut running = cluster.running().into_iter();
-        running.find(|member| cluster.metrics(*member, [streams]) == Ok([1.0]))
+        running.find(|member| cluster.metrics(*member, [streams]) == Ok([2.0]))
     })
 }
 

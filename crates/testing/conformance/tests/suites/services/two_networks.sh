@@ -27,7 +27,7 @@ member sh -c 'ip address add 10.78.0.1/24 dev member; ip link set lo up; ip link
 member "$quorate" init --dir m --address 10.78.0.1 >member.log 2>&1 &
 until_has 'is ready' cat member.log
 # The file also has the explanation.
-member "$quorate" token create --dir m --agent apps >token.txt 2>&1
+member "$quorate" token create --dir m --agent apps --service '*' >token.txt 2>&1
 start() {
     "$quorate" join --token-file token.txt --dir a --name app >>agent.log 2>&1 &
     agent=$!

@@ -18,7 +18,7 @@ const PRIVATE: &str = "another-users-value";
 
 /// One request to `/join` on the client port.
 fn ask(caller: &Identity, node: &Member, mut request: Value) -> (HttpReply, Issued) {
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     request["public_key"] = hex(key.public_key_raw()).into();
     let caller = Identity {
         protocols: PROTOCOL,
@@ -176,7 +176,7 @@ fn an_agent_gets_no_member_no_ca_key_no_peer_route_and_no_other_keys_even_after_
         "has the role root",
     );
 
-    one.ok("cert revoke --host lost --dir m");
+    one.ok("cert revoke --host lost --keep-token --dir m");
     one.ok(&format!("token revoke {revoked} --dir m"));
     one.kill();
     one.delete("m/data");
@@ -218,7 +218,7 @@ fn an_agent_gets_no_member_no_ca_key_no_peer_route_and_no_other_keys_even_after_
 }
 
 #[test]
-fn three_thousand_enrollments_write_nothing_and_fail_no_other_client() {
+fn three_thousand_enrollments_change_no_permission_and_fail_no_other_client() {
     let [one] = cluster("");
     let (shop, token) = (one.issue("shop"), agent_token(&one, "apps"));
     let state = || (one.ctl("auth status"), files(&one.path("m/pki")));

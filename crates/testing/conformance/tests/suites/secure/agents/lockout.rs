@@ -21,7 +21,7 @@ impl Host {
     }
 
     #[track_caller]
-    fn until_health(&self, part: &str) -> String {
+    pub(super) fn until_health(&self, part: &str) -> String {
         wait::for_answer(LIMIT, part, || {
             let reply = http_get((self.home.socket().ip(), 8500).into(), "/health").ok()?;
             reply.body.contains(part).then_some(reply.body)
@@ -53,14 +53,27 @@ impl Host {
 
     fn restart_with_clock(&mut self, shift_days: i64) {
         self.stop();
-        self.home.write("clock.c", CLOCK_SOURCE);
-        ok(Command::new("cc")
-            .args(["-shared", "-fPIC", "-o", "clock.so", "clock.c"])
-            .arg(format!("-DSHIFT={}", shift_days * 86_400))
-            .current_dir(self.home.path("")));
-        let mut command = self.home.quorate("join --dir a");
-        self.process = Process::spawn(command.env("LD_PRELOAD", self.home.path("clock.so")));
+        self.process = Process::spawn(&mut with_clock(&self.home, "join --dir a", shift_days));
     }
+}
+
+/// A command of `quorate` whose wall clock is wrong.
+pub(super) fn with_clock(home: &Member, line: &str, shift_days: i64) -> Command {
+    home.write("clock.c", CLOCK_SOURCE);
+    ok(Command::new("cc")
+        .args([
+            "-std=gnu23",
+            "-shared",
+            "-fPIC",
+            "-o",
+            "clock.so",
+            "clock.c",
+        ])
+        .arg(format!("-DSHIFT={}", shift_days * 86_400))
+        .current_dir(home.path("")));
+    let mut command = home.quorate(line);
+    command.env("LD_PRELOAD", home.path("clock.so"));
+    command
 }
 
 /// A host of this group whose cache has the service `db`.

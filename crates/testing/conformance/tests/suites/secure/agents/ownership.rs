@@ -25,9 +25,6 @@ const DRAINED: &str = r#"{"Drained":{"Reason":""}}"#;
 
 fn hosts<const N: usize>(node: &Member, names: [&str; N]) -> [Identity; N] {
     let token = agent_token(node, "apps --service db");
-    wait::until(LIMIT, "the permission for records", || {
-        node.ctl("role get agent/apps").contains("quorate/hosts/")
-    });
     names.map(|name| enroll(node, &token, name).expect(name))
 }
 

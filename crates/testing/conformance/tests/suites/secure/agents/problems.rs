@@ -27,7 +27,7 @@ fn a_full_disk_is_reported_until_it_has_room_also_without_a_catalog() {
 
     let ballast = disk.0.join("ballast");
     fs::write(&ballast, vec![1; 1 << 20]).expect_err("the disk is full");
-    let said = host.until_status("agent.pem: No space left");
+    let said = host.until_status("agent.pem.new: No space left");
     let answer = run(&mut host.command("status -w json --command-timeout 10s"));
     fs::remove_file(ballast).expect("removed");
     assert!(!said.contains("renews itself"), "{said}");
