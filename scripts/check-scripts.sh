@@ -10,16 +10,18 @@ tools=${QUORATE_PEERS:-$PWD/target/peers}/actionlint
 "$tools/actionlint" -shellcheck "$tools/shellcheck" .github/workflows/*.yml
 
 workloads=crates/testing/bench/workloads
-diff /dev/null <(gofmt -l "$workloads" 2>&1)
+consul=crates/testing/conformance/clients/consul
+diff /dev/null <(gofmt -l "$workloads" "$consul" 2>&1)
+go vet -C "$consul/go" .
 go vet -C "$workloads" ./...
 go test -C "$workloads" ./report
 
 linters=${tools%/*}/python-linters
 [[ -x $linters/bin/ruff ]] || scripts/install-peers.sh "${tools%/*}" python-linters
-"$linters/bin/ruff" check --no-cache --target-version py315 --config 'src = ["examples/python"]' examples/python scripts site
-"$linters/bin/ruff" format --check --no-cache examples/python scripts site
+"$linters/bin/ruff" check --no-cache --target-version py315 --config 'src = ["examples/python"]' examples/python scripts site "$consul"
+"$linters/bin/ruff" format --check --no-cache examples/python scripts site "$consul"
 # etcd3 and grpc have no type information.
-PYTHONPATH=$linters python3 -m mypy --strict --ignore-missing-imports --cache-dir /dev/null examples/python scripts site
+PYTHONPATH=$linters python3 -m mypy --strict --ignore-missing-imports --cache-dir /dev/null examples/python scripts site "$consul"
 cd crates/testing/conformance/chart
 "$linters/bin/ruff" check --no-cache
 "$linters/bin/ruff" format --check --no-cache

@@ -58,6 +58,7 @@
 #   guest/           bin/, vmlinuz, initrd/   Debian's kernel, QEMU and mkfs programs, for scripts/guest.sh
 #   helm-3/          helm                     conda-forge's
 #   consul/          consul                   conda-forge's: the fleet test compares with it
+#   consul-clients/  go, python/, spring/     programs of ours on Consul's clients for Go and Python, and on Spring Cloud Consul
 #
 # Usage: scripts/install-peers.sh [FOLDER [PART]]     (default: target/peers, and all parts)
 #
@@ -513,6 +514,14 @@ conda_consul() {
         cp conda/bin/consul . && rm -rf conda && CHECKPOINT_DISABLE=1 ./consul version
 }
 
+consul_clients() {
+    local source=$root/$clients/consul
+    go build -C "$source/go" -mod=readonly -trimpath -o "$1/go" . &&
+        python3 -m pip install --quiet --disable-pip-version-check --target python py-consul==1.9.0 &&
+        mvn -q -B -f "$source/spring/pom.xml" dependency:copy-dependencies -DoutputDirectory="$1/spring/lib" -DincludeScope=runtime &&
+        javac --release 25 -proc:none -cp 'spring/lib/*' -d spring/classes "$source/spring/App.java"
+}
+
 conda_helm() {
     micromamba create --yes --quiet --root-prefix "$scratch/mamba" --prefix "$1/conda" \
         --override-channels --channel conda-forge --no-deps "kubernetes-helm=$2" &&
@@ -615,6 +624,7 @@ on_request rust-programs register rust_programs examples/rust "$clients/rust"
 on_request guest vmlinuz guest
 on_request helm-3 helm helm_3
 on_request consul consul conda_consul
+on_request consul-clients go consul_clients "$clients/consul"
 part helm helm helm_4 || say "no micromamba here (optional): the Helm chart is not tested"
 part kube-apiserver kube-apiserver kube_apiserver || say "no micromamba here (optional): the Helm chart is not installed"
 part kubernetes kubeadm kubernetes || say "no micromamba here (optional): the image is not tested with the manifests of Kubernetes"

@@ -156,7 +156,7 @@ upgrade() {
 }
 
 programs() {
-    install_peers go-client-3.5 go-client-3.6 go-programs rust-programs patroni-old
+    install_peers go-client-3.5 go-client-3.6 go-programs rust-programs patroni-old consul consul-clients
     ignored "$program_tests"
 }
 

@@ -12,7 +12,7 @@ use client::{Client, Error};
 use http::{HeaderMap, Response};
 use proto::error::Code;
 use proto::etcdserverpb::RangeRequest;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use transport::grpc::status::Status;
@@ -34,14 +34,14 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// The services, sorted by name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     pub services: Vec<ListedService>,
     pub left_out: Vec<IgnoredKey>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentInstance>,
     /// Only [`Source::explain`] finds these.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vanished: Vec<VanishedInstance>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<Staleness>,
@@ -51,23 +51,23 @@ pub struct Listing {
 }
 
 /// A name and its instances.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedService {
     pub name: String,
     pub instances: Vec<ListedInstance>,
 }
 
 /// One key of a service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedInstance {
     pub id: String,
     pub address: String,
     /// `passing`, `failing` or `drained`.
-    pub health: &'static str,
+    pub health: std::borrow::Cow<'static, str>,
     /// Empty while it passes.
     pub reason: String,
     /// Whether it has a health check. Without one it counts as passing.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checked: bool,
     pub tags: Vec<String>,
     pub weight: u16,
@@ -77,7 +77,7 @@ pub struct ListedInstance {
     /// Whether it has a lease or a TTL.
     pub expires: bool,
     /// Whether its key has vanished during a fault, and it is served for a grace period.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
     /// `GROUP/NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub struct ListedInstance {
 }
 
 /// A key under the services prefix that is not a valid instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IgnoredKey {
     pub key: String,
     api: Api,
@@ -333,7 +333,7 @@ pub(crate) fn listed(directory: &Directory, entry: &Entry) -> ListedInstance {
     ListedInstance {
         id: entry.id.to_string(),
         address: instance.address.to_string(),
-        health: instance.health(),
+        health: instance.health().into(),
         reason: instance.reason(),
         checked: instance.is_checked,
         tags: instance.tags.clone(),

@@ -12,6 +12,7 @@ use transport::{Protocols, Transport};
 
 use crate::cache::CacheFile;
 use crate::catalog::Catalog;
+use crate::catalog::local::LocalApi;
 use crate::counters::Counters;
 use crate::dns::Responder;
 use crate::dns::sockets::{Dns, Port};
@@ -59,6 +60,7 @@ pub(crate) struct AgentParts {
     pub instances: watch::Receiver<Instances>,
     pub counters: Arc<Counters>,
     pub link: AgentLink,
+    pub local: Option<LocalApi>,
 }
 
 /// DNS and the catalog. Dropping it ends their thread.
@@ -132,8 +134,14 @@ impl Server {
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
-            let catalog =
-                Catalog::new(mirror.clone(), source.clone(), counters.clone(), datacenter);
+            let local = agent.as_ref().and_then(|agent| agent.local.clone());
+            let catalog = Catalog::new(
+                mirror.clone(),
+                source.clone(),
+                counters.clone(),
+                datacenter,
+                local,
+            );
             (Rc::new(Connections(catalog.into())), async move {
                 let server = Dns::new(
                     mirror.clone(),
@@ -156,7 +164,11 @@ impl Server {
     /// # Errors
     /// The thread has ended.
     pub async fn accept(&self) -> Result<!, String> {
-        match (&self.transport, &self.catalog) {
+        self.accept_at(self.catalog.as_ref()).await
+    }
+
+    pub(crate) async fn accept_at(&self, listener: Option<&Listener>) -> Result<!, String> {
+        match (&self.transport, listener) {
             (Some(transport), Some(listener)) => transport.serve(listener, Protocols::Http).await,
             _ => std::future::pending().await,
         }

@@ -42,6 +42,14 @@ pub(crate) struct Zones {
     pub skydns: Vec<String>,
     /// The resolvers for host names in other zones, in order of preference.
     pub recursors: Vec<SocketAddr>,
+    /// Whether those of `/etc/resolv.conf` stand in for `recursors`.
+    pub uses_system_resolvers: bool,
+}
+
+impl Zones {
+    pub(crate) fn has_recursors(&self) -> bool {
+        self.uses_system_resolvers || !self.recursors.is_empty()
+    }
 }
 
 /// An invalid option: the flag's name and the error message.
@@ -107,9 +115,15 @@ impl Settings {
                 ttl_s,
                 skydns,
                 recursors: recursors.map_err(of("dns-recursor"))?,
+                uses_system_resolvers: false,
             },
             has_consul: given.enable_consul_catalog,
         })
+    }
+
+    /// Lets DNS look host names up at the resolvers of `/etc/resolv.conf`.
+    pub fn use_system_resolvers(&mut self) {
+        self.zones.uses_system_resolvers = true;
     }
 
     /// Whether DNS or the catalog is asked for.

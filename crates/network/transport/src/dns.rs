@@ -14,6 +14,12 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use crate::BoxFuture;
 use files::Settings;
 
+/// The name servers that `/etc/resolv.conf` has now. There is at least one.
+#[must_use]
+pub fn system_servers() -> Vec<SocketAddr> {
+    Settings::read().servers
+}
+
 /// Addresses of `host:port`, those of IPv4 first; never empty.
 ///
 /// # Errors

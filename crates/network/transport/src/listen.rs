@@ -124,6 +124,28 @@ pub struct Remote {
     pub certificate: Option<Names>,
     /// `None` if the connection stays trusted for its whole life.
     pub review: Option<Box<crate::tls::Review>>,
+    /// On a Unix socket without TLS.
+    pub process: Option<Process>,
+}
+
+/// The client of a Unix socket, as the kernel knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct Process {
+    pub user: u32,
+    /// See [`machine::network::shares_network`].
+    pub shares_network: bool,
+}
+
+impl Process {
+    fn of(stream: &Stream) -> Option<Process> {
+        let Stream::Unix(stream) = stream else {
+            return None;
+        };
+        Some(Process {
+            user: stream.peer_cred().ok()?.uid(),
+            shares_network: machine::network::shares_network(stream),
+        })
+    }
 }
 
 /// A failure to bind a socket. The text is Go's, because scripts search for it in the log.
@@ -331,14 +353,15 @@ impl Accepted {
                 }
             };
             Ok(match opened {
-                Opened::Plain(stream) => Some((
-                    stream,
-                    Remote {
+                Opened::Plain(stream) => {
+                    let remote = Remote {
                         address,
                         certificate,
+                        process: Process::of(&stream),
                         ..Remote::default()
-                    },
-                )),
+                    };
+                    Some((stream, remote))
+                }
                 Opened::Tls(stream, remote) => Some((stream, remote)),
                 Opened::Gone => None,
             })

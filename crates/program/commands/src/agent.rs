@@ -20,7 +20,7 @@ use services::problems::Problems;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::local::agent::host::host_id;
-use crate::local::agent::{ADDRESS_VARIABLE, CATALOG, DNS, GATEWAY, settings};
+use crate::local::agent::{ADDRESS_VARIABLE, CATALOG, DNS, GATEWAY, access, settings};
 use crate::table::{Action, Connection, Invocation, Row};
 use crate::{runtime, shared_flags};
 use renewal::Renewal;
@@ -34,8 +34,8 @@ this host. It responds from a local copy of the services, even after a restart d
 outage. An empty address, as in `--listen-gateway=`, disables a listener. For a cluster from
 `quorate init`, `quorate join` sets the agent up.
 
-Each file in `--services-dir` is either a Consul JSON service definition, or YAML with the flags
-of `quorate service register` as keys:
+Each file in `--services-dir` is either a Consul service definition, or YAML with the flags of
+`quorate service register` as keys:
 
   name: web
   port: 8080
@@ -88,7 +88,7 @@ fn flags() -> Vec<Arg> {
         duration("dns-ttl", "maximum TTL of DNS records").default_value("5s"),
         list(
             "dns-recursor",
-            "resolvers, as IP[:PORT], for host names in other zones",
+            "resolvers, as IP[:PORT], for host names in other zones (default: those of the system)",
         ),
         list(
             "dns-skydns-zone",
@@ -98,6 +98,24 @@ fn flags() -> Vec<Arg> {
             "enable-consul-catalog",
             "also serve the read-only routes of Consul's catalog API",
         ),
+        switch(
+            "enable-consul-api",
+            "also let local programs register with Consul's API, at the catalog's port",
+        ),
+        list(
+            "allow-networks",
+            "further networks, such as that of containers, that may register at that port",
+        ),
+        list(
+            "allow-users",
+            "users who may list and register services at the socket, or * for all",
+        ),
+        text(
+            "listen-socket",
+            "Unix socket for the users of --allow-users",
+        )
+        .default_value(services::register::AgentSocket::DEFAULT)
+        .value_name("PATH"),
         text(
             "services-datacenter",
             "datacenter in Consul names and responses",
@@ -116,6 +134,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     let text = |name| given.text(name).to_owned();
     let settings = settings(given).map_err(CommandError::bad_args)?;
+    let access = access(given).map_err(CommandError::bad_args)?;
     let cluster = Session::new(given)?.options;
     let is_for_root = |why: std::io::Error| why.kind() == std::io::ErrorKind::PermissionDenied;
     if given.value_source("endpoints") == Some(ValueSource::DefaultValue)
@@ -152,6 +171,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
     let agent = Agent::start(Options {
         cluster,
         settings,
+        access,
         data_dir: text("data-dir").into(),
         services_dir: Some(text("services-dir"))
             .filter(|path| !path.is_empty())

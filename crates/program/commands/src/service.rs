@@ -3,13 +3,13 @@
 mod child;
 mod drain;
 mod register;
+mod socket;
 
 use std::time::Duration;
 
 use clap::ArgMatches;
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
-use ctl::Format;
 use ctl::session::Session;
 use hosts::State;
 use services::{Listing, Source, Staleness, Unknown, VanishedInstance};
@@ -18,6 +18,8 @@ use crate::runtime::with_log;
 use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Row};
 
+/// The interval at which `--watch` asks an agent.
+const POLL: Duration = Duration::from_secs(1);
 const HOST_DRAINED: &str = " (its host is drained)";
 
 pub(crate) const ROW: Row = Row {
@@ -43,6 +45,7 @@ With `-w json`, each listing is one line of JSON.",
     flags: || {
         vec![
             flags::rest(),
+            socket::flag(),
             services_prefix_flag(),
             flags::switch("watch", "print the list again after each change"),
         ]
@@ -67,11 +70,9 @@ With `-w json`, each listing is one line of JSON.",
 };
 
 async fn list(given: &ArgMatches) -> Result<(), CommandError> {
-    let (session, prefixes, args) = (
-        Session::new(given)?,
-        services_prefixes(given)?,
-        given.args(),
-    );
+    let (prefixes, args) = (services_prefixes(given)?, given.args());
+    let socket = socket::chosen(given);
+    let session = socket.is_none().then(|| Session::new(given)).transpose()?;
     let name = match &args[..] {
         [] => None,
         [name] => Some(String::from_utf8_lossy(name)),
@@ -81,9 +82,9 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
             ));
         }
     };
-    let is_json = match session.format() {
-        Format::Json => true,
-        Format::Simple | Format::Table => false,
+    let is_json = match given.text("write-out") {
+        "json" => true,
+        "simple" | "table" => false,
         _ => {
             return Err(CommandError::bad_feature(
                 "unsupported output format: expected simple, table or json",
@@ -100,12 +101,28 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
             table(&listing)
         })
     };
-    let source = Source::new(session.options.clone())?;
-    let mut listing = source.list(&prefixes, name).await?;
-    if !given.is_on("watch") {
-        if let Err(why) = source.explain(&mut listing, name).await {
-            eprintln!("Warning: cannot read the hosts, so vanished instances are missing: {why}");
+    let listing = match (&socket, &session) {
+        (Some(socket), _) => socket.list(name).await?,
+        (None, session) => {
+            let source = Source::new(
+                session
+                    .as_ref()
+                    .expect("there is no socket")
+                    .options
+                    .clone(),
+            )?;
+            let mut listing = source.list(&prefixes, name).await?;
+            if !given.is_on("watch")
+                && let Err(why) = source.explain(&mut listing, name).await
+            {
+                eprintln!(
+                    "Warning: cannot read the hosts, so vanished instances are missing: {why}"
+                );
+            }
+            listing
         }
+    };
+    if !given.is_on("watch") {
         // A user's permissions may be limited on purpose.
         let failure = listing.incomplete.filter(|why| *why != Unknown::Denied);
         say!("{}", text_of(listing)?);
@@ -124,9 +141,15 @@ async fn list(given: &ArgMatches) -> Result<(), CommandError> {
         shown = Some(text);
     };
     show(listing);
-    drop(source);
-    let source = Source::lasting(session.options)?;
-    match services::watch_listing(&source, prefixes, name, show).await {}
+    if let Some(session) = session {
+        let source = Source::lasting(session.options)?;
+        services::watch_listing(&source, prefixes, name, &mut show).await;
+    }
+    let socket = socket.expect("there is no session");
+    loop {
+        tokio::time::sleep(POLL).await;
+        show(socket.list(name).await?);
+    }
 }
 
 fn table(listing: &Listing) -> String {
@@ -138,7 +161,7 @@ fn table(listing: &Listing) -> String {
     ];
     for service in &listing.services {
         rows.extend(service.instances.iter().map(|instance| {
-            let mut health = with_reason(instance.health, &instance.reason);
+            let mut health = with_reason(&instance.health, &instance.reason);
             if instance.unconfirmed {
                 health += " (unconfirmed)";
             }

@@ -33,6 +33,15 @@ pub fn transient_addresses() -> Vec<IpAddr> {
     table.lines().filter_map(parse).collect()
 }
 
+/// Whether the client of an accepted Unix socket is known to be in this process's network namespace.
+/// Linux reveals that since 5.14.
+#[must_use]
+pub fn shares_network(accepted: &impl AsFd) -> bool {
+    let own = std::os::unix::net::UnixDatagram::unbound().ok();
+    let own = own.and_then(|socket| os::network_namespace(socket.as_fd()));
+    own.is_some() && own == os::network_namespace(accepted.as_fd())
+}
+
 /// Limits the unsent data that the kernel buffers for a TCP socket. Linux only.
 pub fn limit_unsent(socket: &impl AsFd, bytes: u32) -> io::Result<()> {
     os::limit_unsent(socket.as_fd(), bytes)

@@ -143,12 +143,13 @@ pub(super) fn translate(document: &Value) -> Translation<'_> {
 fn unsupported(fields: &[String]) -> String {
     format!(
         "unsupported fields in a Consul service definition: {}; remove them, \
-         and use http (GET or HEAD), tcp or grpc checks inside the service",
+         and use http, tcp, grpc or ttl checks inside the service. In place of a script check, let \
+         a timer run the script and report to a ttl check",
         fields.join(", ")
     )
 }
 
-fn field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
+pub(super) fn field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     Object::new(String::new(), object).ok()?.text(name).ok()?
 }
 
@@ -192,12 +193,18 @@ impl Leftovers {
     fn pairs_of(&mut self, mut service: Object<'_>) -> Result<Pairs, String> {
         let mut pairs = Pairs::new();
         let mut add = |flag: &str, value: &str| pairs.push((flag.to_owned(), value.to_owned()));
+        let mut id = "";
         for flag in ["name", "id"] {
             if let Some(value) = service.text(flag)? {
                 add(flag, value);
+                id = value;
             }
         }
-        let address = join_address(service.text("address")?, service.text("port")?);
+        let (host, port) = (service.text("address")?, service.text("port")?);
+        let address = match (host, port.filter(|port| *port != "0")) {
+            (None, None) => Ok(":".to_owned()),
+            (host, port) => join_address(host, port),
+        };
         if let Ok(address) = &address {
             add("address", address);
         }
@@ -226,7 +233,7 @@ impl Leftovers {
             }
             self.leave(weights, |name| name == "warning");
         }
-        self.add_checks(service.objects(&["check", "checks"])?, &mut add)?;
+        self.add_checks(service.objects(&["check", "checks"])?, id, &mut add)?;
         service.skip_default("namespace", "default");
         service.skip_default("partition", "default");
         self.leave(service, |name| IGNORED_IN_SERVICE.contains(&name));
@@ -239,19 +246,50 @@ impl Leftovers {
     fn add_checks(
         &mut self,
         checks: Vec<Object<'_>>,
+        service_id: &str,
         add: &mut impl FnMut(&str, &str),
     ) -> Result<(), String> {
         let (mut intervals, mut timeouts) = (BTreeSet::new(), BTreeSet::new());
         let (mut failures, mut passes, mut skips_verification) = (1, 1, None);
-        let (mut methods, mut redirects) = (BTreeSet::new(), BTreeSet::new());
+        let (mut requests, mut redirects) = (BTreeSet::new(), BTreeSet::new());
+        let (count, mut has_ttl) = (checks.len(), false);
         // A plain HTTP check may be redirected to HTTPS.
         let mut skips_after_redirect = false;
-        for mut check in checks {
+        for (index, mut check) in checks.into_iter().enumerate() {
+            if let Some(ttl) = check.text("ttl")? {
+                if std::mem::replace(&mut has_ttl, true) {
+                    return Err(format!(
+                        "{}ttl: a service can have only one such check",
+                        check.path
+                    ));
+                }
+                let number = if count > 1 {
+                    format!(":{}", index + 1)
+                } else {
+                    String::new()
+                };
+                let named = check.text("checkid")?.or(check.text("id")?);
+                add("check-ttl", ttl);
+                add(
+                    "check-id",
+                    named.unwrap_or(&format!("service:{service_id}{number}")),
+                );
+                let is_harmless = [
+                    "interval",
+                    "timeout",
+                    "successbeforepassing",
+                    "failuresbeforecritical",
+                ];
+                self.leave(check, |name| {
+                    IGNORED_IN_CHECK.contains(&name) || is_harmless.contains(&name)
+                });
+                continue;
+            }
             let follows = !check.flag("disableredirects")?;
-            let is_head = check.skip_default("method", "HEAD");
+            let request = request_of(&mut check)?;
             if check.has("http") {
                 redirects.insert(follows);
-                methods.insert(if is_head { "HEAD" } else { "GET" });
+                requests.insert(request);
             }
             let grpc = if check.flag("grpcusetls")? {
                 "grpcs://"
@@ -295,12 +333,11 @@ impl Leftovers {
             let mut count = |name| check.parse(name, "a number", |text| text.parse::<u16>().ok());
             failures = count("failuresbeforecritical")?.unwrap_or(0).max(failures);
             passes = count("successbeforepassing")?.unwrap_or(0).max(passes);
-            check.skip_default("method", "GET");
             check.skip_default("tcpusetls", "false");
             let path = check.path.clone();
             self.leave(check, |name| IGNORED_IN_CHECK.contains(&name));
             if !has_target && self.rejected.is_empty() {
-                return Err(format!("{path}http, tcp or grpc is missing"));
+                return Err(format!("{path}http, tcp, grpc or ttl is missing"));
             }
         }
         if let Some((_, interval)) = intervals.first() {
@@ -312,11 +349,11 @@ impl Leftovers {
             add("check-passes", &passes.to_string());
         }
         let differs = |name| format!("{name} must be the same in all HTTP checks of a service");
-        if methods.len() > 1 {
-            return Err(differs("method"));
+        if requests.len() > 1 {
+            return Err(differs("header, body and method"));
         }
-        if methods.contains("HEAD") {
-            add("check-method", "HEAD");
+        for (flag, value) in requests.into_iter().flatten() {
+            add(flag, &value);
         }
         if let Some(follows) = redirects.first() {
             add("check-follow-redirects", &follows.to_string());
@@ -327,6 +364,32 @@ impl Leftovers {
         }
         Ok(())
     }
+}
+
+/// The flags for the request of an HTTP check.
+fn request_of(check: &mut Object<'_>) -> Result<Vec<(&'static str, String)>, String> {
+    let mut flags = Vec::new();
+    let method = check.text("method")?.filter(|method| *method != "GET");
+    flags.extend(method.map(|method| ("check-method", method.to_owned())));
+    flags.extend(
+        check
+            .text("body")?
+            .map(|body| ("check-body", body.to_owned())),
+    );
+    if let Some((path, headers)) = check.take("header") {
+        let headers = headers
+            .as_object()
+            .ok_or_else(|| format!("{path} must be an object"))?;
+        for (name, values) in headers {
+            for value in items(values) {
+                flags.push((
+                    "check-header",
+                    format!("{name}: {}", text_of(&path, value)?),
+                ));
+            }
+        }
+    }
+    Ok(flags)
 }
 
 /// The non-empty fields of an object that have not been read yet.
@@ -366,12 +429,10 @@ impl<'a> Object<'a> {
         self.fields.iter().any(|(own, _)| normalized(own) == name)
     }
 
-    /// Removes a field if it has this value. Returns whether it had.
-    fn skip_default(&mut self, name: &str, default: &str) -> bool {
-        let before = self.fields.len();
+    /// Removes a field if it has this value.
+    fn skip_default(&mut self, name: &str, default: &str) {
         self.fields
             .retain(|(own, value)| normalized(own) != name || *value != default);
-        self.fields.len() < before
     }
 
     fn parse<T>(
@@ -420,11 +481,11 @@ impl<'a> Object<'a> {
     }
 }
 
-fn normalized(name: &str) -> String {
+pub(super) fn normalized(name: &str) -> String {
     name.to_ascii_lowercase().replace('_', "")
 }
 
-fn items(value: &Value) -> &[Value] {
+pub(super) fn items(value: &Value) -> &[Value] {
     value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice)
@@ -475,6 +536,14 @@ mod tests {
              check-method=HEAD check-follow-redirects=false consul=true",
             "",
         ),
+        (
+            r#"{"name":"a","port":0,"checks":[{"ttl":"9s"},
+                {"http":"http://b","method":"POST","body":"{}","header":{"X":["1","2"]}}]}"#,
+            "name=a address=: check-ttl=9s check-id=service:a:1 check=http://b check-timeout=10s \
+             check-failures=1 check-passes=1 check-method=POST check-body={} check-header=X: 1 \
+             check-header=X: 2 check-follow-redirects=true consul=true",
+            "",
+        ),
     ];
 
     /// The pairs of all services, and the ignored fields.
@@ -504,12 +573,12 @@ mod tests {
     fn each_field_that_cannot_be_honoured_is_named() {
         for (text, part) in [
             (
-                r#"{"service":{"checks":[{"args":["x"]},{"ttl":"5s"}],"kind":"mesh-gateway"}}"#,
-                "service.checks[0].args, service.checks[1].ttl, service.kind;",
+                r#"{"service":{"checks":[{"args":["x"]},{"udp":"a:1"}],"kind":"mesh-gateway"}}"#,
+                "service.checks[0].args, service.checks[1].udp, service.kind;",
             ),
             (
-                r#"{"service":{"check":{"http":"http://a","method":"POST"}}}"#,
-                "service.check.method",
+                r#"{"service":{"checks":[{"ttl":"1s"},{"ttl":"2s"}]}}"#,
+                "checks[1].ttl: a service can have only one",
             ),
             (r#"{"service":{"chekc":{"tcp":"a:1"}}}"#, "service.chekc"),
             (
@@ -519,7 +588,7 @@ mod tests {
             (r#"{"check":{"tcp":"a:1"}}"#, ": check;"),
             (
                 r#"{"service":{"check":{"interval":"1s"}}}"#,
-                "tcp or grpc is missing",
+                "grpc or ttl is missing",
             ),
             (
                 r#"{"service":{"check":{"tcp":"a:1","interval":"x"}}}"#,

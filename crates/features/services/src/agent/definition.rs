@@ -5,9 +5,9 @@
 
 use serde_json::Value;
 
-use super::folder::{HCL, Skip};
+use super::folder::Skip;
 use super::service::{ALLOW_LOOPBACK, Identity, Pairs, Service, join_address};
-use super::{consul, document};
+use super::{consul, document, hcl};
 use crate::names::quoted;
 use crate::register::FIELDS;
 
@@ -45,11 +45,21 @@ pub(super) fn read(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
         let remedy = "to deregister its services, remove it or write [] into it";
         return Err(Skip::new("it is empty", remedy));
     }
-    if is_hcl(&text) {
-        return Err(Skip::new(HCL.0, HCL.1));
-    }
 
     let mut all = Definitions::default();
+    if is_hcl(&text)
+        || path.to_ascii_lowercase().ends_with(".hcl") && !text.trim_start().starts_with(['{', '['])
+    {
+        let document = hcl::read(&text).map_err(|why| Skip::new(why, CORRECT))?;
+        // Without a service, it has only the settings of Consul's agent.
+        if ["service", "services", "check", "checks"]
+            .iter()
+            .any(|name| document.get(name).is_some())
+        {
+            all.add_item(&document);
+        }
+        return Ok(all);
+    }
     for document in document::read(path, bytes).map_err(|why| Skip::new(why, CORRECT))? {
         match document {
             Ok(Value::Null) => {}
@@ -136,7 +146,7 @@ fn empty_check(item: &Value) -> Option<String> {
 }
 
 /// Reads an entry in the agent's own format.
-fn pairs_of(item: &Value) -> Result<Pairs, String> {
+pub(super) fn pairs_of(item: &Value) -> Result<Pairs, String> {
     let fields = item
         .as_object()
         .ok_or("expected `name: NAME` and `port: PORT`")?;
@@ -175,7 +185,8 @@ fn field_name(key: &str) -> Result<&'static str, String> {
     let known = || {
         let flags = FIELDS.iter().map(|field| field.name);
         let first = ["name", "address", "port"].into_iter();
-        first.chain(flags).chain([ALLOW_LOOPBACK])
+        let of_checks = ["check-ttl", "check-method", "check-header", "check-body"];
+        first.chain(flags).chain(of_checks).chain([ALLOW_LOOPBACK])
     };
     match key.to_ascii_lowercase().replace('_', "-").as_str() {
         "tags" => Ok("tag"),

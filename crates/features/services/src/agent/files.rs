@@ -49,6 +49,12 @@ pub(super) struct Files {
     /// Whether the files are those that release 0.5.0 has registered.
     is_upgrade: bool,
     wanted: Wanted,
+    /// The services that programs have registered, by the name that stands for their file.
+    local: BTreeMap<String, Service>,
+    /// The file of each key, or that name.
+    origins: BTreeMap<String, String>,
+    /// Whether the faults have changed since the last update.
+    has_news: bool,
     faults: BTreeSet<Fault>,
     /// The path and the ignored fields of each file that the last update has read again.
     pub ignored: Vec<(String, String)>,
@@ -83,6 +89,9 @@ impl Files {
             retry: None,
             is_upgrade: false,
             wanted: Wanted::new(),
+            local: BTreeMap::new(),
+            origins: BTreeMap::new(),
+            has_news: false,
             faults: BTreeSet::new(),
             ignored: Vec::new(),
         }
@@ -118,8 +127,33 @@ impl Files {
             }
         }
 
+        self.follow(has_changed, locate) | std::mem::take(&mut self.has_news)
+    }
+
+    /// Adds, replaces or removes a service that a program has registered. It yields to the files.
+    pub(super) fn set_local(
+        &mut self,
+        changes: impl IntoIterator<Item = (String, Option<Service>)>,
+        locate: impl Fn() -> Location,
+    ) {
+        for (origin, service) in changes {
+            match service {
+                Some(service) => self.local.insert(origin, service),
+                None => self.local.remove(&origin),
+            };
+        }
+        self.has_news = self.follow(true, locate);
+    }
+
+    pub(super) fn origins(&self) -> &BTreeMap<String, String> {
+        &self.origins
+    }
+
+    /// Plans again if the services or the host's address have changed, and returns whether it has.
+    fn follow(&mut self, mut has_changed: bool, locate: impl Fn() -> Location) -> bool {
         if has_changed {
-            let mut services = self.files.values().flat_map(|file| file.version.services());
+            let services = self.files.values().flat_map(|file| file.version.services());
+            let mut services = services.chain(self.local.values());
             self.needs_location = services.any(|it| it.needs_host() || it.has_stray_loopback());
         }
         if self.needs_location {
@@ -205,10 +239,28 @@ impl Files {
             let ending = file.version.current.iter().filter(|_| file.is_losing());
             (ending.chain(&file.version.kept)).for_each(|service| plan.add(path, service, false));
         }
+        // One that is registered keeps its key.
+        let has_key = BTreeSet::from_iter(self.origins.values());
+        let (old, new): (Vec<_>, Vec<_>) =
+            self.local.iter().partition(|(it, _)| has_key.contains(it));
+        for (origin, service) in old.into_iter().chain(new) {
+            plan.add(origin, service, true);
+        }
         plan.limit();
         plan.judge_host();
 
-        let Plan { wanted, faults, .. } = plan;
+        let Plan {
+            wanted,
+            faults,
+            origins,
+            ..
+        } = plan;
+        let origins = origins
+            .into_iter()
+            .filter(|(key, _)| wanted.contains_key(key));
+        self.origins = origins
+            .map(|(key, (path, _))| (key, path.to_owned()))
+            .collect();
         self.wanted = wanted;
         self.faults = faults.into_iter().collect();
         if let Some(skip) = &self.unreadable {

@@ -29,11 +29,6 @@ pub(super) type Content = Result<Vec<u8>, Skip>;
 /// The files by path.
 pub(super) type Listing = BTreeMap<String, Content>;
 
-pub(super) const HCL: (&str, &str) = (
-    "HCL is not supported",
-    "convert the definition to Consul's JSON, in a file that ends in .json",
-);
-
 impl Skip {
     pub(super) fn new(cause: impl ToString, remedy: &'static str) -> Skip {
         Skip {
@@ -79,7 +74,14 @@ pub(super) fn read(folder: &Path, is_in_use: impl Fn(&str) -> bool) -> Result<Li
     for (_, shown, path, name) in paths {
         let content = match name.rsplit_once('.') {
             Some((_, "yaml" | "yml" | "json")) => read_file(&path, &mut room),
-            _ => misnamed(&path, &name).map(Err),
+            // Consul's own settings may be in the same directory.
+            Some((_, "hcl"))
+                if head(&path, FILE_BYTES_MAX).is_ok_and(|it| !mentions_service(&it)) =>
+            {
+                None
+            }
+            Some((_, "hcl")) => read_file(&path, &mut room),
+            _ => misnamed(&path).map(Err),
         };
         listing.extend(content.map(|content| (shown, content)));
     }
@@ -144,15 +146,10 @@ fn head(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
 }
 
 /// `None`: the file describes no service, like a certificate or a script.
-fn misnamed(path: &Path, name: &str) -> Option<Skip> {
-    if name.ends_with(".hcl") {
-        // Consul's own settings may be in the same directory.
-        let is_other = head(path, FILE_BYTES_MAX).is_ok_and(|bytes| !mentions_service(&bytes));
-        return (!is_other).then(|| Skip::new(HCL.0, HCL.1));
-    }
+fn misnamed(path: &Path) -> Option<Skip> {
     mentions_service(&head(path, SAMPLE_BYTES).ok()?).then(|| {
         Skip::new(
-            "its name does not end in .yaml, .yml or .json",
+            "its name does not end in .yaml, .yml, .json or .hcl",
             "rename it; to keep it unused, add .disabled",
         )
     })
@@ -192,7 +189,7 @@ mod tests {
             assert_eq!(cause_of(name, SERVICE).unwrap(), "read");
         }
         let hcl = cause_of("web.hcl", "service {\n  port = 80\n}");
-        assert!(hcl.unwrap().contains("HCL"));
+        assert_eq!(hcl.unwrap(), "read");
 
         let copies = "README README.txt a.yaml.bak a.yaml.dpkg-old a.yaml.rpmsave a.yaml~ \
                       .a.yaml.swp #a.yaml# a.yaml.2027-01-06 a.yaml.1 a.yaml.disabled";

@@ -1,5 +1,6 @@
 //! Follows the services directory: reads it, reports its problems, saves it, and runs its checks.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -24,14 +25,16 @@ const READ_EVERY: Duration = Duration::from_millis(800);
 /// After this time, the instances count as complete although a file keeps changing.
 const FIRST_READ_MAX: Duration = Duration::from_secs(5);
 
-/// The services directory, and what an earlier process has saved of it.
+/// The services of this host, and what an earlier process has saved of their files.
 pub(super) struct ServicesDir {
-    path: PathBuf,
+    /// `None`: only programs register services.
+    path: Option<PathBuf>,
     saved_path: PathBuf,
     saved: Result<Option<Saved>, String>,
     is_upgrade: bool,
-    prefixes: Prefixes,
-    wanted: watch::Sender<Wanted>,
+    /// Never borrowed across an await.
+    pub files: RefCell<Files>,
+    pub wanted: watch::Sender<Wanted>,
 }
 
 impl ServicesDir {
@@ -59,13 +62,24 @@ impl ServicesDir {
             return Err(why);
         }
         Ok(ServicesDir {
-            path,
+            files: Files::new(&path.display().to_string(), prefixes).into(),
+            path: Some(path),
             saved_path,
             saved,
             is_upgrade,
-            prefixes,
             wanted: watch::Sender::default(),
         })
+    }
+
+    pub(super) fn without_files(prefixes: Prefixes) -> ServicesDir {
+        ServicesDir {
+            path: None,
+            saved_path: PathBuf::new(),
+            saved: Ok(None),
+            is_upgrade: false,
+            files: Files::new("", prefixes).into(),
+            wanted: watch::Sender::default(),
+        }
     }
 
     /// Keeps `instances` equal to the files and the results of their checks.
@@ -109,11 +123,9 @@ impl ServicesDir {
         problems: &Problems,
         corruption: Reporter,
     ) -> ! {
-        let directory = self.path.display().to_string();
-        let mut files = Files::new(&directory, self.prefixes.clone());
         match &self.saved {
-            Ok(Some(saved)) => files.restore(saved.files.clone()),
-            Ok(None) if self.is_upgrade => files.restore_after_upgrade(),
+            Ok(Some(saved)) => self.files.borrow_mut().restore(saved.files.clone()),
+            Ok(None) if self.is_upgrade => self.files.borrow_mut().restore_after_upgrade(),
             Ok(None) => {}
             Err(why) => corruption.report(
                 "the last valid version of the service files is lost",
@@ -126,15 +138,19 @@ impl ServicesDir {
         // The loss matters as long as a file that was invalid at the start stays so.
         let mut affected: Option<Vec<String>> = None;
         let mut first_read = Some(Instant::now());
-        loop {
-            let listing = folder::read(&self.path, |path| files.is_in_use(path));
+        let mut read = || {
+            let mut files = self.files.borrow_mut();
+            let listing = match &self.path {
+                Some(path) => folder::read(path, |path| files.is_in_use(path)),
+                None => Ok(folder::Listing::new()),
+            };
             let is_read = listing.is_ok();
             if files.update(Instant::now(), listing, || locator.locate()) {
                 report(&files, problems, &mut reporters);
                 self.wanted.send_replace(files.wanted().clone());
 
-                let new = Some(Saved {
-                    directory: directory.clone(),
+                let new = self.path.as_ref().map(|path| Saved {
+                    directory: path.display().to_string(),
                     files: files.versions(),
                 });
                 if is_read && *saved.borrow() != new {
@@ -153,7 +169,10 @@ impl ServicesDir {
             if first_read.take_if(is_over).is_some() {
                 instances.send_modify(|all| all.expect(files.wanted().keys()));
             }
-            tokio::time::sleep(if is_settling { SETTLE } else { READ_EVERY }).await;
+            if is_settling { SETTLE } else { READ_EVERY }
+        };
+        loop {
+            tokio::time::sleep(read()).await;
         }
     }
 }

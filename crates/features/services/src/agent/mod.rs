@@ -1,10 +1,10 @@
 //! `quorate agent`: DNS and the catalog from a copy that outlives the process, and the registration of
-//! the services in a folder of files.
+//! the services in a folder of files and of local programs.
 //!
 //! ```text
 //! folder --> document --> definition, consul --> version --> files --> follow --> checks
 //!                                                   |          ^
-//!                                                 saved       host
+//!                                                 saved   host, local
 //! ```
 //!
 //! Start with [`Agent::start`]. [`Validation`] reads the same files without an agent.
@@ -15,9 +15,11 @@ mod document;
 mod files;
 mod folder;
 mod follow;
+mod hcl;
 mod host;
 mod json;
 mod lease_file;
+mod local;
 mod saved;
 mod service;
 mod validate;
@@ -44,6 +46,8 @@ use follow::ServicesDir;
 pub use host::HostAddress;
 use host::Locator;
 use lease_file::LeaseFile;
+pub use local::Access;
+use local::{Context, Local};
 pub use validate::{Validation, Verdict, outer_keys};
 
 /// Time for the cluster to take the last word of an agent that stops, and of a host that leaves.
@@ -62,6 +66,7 @@ pub struct Options {
     pub services_dir: Option<PathBuf>,
     /// The address of the services that name none.
     pub address: HostAddress,
+    pub access: Access,
     pub problems: Problems,
     /// `None`: the agent writes no record, and its instances name no host.
     pub host: Option<hosts::HostId>,
@@ -79,6 +84,8 @@ pub struct Agent {
     counters: Arc<Counters>,
     problems: Problems,
     services_dir: Option<ServicesDir>,
+    local: Option<Local>,
+    socket: Option<transport::listen::Listener>,
     locator: Locator,
     link: AgentLink,
     lease_file: Option<LeaseFile>,
@@ -106,7 +113,8 @@ impl Agent {
     pub async fn start(options: Options) -> Result<Agent, String> {
         let Options {
             cluster,
-            settings,
+            mut settings,
+            access,
             data_dir,
             services_dir,
             address,
@@ -123,7 +131,11 @@ impl Agent {
             ServicesDir::open(&path, &data_dir, may_have_run, prefixes)
                 .map_err(|why| format!("--services-dir {}: {why}", path.display()))
         });
-        let services_dir = services_dir.transpose()?;
+        let has_api = access.admits_any() && registers;
+        let without_files =
+            || has_api.then(|| ServicesDir::without_files(settings.prefixes.clone()));
+        let services_dir = services_dir.transpose()?.or_else(without_files);
+        settings.has_consul |= access.has_consul;
         let source = Source::lasting(cluster)?;
         let instances = watch::Sender::<Instances>::default();
         if services_dir.is_none() {
@@ -143,13 +155,21 @@ impl Agent {
             progress: watch::Sender::default(),
         };
         let counters = Arc::<Counters>::default();
-        let registry = if settings.listens() {
+        let (mut local, mut socket) = (None, None);
+        let registry = if settings.listens() || has_api {
             let ports = Ports::bind(&settings)
                 .await
                 .map_err(|(option, why)| format!("--{option}: {why}"))?;
             let cache = CacheFile::open(&data_dir, source.user().unwrap_or_default());
+            let cache = cache.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
+            let mut api = None;
+            if has_api {
+                socket = access.bind().await?;
+                (local, api) = Some(Local::open(access, &data_dir, &problems)).unzip();
+            }
             let parts = AgentParts {
-                cache: cache.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?,
+                cache,
+                local: api,
                 instances: instances.subscribe(),
                 counters: counters.clone(),
                 link: link.clone(),
@@ -176,6 +196,8 @@ impl Agent {
             departure: problems.reporter(Kind::Registration, ""),
             problems,
             services_dir,
+            local,
+            socket,
             locator,
             link,
             lease_file,
@@ -191,7 +213,10 @@ impl Agent {
         machine::service_manager::tell_ready();
         let serve = async {
             match &self.registry {
-                Registry::Server(server) => server.accept().await,
+                Registry::Server(server) => tokio::select! {
+                    ended = server.accept() => ended,
+                    ended = server.accept_at(self.socket.as_ref()) => ended,
+                },
                 Registry::Alone(source) => {
                     let instances = self.instances.subscribe();
                     let publisher =
@@ -203,13 +228,25 @@ impl Agent {
         let check_until_stopped = async {
             let check = async {
                 let folder = self.services_dir.as_ref()?;
-                (folder.follow(
+                let local = self.local.as_ref().map(|local| Context {
+                    local,
+                    folder,
+                    locator: &self.locator,
+                    instances: &self.instances,
+                    progress: &self.link.progress,
+                });
+                local.inspect(|local| local.restore());
+                let files = folder.follow(
                     &self.locator,
                     &self.instances,
                     &self.counters,
                     &self.problems,
-                ))
-                .await
+                );
+                tokio::select! {
+                    biased;
+                    never = files => never,
+                    Some(never) = async { local?.run(&self.problems).await } => never,
+                }
             };
             tokio::select! {
                 () = stop => {}

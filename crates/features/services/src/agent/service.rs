@@ -13,7 +13,7 @@ pub(super) const ALLOW_LOOPBACK: &str = "allow-loopback";
 /// Flags of `service register` and their values.
 pub(super) type Pairs = Vec<(String, String)>;
 
-/// The pairs of a [`Registration`], and [`ALLOW_LOOPBACK`]. The address `:PORT` lacks the host's.
+/// The pairs of a [`Registration`], and [`ALLOW_LOOPBACK`]. The addresses `:PORT` and `:` lack the host's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Service(pub Pairs);
 
@@ -26,7 +26,7 @@ pub(super) struct Identity {
 }
 
 impl Service {
-    fn value(&self, name: &str) -> Option<&str> {
+    pub(super) fn value(&self, name: &str) -> Option<&str> {
         let (_, value) = self.0.iter().find(|(own, _)| own == name)?;
         Some(value.trim())
     }
@@ -51,6 +51,7 @@ impl Service {
     pub(super) fn on(&self, host: &str) -> Pairs {
         let pairs = self.0.iter().filter(|(name, _)| name != ALLOW_LOOPBACK);
         let filled = |(name, value): &(String, String)| match value.trim().strip_prefix(':') {
+            Some("") if name == "address" => (name.clone(), host.to_owned()),
             Some(port) if name == "address" => (name.clone(), with_port(host, port)),
             _ => (name.clone(), value.clone()),
         };
@@ -129,7 +130,7 @@ fn with_port(host: &str, port: &str) -> String {
 /// Leaves out metadata, and the password, the query and the arguments of a URL or a command.
 fn without_secrets(name: &str, value: &str) -> String {
     match name {
-        "meta" if !value.is_empty() => "...".to_owned(),
+        "meta" | "check-header" | "check-body" if !value.is_empty() => "...".to_owned(),
         "check" | "address" => {
             let head = value.split(['?', '#', ' ', '\t', '\n']).next();
             let head = head.unwrap_or_default();

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::definition::{ANY_HOST, CORRECT};
 use super::files::Files;
-use super::folder::{self, HCL, Listing, Skip};
+use super::folder::{self, Listing};
 use super::host::Location;
 use super::{definition, document};
 use crate::layout::{PREFIX, Prefixes};
@@ -28,11 +28,7 @@ pub struct Verdict {
 impl Validation {
     /// Adds a file, which may have any name.
     pub fn add_file(&mut self, path: &str, bytes: Vec<u8>) {
-        let content = match path.ends_with(".hcl") {
-            true => Err(Skip::new(HCL.0, HCL.1)),
-            false => Ok(bytes),
-        };
-        self.0.insert(path.to_owned(), content);
+        self.0.insert(path.to_owned(), Ok(bytes));
     }
 
     pub fn add_folder(&mut self, path: &Path) {

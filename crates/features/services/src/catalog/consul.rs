@@ -1,4 +1,4 @@
-//! The part of Consul's HTTP API that Prometheus and Traefik ask for, with blocking queries.
+//! The part of Consul's HTTP API that finds services, with blocking queries.
 //!
 //! Each host is a node, and each instance has one check. Source: the answers of Consul 1.7.
 
@@ -16,15 +16,54 @@ const EVICTED_TAG: &str = "traefik.enable=false";
 
 pub(super) struct Call<'a> {
     path: Path<'a>,
+    /// In lowercase.
+    service: Option<String>,
     query: &'a Query,
     datacenter: &'a str,
+    /// Whether an instance has the ID with which its program has registered it.
+    pub has_own_ids: bool,
+    /// The member that stands for the leader. Empty without a quorum.
+    pub member: String,
 }
 
 enum Path<'a> {
     Agent,
     Services,
-    Service(String),
+    Datacenters,
+    Leader,
+    Service(View, &'a str),
     State(&'a str),
+}
+
+/// The form in which the instances of one service are listed.
+#[derive(Clone, Copy)]
+enum View {
+    Health,
+    Catalog,
+    Checks,
+}
+
+impl<'a> Path<'a> {
+    fn of(path: &'a str) -> Option<Path<'a>> {
+        Some(match path.rsplit_once('/')? {
+            (_, "") => return None,
+            ("/v1/agent", "self") => Path::Agent,
+            ("/v1/catalog", "services") => Path::Services,
+            ("/v1/catalog", "datacenters") => Path::Datacenters,
+            ("/v1/status", "leader") => Path::Leader,
+            ("/v1/health/service", name) => Path::Service(View::Health, name),
+            ("/v1/catalog/service", name) => Path::Service(View::Catalog, name),
+            ("/v1/health/checks", name) => Path::Service(View::Checks, name),
+            ("/v1/health/state", state @ ("any" | "passing" | "warning" | "critical")) => {
+                Path::State(state)
+            }
+            _ => return None,
+        })
+    }
+}
+
+pub(super) fn is_route(path: &str) -> bool {
+    Path::of(path).is_some()
 }
 
 impl<'a> Call<'a> {
@@ -34,14 +73,10 @@ impl<'a> Call<'a> {
         datacenter: &'a str,
     ) -> Result<Self, Refusal> {
         let wrong = |why: String| (StatusCode::BAD_REQUEST, why);
-        let path = match path.rsplit_once('/').unwrap_or_default() {
-            ("/v1/agent", "self") => Path::Agent,
-            ("/v1/catalog", "services") => Path::Services,
-            ("/v1/health/service", name) if !name.is_empty() => Path::Service(service_name(name)?),
-            ("/v1/health/state", state @ ("any" | "passing" | "warning" | "critical")) => {
-                Path::State(state)
-            }
-            _ => return Err((StatusCode::NOT_FOUND, PATHS.to_owned())),
+        let path = Path::of(path).ok_or_else(|| (StatusCode::NOT_FOUND, PATHS.to_owned()))?;
+        let service = match path {
+            Path::Service(_, name) => Some(service_name(name)?),
+            _ => None,
         };
         let given = |name| query.get(name).filter(|value| !value.is_empty());
         // To ignore a filter would send traffic to instances that it leaves out.
@@ -59,9 +94,16 @@ impl<'a> Call<'a> {
         }
         Ok(Call {
             path,
+            service,
             query,
             datacenter,
+            has_own_ids: false,
+            member: String::new(),
         })
+    }
+
+    pub(super) fn needs_member(&self) -> bool {
+        matches!(self.path, Path::Leader)
     }
 
     pub(super) fn index(&self, directory: &Directory) -> u64 {
@@ -69,10 +111,7 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn service(&self) -> Option<&str> {
-        match &self.path {
-            Path::Service(name) => Some(name),
-            _ => None,
-        }
+        self.service.as_deref()
     }
 
     pub(super) fn answer(&self, directory: &Directory) -> Result<String, Unknown> {
@@ -92,17 +131,24 @@ impl<'a> Call<'a> {
                 all.extend(evicted.map(|name| (name, [EVICTED_TAG].into())));
                 json!(all).to_string()
             }
-            Path::Service(name) => {
+            Path::Datacenters => json!([self.datacenter]).to_string(),
+            Path::Leader => json!(self.member).to_string(),
+            Path::Service(view, _) => {
+                let name = self.service().unwrap_or_default();
                 let only_passing = self.query.is_on("passing");
                 let entries = directory.find(name, |Entry { instance, .. }| {
                     (!only_passing || instance.is_passing()) && self.query.has_tags(instance)
                 })?;
-                json_list(entries.into_iter().map(|entry| self.instance(entry)))
+                json_list(entries.into_iter().map(|entry| match view {
+                    View::Health => self.instance(entry),
+                    View::Catalog => self.flat_instance(entry),
+                    View::Checks => self.check(entry),
+                }))
             }
             Path::State(state) => {
                 let entries = directory.find_all(|_| true)?.into_iter();
                 let entries = entries.filter(|entry| ["any", status(entry)].contains(state));
-                json_list(entries.map(check))
+                json_list(entries.map(|entry| self.check(entry)))
             }
         })
     }
@@ -121,7 +167,7 @@ impl<'a> Call<'a> {
                 "Meta": {},
             },
             "Service": {
-                "ID": id(entry),
+                "ID": self.id(entry),
                 "Service": &*entry.spelling,
                 "Tags": instance.tags,
                 "Address": host,
@@ -129,7 +175,50 @@ impl<'a> Call<'a> {
                 "Meta": metadata,
                 "Weights": { "Passing": instance.weight, "Warning": 1 },
             },
-            "Checks": [check(entry)],
+            "Checks": [self.check(entry)],
+        })
+    }
+
+    /// The fields of the node, and those of the service with a prefix.
+    fn flat_instance(&self, entry: &Entry) -> Value {
+        let mut whole = self.instance(entry);
+        let mut flat = whole["Node"].take();
+        flat["NodeMeta"] = flat
+            .as_object_mut()
+            .and_then(|node| node.remove("Meta"))
+            .into();
+        for (name, value) in whole["Service"].as_object().into_iter().flatten() {
+            let name = if name == "Service" { "Name" } else { name };
+            flat[format!("Service{name}")] = value.clone();
+        }
+        flat
+    }
+
+    /// Consul's ids differ among all services of a node.
+    fn id(&self, entry: &Entry) -> String {
+        let address = entry.instance.address.to_string();
+        let plain = entry.id.strip_suffix(&format!("@{address}"));
+        match plain.unwrap_or(&entry.id) {
+            id if self.has_own_ids && id != address && entry.instance.host.is_some() => {
+                id.to_owned()
+            }
+            _ => format!("{}:{}", entry.service, entry.id),
+        }
+    }
+
+    /// Traefik watches only the checks, and Consul's client ignores a response with equal content. So
+    /// `ModifyIndex` must change with anything in the instance.
+    fn check(&self, entry: &Entry) -> Value {
+        json!({
+            "Node": node(entry),
+            "CheckID": format!("service:{}", self.id(entry)),
+            "Name": format!("Service '{}' check", entry.service),
+            "Status": status(entry),
+            "Output": entry.instance.reason(),
+            "ServiceID": self.id(entry),
+            "ServiceName": &*entry.spelling,
+            "ServiceTags": entry.instance.tags,
+            "ModifyIndex": entry.index,
         })
     }
 }
@@ -142,31 +231,10 @@ fn node(Entry { instance, .. }: &Entry) -> String {
     }
 }
 
-/// Consul's ids differ among all services of a node.
-fn id(entry: &Entry) -> String {
-    format!("{}:{}", entry.service, entry.id)
-}
-
 fn status(entry: &Entry) -> &'static str {
     if entry.instance.is_passing() {
         "passing"
     } else {
         "critical"
     }
-}
-
-/// Traefik watches only the checks, and Consul's client ignores a response with equal content. So
-/// `ModifyIndex` must change with anything in the instance.
-fn check(entry: &Entry) -> Value {
-    json!({
-        "Node": node(entry),
-        "CheckID": format!("service:{}", id(entry)),
-        "Name": format!("Service '{}' check", entry.service),
-        "Status": status(entry),
-        "Output": entry.instance.reason(),
-        "ServiceID": id(entry),
-        "ServiceName": &*entry.spelling,
-        "ServiceTags": entry.instance.tags,
-        "ModifyIndex": entry.index,
-    })
 }

@@ -1,9 +1,10 @@
 //! The catalog: the services over HTTP, one by one, as `service list` has them, for Prometheus's
-//! `http_sd` and for Consul's clients. It only reads, and knows no users of its own.
+//! `http_sd` and for Consul's clients. It only reads; [`local`] passes registrations on.
 
 mod blocking;
 mod consul;
 mod host_targets;
+pub(crate) mod local;
 mod lookup;
 mod metrics;
 mod prometheus;
@@ -32,6 +33,7 @@ use crate::shared_mirror::SharedMirror;
 use crate::value::Instance;
 use blocking::Blocking;
 use host_targets::{HostTargets, Selection};
+use local::LocalApi;
 use lookup::Lookup;
 
 /// Time for which a request waits for the memory of responses that their clients have not read yet.
@@ -44,7 +46,8 @@ const INCOMPLETE: &str = "x-quorate-incomplete";
 const LOOKUP: [&str; 4] = ["tag", "failing", "index", "wait"];
 
 const PATHS: &str = "the catalog serves /services, /services/NAME, /prometheus, /prometheus/hosts, /health and /metrics, \
-    and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/health/service/NAME and /v1/health/state/STATE";
+    and with --enable-consul-catalog /v1/agent/self, /v1/catalog/services, /v1/catalog/service/NAME, /v1/catalog/datacenters, \
+    /v1/status/leader, /v1/health/service/NAME, /v1/health/checks/NAME and /v1/health/state/STATE";
 
 pub(crate) struct Catalog {
     mirror: Rc<SharedMirror>,
@@ -52,6 +55,8 @@ pub(crate) struct Catalog {
     /// `None`: Consul's paths are not served.
     datacenter: Option<String>,
     blocking: Blocking,
+    source: Rc<Source>,
+    local: Option<LocalApi>,
     hosts: HostTargets,
     unsent: Arc<Semaphore>,
     /// All permits of `unsent`, including those in use.
@@ -59,10 +64,10 @@ pub(crate) struct Catalog {
 }
 
 /// A status and its text.
-type Refusal = (StatusCode, String);
+pub(crate) type Refusal = (StatusCode, String);
 
 /// The parameters of a request.
-struct Query(Vec<(String, String)>);
+pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
     fn parse(text: &str) -> Result<Query, Refusal> {
@@ -80,13 +85,25 @@ impl Query {
         pairs.map(|(_, value)| value.as_str())
     }
 
-    fn get(&self, name: &'static str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &'static str) -> Option<&str> {
         self.all(name).next()
     }
 
     /// Whether a switch is present, and not set to false.
-    fn is_on(&self, name: &'static str) -> bool {
+    pub(crate) fn is_on(&self, name: &'static str) -> bool {
         (self.get(name)).is_some_and(|value| go::parse_bool(value) != Ok(false))
+    }
+
+    pub(crate) fn allow_only(&self, known: &[&str]) -> Result<(), Refusal> {
+        let Some((unknown, _)) = self.0.iter().find(|(key, _)| !known.contains(&&**key)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "unknown parameter {}; expected {}",
+            quoted(unknown),
+            known.join(", ")
+        );
+        Err((StatusCode::BAD_REQUEST, text))
     }
 
     fn has_tags(&self, instance: &Instance) -> bool {
@@ -95,7 +112,12 @@ impl Query {
 }
 
 impl Handler for Catalog {
-    fn handle(self: Rc<Self>, head: Rc<Parts>, _: Incoming, caller: Rc<Caller>) -> ResponseFuture {
+    fn handle(
+        self: Rc<Self>,
+        head: Rc<Parts>,
+        body: Incoming,
+        caller: Rc<Caller>,
+    ) -> ResponseFuture {
         Box::pin(async move {
             // Otherwise a client that has left would keep its connection for the whole wait.
             caller.cancel_on_half_close();
@@ -103,7 +125,7 @@ impl Handler for Catalog {
                 .mirror
                 .environment
                 .boundary
-                .run_async(self.answer(&head))
+                .run_async(self.answer(&head, body, &caller))
                 .await;
             let failed = |why: Panicked| Err((StatusCode::INTERNAL_SERVER_ERROR, why.to_string()));
             let mut response = answered
@@ -135,10 +157,13 @@ impl Catalog {
         source: Rc<Source>,
         counters: Arc<Counters>,
         datacenter: Option<String>,
+        local: Option<LocalApi>,
     ) -> Catalog {
         Catalog {
             blocking: Blocking::new(mirror.clone()),
-            hosts: HostTargets::new(source),
+            hosts: HostTargets::new(source.clone()),
+            source,
+            local,
             mirror,
             counters,
             datacenter,
@@ -147,11 +172,29 @@ impl Catalog {
         }
     }
 
-    async fn answer(&self, head: &Parts) -> Result<Response<Body>, Refusal> {
+    async fn answer(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        caller: &Caller,
+    ) -> Result<Response<Body>, Refusal> {
         refuse_rebinding(head)?;
-        if !matches!(head.method, Method::GET | Method::HEAD) {
-            let text = "the catalog is read-only; register with `quorate service register`";
-            return Err((StatusCode::METHOD_NOT_ALLOWED, text.to_owned()));
+        if let Some(local) = &self.local {
+            local.check_user(&caller.remote)?;
+            if local::is_route(head.uri.path()) {
+                return local.answer(head, body, caller).await;
+            }
+        }
+        let has_consul_api = self.local.as_ref().is_some_and(|local| local.has_consul);
+        let is_read = matches!(head.method, Method::GET | Method::HEAD);
+        if has_consul_api
+            && head.uri.path().starts_with("/v1/")
+            && !(is_read && consul::is_route(head.uri.path()))
+        {
+            return Err(unsupported(&head.method, head.uri.path()));
+        }
+        if !is_read {
+            return Err((StatusCode::METHOD_NOT_ALLOWED, local::DISABLED.to_owned()));
         }
         let (path, query) = (
             head.uri.path(),
@@ -196,11 +239,7 @@ impl Catalog {
             return Err((StatusCode::NOT_FOUND, PATHS.to_owned()));
         }
         // A misspelled filter would select too many instances.
-        if let Some((unknown, _)) = query.0.iter().find(|(key, _)| !LOOKUP.contains(&&**key)) {
-            let (unknown, known) = (quoted(unknown), LOOKUP.join(", "));
-            let text = format!("unknown parameter {unknown}; expected {known}");
-            return Err((StatusCode::BAD_REQUEST, text));
-        }
+        query.allow_only(&LOOKUP)?;
         self.blocking
             .wait(query, |directory| directory.index_of(&name))
             .await?;
@@ -244,7 +283,12 @@ impl Catalog {
         query: &Query,
         datacenter: &str,
     ) -> Result<Response<Body>, Refusal> {
-        let call = consul::Call::parse(path, query, datacenter)?;
+        let mut call = consul::Call::parse(path, query, datacenter)?;
+        call.has_own_ids = self.local.as_ref().is_some_and(|local| local.has_consul);
+        if call.needs_member() && self.mirror.staleness().is_none() {
+            let member = self.source.endpoint().await;
+            call.member = member.host_port().unwrap_or("localhost:0").to_owned();
+        }
         let index_of = |directory: &Directory| call.index(directory);
         self.blocking.wait(query, index_of).await?;
         let (mut index, mut doubt) = (0, None);
@@ -321,6 +365,16 @@ impl Catalog {
         }
         Ok(response)
     }
+}
+
+/// Consul's clients would take the status 404 for a key or a service that does not exist.
+pub(crate) fn unsupported(method: &Method, path: &str) -> Refusal {
+    let text = format!(
+        "{method} {} is not supported; Quorate serves the part of Consul's API that registers and \
+         finds services. See docs/reference/local-api.md",
+        quoted(path)
+    );
+    (StatusCode::NOT_IMPLEMENTED, text)
 }
 
 /// The lowercase name in a path segment.

@@ -31,6 +31,14 @@ impl Serialize for Unknown {
     }
 }
 
+impl<'de> serde::Deserialize<'de> for Unknown {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Unknown, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let mut known = [Unknown::Full, Unknown::Denied].into_iter();
+        Ok((known.find(|why| why.to_string() == text)).unwrap_or(Unknown::Unread))
+    }
+}
+
 /// Keys that a directory may lack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Gap {

@@ -39,7 +39,9 @@ const HOST_OVERHEAD: usize = 192;
 const CHANGES_MAX: usize = 10_000;
 
 /// The API through which a key was written. Each has keys of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Api {
     V3,

@@ -227,7 +227,7 @@ impl Search<'_> {
             Host::Name(target) => host.ip().is_none() && zone_of(zones, target).is_none(),
             Host::Ip(_) => false,
         };
-        let may_alias = zones.recursors.is_empty()
+        let may_alias = !zones.has_recursors()
             && !name.starts_with('_')
             && zone_of(zones, name) != Some(Zone::Sky(name));
         if kind == RecordType::CNAME && !may_alias {
@@ -349,7 +349,7 @@ impl Search<'_> {
 
     /// The cached addresses of a host in another zone. A cache miss is added to [`Answer::missing`].
     fn external(&mut self, host: &str, kind: RecordType) -> Vec<Record> {
-        if self.zones.recursors.is_empty() || !kind.is_ip_addr() {
+        if !self.zones.has_recursors() || !kind.is_ip_addr() {
             return Vec::new();
         }
         self.external_count += 1;

@@ -186,7 +186,11 @@ impl Dns {
             }
             let (dns, question) = (self.clone(), question.clone());
             spawn_local(async move {
-                let servers = dns.responder.borrow().zones.recursors.clone();
+                let mut servers = dns.responder.borrow().zones.recursors.clone();
+                // DHCP changes them. If one is this server, it refuses the name, so there is no loop.
+                if servers.is_empty() {
+                    servers = transport::dns::system_servers();
+                }
                 let lookup = recursor::look_up(&servers, &question);
                 let found = dns.mirror.environment.boundary.run_async(lookup).await;
                 dns.lookups.borrow_mut().remove(&question);

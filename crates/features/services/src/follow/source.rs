@@ -134,7 +134,7 @@ impl Source {
     }
 
     /// The endpoint that the calls of v3 go to.
-    pub(super) async fn endpoint(&self) -> Endpoint {
+    pub(crate) async fn endpoint(&self) -> Endpoint {
         match &self.local {
             Some(endpoint) => endpoint.clone(),
             None => self.channel.endpoint().await,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use client::Error;
 use hosts::{Host, State};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{ListedInstance, Listing};
 use crate::follow::{Source, is_refusal};
 
 /// An instance that is no longer registered, because its host's agent does not run.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VanishedInstance {
     pub service: String,
     pub id: String,

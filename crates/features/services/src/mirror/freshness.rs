@@ -4,7 +4,7 @@
 //! return when this host does. So keys that vanish during such a fault, or just after it, get a grace
 //! period. It runs only while the mirror is in sync, because only then can an owner be seen to return.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::update::HEARTBEAT;
 
@@ -19,7 +19,7 @@ const SETTLE_MS: u64 = 3_000;
 const LAPSE_COST_MS: u64 = 1_000;
 
 /// Marks instances that no member with a quorum has confirmed recently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staleness {
     /// The time since the last confirmation. etcd does not reveal it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -18,7 +18,7 @@ use transport::go_errors;
 use crate::names::{Address, quoted};
 use web::WebCheck;
 
-const REASON_CHARS_MAX: usize = 300;
+pub(super) const REASON_CHARS_MAX: usize = 300;
 /// The limit of the whole check ends the connecting.
 const CONNECT_MAX: Option<Duration> = Some(Duration::from_secs(3_600));
 
@@ -27,6 +27,8 @@ const CONNECT_MAX: Option<Duration> = Some(Duration::from_secs(3_600));
 pub(super) struct Settings {
     pub tls: TlsOptions,
     pub method: http::Method,
+    pub headers: http::HeaderMap,
+    pub body: bytes::Bytes,
     pub follows_redirects: bool,
     /// Whether requests and their statuses follow Consul's rules.
     pub is_consul: bool,
@@ -80,7 +82,7 @@ impl Check {
     /// Reads a URL. `tcp`, `grpc` and `/path` stand for one with the instance's own address.
     pub(super) fn parse(text: &str, own: &Address, settings: &Settings) -> Result<Check, String> {
         let wrong = |cause: &str| format!("invalid check {}: {cause}", quoted(text));
-        let usage = "expected http://HOST:PORT/PATH, tcp://HOST:PORT or grpc://HOST:PORT; script checks are not supported";
+        let usage = "expected http://HOST:PORT/PATH, tcp://HOST:PORT or grpc://HOST:PORT; script checks are not supported, but a script can report its result with check-ttl";
         let url = match text.trim() {
             scheme @ ("http" | "https" | "tcp" | "grpc" | "grpcs") => format!("{scheme}://{own}"),
             path if path.starts_with('/') && !path.contains(' ') => format!("http://{own}{path}"),
@@ -120,6 +122,12 @@ impl Check {
             endpoint,
             kind,
         })
+    }
+
+    /// `None`: its host is a name.
+    pub(super) fn ip(&self) -> Option<std::net::IpAddr> {
+        let address: std::net::SocketAddr = self.endpoint.host_port()?.parse().ok()?;
+        Some(address.ip().to_canonical())
     }
 
     pub(super) async fn run(&self, limit: Duration) -> Result<(), Failure> {

@@ -17,7 +17,9 @@ mod presence;
 mod publisher;
 pub(crate) mod reconcile;
 mod registration;
+mod relay;
 mod remedy;
+mod report;
 mod slot;
 mod transaction;
 
@@ -40,6 +42,7 @@ use health::{Health, Rules, Verdict};
 pub(crate) use leases::LeaseIds;
 pub use publisher::Publisher;
 pub use registration::{FIELDS, Field, Registration};
+pub use relay::{AgentSocket, Relay};
 
 /// If its first result takes longer, an instance is published without one, before its key expires.
 const FIRST_RESULT_MAX: Duration = Duration::from_millis(250);
@@ -61,6 +64,8 @@ pub struct Instances {
     /// The host's address, or nothing.
     pub(crate) address: String,
     pub(crate) activity: Activity,
+    /// Counts the changes of `by_key`.
+    pub(crate) generation: u64,
 }
 
 /// What an agent shares with its publisher, which may run on another thread.
@@ -74,11 +79,14 @@ pub(crate) struct AgentLink {
     pub progress: watch::Sender<Progress>,
 }
 
-/// The last activity that a publisher has dealt with, for the instances and for the host's record.
-#[derive(Clone, Copy, Default)]
+/// The state of the [`Instances`] that a publisher has last dealt with.
+#[derive(Clone, Default)]
 pub(crate) struct Progress {
     pub instances: Activity,
     pub record: Activity,
+    pub generation: u64,
+    /// The keys that this host may not write.
+    pub denied: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -115,6 +123,17 @@ impl Instances {
         self.awaited.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
+    /// The reason why an instance fails, if it does. `None`: its first check has just begun.
+    pub(crate) fn health(&self, key: &str) -> Option<Option<&str>> {
+        Some(self.by_key.get(key)?.instance.failing.as_deref())
+    }
+
+    /// `None`: its checks have no verdict yet.
+    pub(crate) fn has_failed(&self, key: &str) -> Option<bool> {
+        let health = self.health(key).filter(|_| !self.undecided.contains(key));
+        health.map(|failing| failing.is_some())
+    }
+
     /// The number of those that may be in use.
     pub(crate) fn passing_count(&self) -> usize {
         let all = self.by_key.iter();
@@ -129,6 +148,7 @@ impl Instances {
     }
 
     pub(crate) fn remove(&mut self, key: &str) {
+        self.generation += 1;
         self.by_key.remove(key);
         self.undecided.remove(key);
         self.names.remove(key);
@@ -147,6 +167,10 @@ pub(crate) async fn check_forever(
     instances: &watch::Sender<Instances>,
     counters: &Counters,
 ) -> ! {
+    if let Some(reason) = &registration.maintenance {
+        instances.send_modify(|all| all.set(key, registration, Some(reason)));
+        std::future::pending::<()>().await;
+    }
     let start = Instant::now();
     let mut health = Health::new(Rules {
         interval: registration.interval,
@@ -170,7 +194,13 @@ pub(crate) async fn check_forever(
         if let Some(verdict) = step.publish {
             publish(key, registration, &verdict, instances);
         }
-        sleep(step.pause).await;
+        match &registration.reports {
+            Some(reports) if registration.checks.is_empty() => {
+                _ = timeout(step.pause, reports.changed()).await;
+            }
+            // The other checks keep their interval, however often the program reports.
+            _ => sleep(step.pause).await,
+        }
         result = check_once(registration, counters).await;
     }
 }
@@ -203,7 +233,14 @@ pub(crate) async fn check_last(
 async fn check_once(registration: &Registration, counters: &Counters) -> Result<(), Failure> {
     let checks = registration.checks.iter();
     let results = checks.map(|check| check.run(registration.timeout));
-    let results = futures_util::future::join_all(results).await;
+    let mut results = futures_util::future::join_all(results).await;
+    if let Some(reports) = registration
+        .reports
+        .as_ref()
+        .filter(|_| results.iter().all(Result::is_ok))
+    {
+        results.push(reports.result().await);
+    }
 
     let is_refused = |result: &Result<(), Failure>| matches!(result, Err(one) if one.is_refused);
     let is_refused = results.iter().all(is_refused);
@@ -212,7 +249,7 @@ async fn check_once(registration: &Registration, counters: &Counters) -> Result<
             counters.checks_failed.inc();
             Err(Failure { reason, is_refused })
         }
-        None if registration.checks.is_empty() => Ok(()),
+        None if !registration.instance.is_checked => Ok(()),
         None => {
             counters.checks_passed.inc();
             Ok(())
@@ -236,7 +273,7 @@ fn publish(
             instances.send_modify(|all| all.set(key, registration, Some(reason)));
         }
         Verdict::Passing => {
-            if !registration.checks.is_empty() {
+            if registration.instance.is_checked {
                 tracing::info!(key, "the instance passes its checks");
             }
             instances.send_modify(|all| all.set(key, registration, None));
@@ -250,7 +287,13 @@ pub struct Registrar<'a> {
     registration: Registration,
     instances: watch::Sender<Instances>,
     counters: &'a Counters,
-    publisher: Publisher<'a>,
+    sink: Sink<'a>,
+}
+
+/// The way of an instance to the cluster.
+enum Sink<'a> {
+    Cluster(Box<Publisher<'a>>),
+    Agent(Relay),
 }
 
 impl<'a> Registrar<'a> {
@@ -264,13 +307,24 @@ impl<'a> Registrar<'a> {
     ) -> Self {
         let key = prefixes.key(&registration.name, &registration.id);
         let (instances, receiver) = watch::channel(Instances::default());
+        let publisher = Publisher::new(source, counters, &Problems::default(), receiver);
         Registrar {
             key,
             registration,
             instances,
             counters,
-            publisher: Publisher::new(source, counters, &Problems::default(), receiver)
-                .on_host(host),
+            sink: Sink::Cluster(Box::new(publisher.on_host(host))),
+        }
+    }
+
+    /// Registers through the agent of this host. The checks still run in this process.
+    pub fn through(relay: Relay, counters: &'a Counters, registration: Registration) -> Self {
+        Registrar {
+            key: format!("{}/{}", registration.name, registration.id),
+            registration,
+            instances: watch::Sender::default(),
+            counters,
+            sink: Sink::Agent(relay),
         }
     }
 
@@ -289,7 +343,11 @@ impl<'a> Registrar<'a> {
                 all.set_undecided(&self.key, &self.registration, STARTING);
             }
         });
-        match timeout(2 * CALL_MAX, self.publisher.write_once()).await {
+        let publisher = match &self.sink {
+            Sink::Cluster(publisher) => publisher,
+            Sink::Agent(relay) => return relay.begin(&self.key, STARTING).await,
+        };
+        match timeout(2 * CALL_MAX, publisher.write_once()).await {
             Ok(Err(why)) if is_refusal(&why) => Err(format!("cannot write {}: {why}", self.key)),
             _ => Ok(()),
         }
@@ -303,10 +361,16 @@ impl<'a> Registrar<'a> {
             &self.instances,
             self.counters,
         );
+        let publish = async {
+            match &self.sink {
+                Sink::Cluster(publisher) => publisher.run_alone().await,
+                Sink::Agent(relay) => relay.run(&self.key, self.instances.subscribe()).await,
+            }
+        };
         tokio::select! {
             biased;
             never = checks => never,
-            never = self.publisher.run_alone() => never,
+            never = publish => never,
         }
     }
 
@@ -318,7 +382,11 @@ impl<'a> Registrar<'a> {
     /// Removes the key. If the cluster is away, the lease ends by itself.
     pub async fn end(&self) {
         let key = &self.key;
-        match self.publisher.revoke().await {
+        let publisher = match &self.sink {
+            Sink::Cluster(publisher) => publisher,
+            Sink::Agent(relay) => return relay.end(key).await,
+        };
+        match publisher.revoke().await {
             Ok(false) => {}
             Ok(true) => tracing::info!(key, "the instance is no longer registered"),
             Err(why) => {

@@ -63,6 +63,7 @@ pub struct Publisher<'a> {
     link: Option<AgentLink>,
     /// The activity of the instances that the slots have, once those are complete.
     taken: Cell<Option<Activity>>,
+    generation: Cell<u64>,
     /// Whether the leases may have keys that no slot knows.
     has_orphans: Cell<bool>,
 }
@@ -90,6 +91,7 @@ impl<'a> Publisher<'a> {
             presence: None,
             link: None,
             taken: Cell::new(None),
+            generation: Cell::new(0),
             has_orphans: Cell::new(false),
         }
     }
@@ -213,6 +215,7 @@ impl<'a> Publisher<'a> {
     }
 
     fn take_instances(&self, instances: &Instances) {
+        self.generation.set(instances.generation);
         let has_left = instances.activity == Activity::Left;
         (self.taken).set(instances.is_complete().then_some(instances.activity));
         let mut slots = self.slots.borrow_mut();
@@ -282,12 +285,20 @@ impl<'a> Publisher<'a> {
         }
     }
 
-    /// Tells an agent that stops or leaves that the cluster has its last word.
+    /// Tells an agent that the cluster has its last word.
     fn report_progress(&self) {
         if let (Some(link), Some(activity)) = (&self.link, self.taken.get())
             && (activity != Activity::Left || self.slots.borrow().is_empty())
         {
-            link.progress.send_modify(|done| done.instances = activity);
+            let is_denied =
+                |slot: &Slot| (slot.rejection.as_ref()).is_some_and(|one| is_refusal(&one.why));
+            let slots = self.slots.borrow();
+            let denied = slots.iter().filter(|(_, slot)| is_denied(slot));
+            link.progress.send_modify(|done| {
+                done.instances = activity;
+                done.generation = self.generation.get();
+                done.denied = denied.map(|(key, _)| key.clone()).collect();
+            });
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::TlsOptions;
 
 use super::check::{Check, Settings};
+use super::report::Reports;
 use crate::marker;
 use crate::names::{self, Address, quoted};
 use crate::value::{Instance, VALUE_BYTES_MAX};
@@ -51,12 +52,18 @@ pub const FIELDS: &[Field] = &[
     field("check-skip-tls-verify", "bool", "false", "do not verify the service's certificate"),
 ];
 
-/// The fields that only the translation of Consul's definitions sets.
+/// The fields that only an agent has.
 #[rustfmt::skip]
-const CONSUL_FIELDS: &[Field] = &[
-    field("consul", "bool", "false", "keep commas in tags, and let the HTTP status 429 pass"),
+const AGENT_FIELDS: &[Field] = &[
+    field("consul", "bool", "false", "keep commas in tags, allow an address without a port, and let the HTTP status 429 pass"),
     field("check-follow-redirects", "bool", "false", "follow the redirects of HTTP checks"),
-    field("check-method", "string", "GET", "method of HTTP checks: GET or HEAD"),
+    field("check-method", "string", "GET", "method of HTTP checks"),
+    field("check-header", "stringArray", "", "header of HTTP checks, as NAME: VALUE"),
+    field("check-body", "string", "", "body of HTTP checks"),
+    field("check-ttl", "string", "", "time within which the program must report its health"),
+    field("check-id", "string", "", "the name of that check in Consul's API"),
+    field("reports", "bool", "false", "the program reports its health, even without check-ttl"),
+    field("maintenance", "string", "", "the reason why the instance fails regardless of its checks"),
 ];
 
 /// One instance, and how it is checked.
@@ -64,9 +71,11 @@ const CONSUL_FIELDS: &[Field] = &[
 pub struct Registration {
     pub(crate) name: String,
     pub(crate) id: String,
-    pub(super) instance: Instance,
+    pub(crate) instance: Instance,
     pub(super) ttl_s: i64,
     pub(super) checks: Vec<Check>,
+    pub(crate) reports: Option<Reports>,
+    pub(super) maintenance: Option<String>,
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
     pub(super) failures: u32,
@@ -74,8 +83,8 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Reads names and values: `name`, `address`, those of [`FIELDS`], and for Consul's definitions
-    /// `consul`, `check-follow-redirects` and `check-method`.
+    /// Reads names and values: `name`, `address`, those of [`FIELDS`], and those that only an
+    /// agent has.
     ///
     /// # Errors
     /// The first one that is unknown, missing or wrong.
@@ -88,7 +97,7 @@ impl Registration {
         };
         if let Some((name, _)) = pairs
             .iter()
-            .filter(|(name, _)| CONSUL_FIELDS.iter().all(|field| field.name != name))
+            .filter(|(name, _)| AGENT_FIELDS.iter().all(|field| field.name != name))
             .find(|(name, _)| !known().any(|known| known == name))
         {
             let known = known().collect::<Vec<_>>().join(", ");
@@ -102,7 +111,7 @@ impl Registration {
             ));
         }
         let address = Address::parse(given.one("address")?)?;
-        if address.port.is_none() {
+        if address.port.is_none() && !given.switch("consul")? {
             return Err(format!(
                 "the address {address} has no port: expected host:port"
             ));
@@ -111,6 +120,14 @@ impl Registration {
         let checks = given
             .all("check")
             .map(|text| Check::parse(text, &address, &settings));
+        let reports = given.reports()?;
+        // A report is a verdict, and not a sample.
+        let is_sampled = reports.is_none() || given.all("check").next().is_some();
+        let threshold = |name| {
+            given
+                .number(name, 1)
+                .map(|it| if is_sampled { it.into() } else { 1 })
+        };
         Ok(Registration {
             name: name.to_owned(),
             id: match given.one("id")? {
@@ -128,9 +145,16 @@ impl Registration {
             ttl_s: given.duration("ttl")?.as_millis().div_ceil(1_000) as i64,
             interval: given.duration("check-interval")?,
             timeout: given.duration("check-timeout")?,
-            failures: given.number("check-failures", 1)?.into(),
-            passes: given.number("check-passes", 1)?.into(),
+            failures: threshold("check-failures")?,
+            passes: threshold("check-passes")?,
+            maintenance: given.all("maintenance").next().map(str::to_owned),
+            reports,
         })
+    }
+
+    /// The address of each check that connects somewhere. `None`: it has a host name.
+    pub(crate) fn check_targets(&self) -> impl Iterator<Item = Option<std::net::IpAddr>> {
+        self.checks.iter().map(Check::ip)
     }
 }
 
@@ -146,7 +170,7 @@ impl<'a> Pairs<'a> {
     fn one(self, name: &str) -> Result<&'a str, String> {
         let default = FIELDS
             .iter()
-            .chain(CONSUL_FIELDS)
+            .chain(AGENT_FIELDS)
             .find(|field| field.name == name)
             .map(|field| field.default);
         match self.all(name).collect::<Vec<_>>()[..] {
@@ -160,6 +184,15 @@ impl<'a> Pairs<'a> {
         go::read_bool(self.one(name)?).ok_or_else(|| format!("{name} must be true or false"))
     }
 
+    fn reports(self) -> Result<Option<Reports>, String> {
+        let ttl = self
+            .all("check-ttl")
+            .next()
+            .map(|_| self.duration("check-ttl"));
+        let ttl = ttl.transpose()?;
+        Ok((ttl.is_some() || self.switch("reports")?).then(|| Reports::new(ttl)))
+    }
+
     fn check_settings(self) -> Result<Settings, String> {
         let tls = TlsOptions {
             authorities: Some(self.one("check-cacert")?)
@@ -169,19 +202,20 @@ impl<'a> Pairs<'a> {
             accepts_any_key: true,
             ..TlsOptions::default()
         };
-        let method = match self.one("check-method")? {
-            "GET" => http::Method::GET,
-            "HEAD" => http::Method::HEAD,
-            other => {
-                return Err(format!(
-                    "check-method: {} is not GET or HEAD",
-                    quoted(other)
-                ));
-            }
+        let method = self.one("check-method")?;
+        let method = (method.to_ascii_uppercase().parse())
+            .map_err(|_| format!("check-method: {} is not an HTTP method", quoted(method)))?;
+        let header = |line: &str| {
+            let (name, value) = line.split_once(':')?;
+            let value = http::HeaderValue::from_bytes(value.trim().as_bytes()).ok()?;
+            Some((name.trim().parse::<http::HeaderName>().ok()?, value))
         };
+        let headers: Option<_> = self.all("check-header").map(header).collect();
         Ok(Settings {
             tls,
             method,
+            headers: headers.ok_or("check-header: expected NAME: VALUE on one line")?,
+            body: self.one("check-body")?.to_owned().into(),
             follows_redirects: self.switch("check-follow-redirects")?,
             is_consul: self.switch("consul")?,
         })
@@ -234,7 +268,7 @@ impl<'a> Pairs<'a> {
                 .filter(|tag| !tag.is_empty())
                 .map(str::to_owned)
                 .collect(),
-            is_checked: self.all("check").next().is_some(),
+            is_checked: self.all("check").next().is_some() || self.reports()?.is_some(),
             weight: self.number("weight", 0)?,
             metadata: metadata
                 .collect::<Result<BTreeMap<_, _>, _>>()?

@@ -199,6 +199,7 @@ impl Acceptor {
             is_tls: true,
             certificate: names,
             review: review.map(|review| Box::new(review.of(certificates, None))),
+            process: None,
         };
         Ok((stream.into(), remote))
     }

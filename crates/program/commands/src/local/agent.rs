@@ -13,7 +13,7 @@ use cli::command_line::{CommandLine, Syntax};
 use cli::flags::Given as _;
 use ctl::agent_conf;
 use services::Settings;
-use services::agent::HostAddress;
+use services::agent::{Access, HostAddress};
 
 use super::installation::has_begun;
 use enrollment::{Enrollment, SERVICE_DIR};
@@ -48,7 +48,23 @@ pub(crate) fn settings(given: &ArgMatches) -> Result<Settings, String> {
         datacenter: text("services-datacenter"),
         prefix: given.list("services-prefix").join(","),
     });
-    settings.map_err(|why| why.to_string())
+    let mut settings = settings.map_err(|why| why.to_string())?;
+    if !crate::shared_flags::is_given(given, "dns-recursor") {
+        settings.use_system_resolvers();
+    }
+    Ok(settings)
+}
+
+/// The programs that the flags of `quorate agent` let register.
+pub(crate) fn access(given: &ArgMatches) -> Result<Access, String> {
+    let has_consul = given.is_on("enable-consul-api");
+    if has_consul && given.text("listen-catalog").trim().is_empty() {
+        return Err(format!(
+            "--enable-consul-api: it needs --listen-catalog, such as {CATALOG}"
+        ));
+    }
+    let (users, networks) = (given.list("allow-users"), given.list("allow-networks"));
+    Access::new(&users, given.text("listen-socket"), has_consul, &networks)
 }
 
 /// Checks the flags of `quorate agent` without starting anything.
@@ -58,6 +74,7 @@ pub(crate) fn check_options(words: &[&str]) -> Result<ArgMatches, String> {
     let words = Vec::from_iter(words.iter().map(OsString::from));
     let given = CommandLine::read(table, Syntax::Cobra, &words).matches()?;
     settings(&given)?;
+    access(&given)?;
     let gateway = given.text("listen-gateway");
     let has_port = |(_, port): (&str, &str)| port.parse::<u16>().is_ok();
     if !gateway.is_empty() && !gateway.rsplit_once(':').is_some_and(has_port) {

@@ -7,10 +7,11 @@ use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::flags::{self, Given as _};
 use ctl::session::Session;
-use services::register::{FIELDS, Registrar, Registration};
+use services::register::{FIELDS, Registrar, Registration, Relay};
 use services::{Counters, Source};
 
 use super::child::Child;
+use super::socket;
 use crate::local::agent::host::host_id;
 use crate::runtime::with_log;
 use crate::shared_flags::{services_prefix_flag, services_prefixes};
@@ -68,6 +69,7 @@ fn flags() -> Vec<Arg> {
     fields
         .chain([
             delay.default_value("5s"),
+            socket::flag(),
             flags::rest(),
             services_prefix_flag(),
         ])
@@ -95,18 +97,24 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
         pairs.extend(values.map(|value| (field.name.to_owned(), text(value.as_encoded_bytes()))));
     }
     let registration = Registration::new(&pairs).map_err(CommandError::bad_args)?;
-    let options = Session::new(given)?.options;
-    // Any other user may be registering the instance of another machine.
-    let host = host_id(&options).filter(|host| host.group().is_some());
-    let source = Source::lasting(options)?;
-    let counters = Counters::default();
-    let registrar = Registrar::new(
-        &source,
-        &counters,
-        &services_prefixes(given)?,
-        registration,
-        host,
-    );
+    let (counters, source) = (Counters::default(), std::cell::OnceCell::new());
+    let registrar = match socket::chosen(given) {
+        Some(socket) => Registrar::through(Relay::new(socket, &pairs), &counters, registration),
+        None => {
+            let options = Session::new(given)?.options;
+            // Any other user may be registering the instance of another machine.
+            let host = host_id(&options).filter(|host| host.group().is_some());
+            let lasting = Source::lasting(options)?;
+            let source = source.get_or_init(|| lasting);
+            Registrar::new(
+                source,
+                &counters,
+                &services_prefixes(given)?,
+                registration,
+                host,
+            )
+        }
+    };
     let mut child = Child::catch_signals()?;
     let lasting = async {
         let begun = tokio::select! {

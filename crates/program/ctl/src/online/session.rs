@@ -300,7 +300,8 @@ fn endpoints_in(path: &Path) -> Result<Vec<Endpoint>, String> {
         let text = cli::path_error("open", path, &why);
         match why.kind() {
             std::io::ErrorKind::PermissionDenied => format!(
-                "{text}. The agent's connection is only for root; use sudo, or pass --endpoints"
+                "{text}. The agent's connection is only for root; use sudo, or pass --endpoints. \
+                 The agent's --allow-users lets others list and register services"
             ),
             _ => text,
         }

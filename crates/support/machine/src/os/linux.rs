@@ -84,6 +84,16 @@ pub(crate) fn start_time() -> Option<Duration> {
     Some(Duration::from_secs(boot.trim().parse().ok()?) + from_ticks(ticks))
 }
 
+#[allow(unsafe_code)]
+pub(crate) fn network_namespace(socket: BorrowedFd<'_>) -> Option<u64> {
+    let (mut cookie, mut size) = (0_u64, size_of::<u64>() as libc::socklen_t);
+    let (level, name) = (libc::SOL_SOCKET, libc::SO_NETNS_COOKIE);
+    let fd = std::os::fd::AsRawFd::as_raw_fd(&socket);
+    // SAFETY: the size is that of the value.
+    let status = unsafe { libc::getsockopt(fd, level, name, (&raw mut cookie).cast(), &mut size) };
+    (status == 0).then_some(cookie)
+}
+
 pub(crate) fn hide_arguments(secrets: &[String]) -> Option<()> {
     use std::os::unix::fs::FileExt as _;
 

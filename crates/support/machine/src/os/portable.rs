@@ -17,6 +17,10 @@ pub(crate) fn read_kernel_file(_path: &str) -> Option<String> {
     None
 }
 
+pub(crate) fn network_namespace(_socket: BorrowedFd<'_>) -> Option<u64> {
+    None
+}
+
 pub(crate) fn hide_arguments(_secrets: &[String]) -> Option<()> {
     None
 }

@@ -2,12 +2,14 @@
 
 mod agent;
 mod checks;
+mod consul_clients;
 mod consumers;
 mod drain;
 mod failures;
 mod files;
 mod forwarders;
 mod listeners;
+mod local;
 mod unknown;
 mod writers;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Connections, Endpoint};
 use http::response::Parts;
-use http::{Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, Method, Request, StatusCode, Uri, header};
 use http_body_util::Full;
 use transport::dial::{Stream, connect_any};
 use transport::http_client::{Connection, read_body};
@@ -25,7 +25,24 @@ pub(super) struct WebCheck {
     /// For the servers that redirects lead to. `None`: no redirect is followed.
     redirects: Option<Connector>,
     method: Method,
+    headers: HeaderMap,
+    body: Bytes,
     is_consul: bool,
+}
+
+/// The parts of a check that one request has. Headers may be secret, so they stay with their server.
+#[derive(Clone, Copy)]
+struct Sent {
+    headers: bool,
+    /// With the body. Otherwise the request is a GET.
+    method: bool,
+}
+
+impl Sent {
+    const ALL: Sent = Sent {
+        headers: true,
+        method: true,
+    };
 }
 
 impl WebCheck {
@@ -38,6 +55,8 @@ impl WebCheck {
             connections: Connections::new(is_tls.then_some(&tls), &[PROTOCOL], CONNECT_MAX)?,
             redirects: settings.follows_redirects.then(connector).transpose()?,
             method: settings.method.clone(),
+            headers: settings.headers.clone(),
+            body: settings.body.clone(),
             is_consul: settings.is_consul,
         })
     }
@@ -47,10 +66,13 @@ impl WebCheck {
         let host = self.url.authority().map_or("", |place| place.as_str());
         let query = self.url.query().map(|query| format!("?{query}"));
         let target = format!("{}{}", self.url.path(), query.unwrap_or_default());
-        let head = self.request(stream, host, &target).await?;
+        let head = self.request(stream, host, &target, Sent::ALL).await?;
 
         let outcome = match (&self.redirects, redirect::location(&head)) {
-            (Some(connector), Some(location)) => self.follow(endpoint, connector, location).await,
+            (Some(connector), Some(location)) => {
+                self.follow(endpoint, connector, location, head.status)
+                    .await
+            }
             _ => self.judge(head.status),
         };
         Ok(outcome?)
@@ -61,7 +83,9 @@ impl WebCheck {
         endpoint: &Endpoint,
         connector: &Connector,
         mut location: String,
+        mut status: StatusCode,
     ) -> Result<(), String> {
+        let mut keeps_method = true;
         let mut base = self.url.to_string();
         let own_origin = redirect::resolve(&base, "/")?.origin();
         for _ in 0..REDIRECTS_MAX {
@@ -77,11 +101,18 @@ impl WebCheck {
             };
             let host = &url[Position::BeforeHost..Position::AfterPort];
             let target = &url[Position::BeforePath..Position::AfterQuery];
-            let head = self.request(stream.map_err(failed)?, host, target).await;
+            keeps_method &= matches!(status.as_u16(), 307 | 308);
+            let sent = Sent {
+                headers: url.origin() == own_origin,
+                method: keeps_method || self.method == Method::HEAD,
+            };
+            let head = self
+                .request(stream.map_err(failed)?, host, target, sent)
+                .await;
             let head = head.map_err(failed)?;
 
             match redirect::location(&head) {
-                Some(next) => location = next,
+                Some(next) => (location, status) = (next, head.status),
                 None => return self.judge(head.status).map_err(failed),
             }
             base = url.into();
@@ -89,8 +120,18 @@ impl WebCheck {
         Err(format!("stopped after {REDIRECTS_MAX} redirects"))
     }
 
-    async fn request(&self, stream: Stream, host: &str, target: &str) -> Result<Parts, String> {
-        let request = Request::builder().method(&self.method).uri(target);
+    async fn request(
+        &self,
+        stream: Stream,
+        host: &str,
+        target: &str,
+        sent: Sent,
+    ) -> Result<Parts, String> {
+        let (method, body) = match sent.method {
+            true => (self.method.clone(), self.body.clone()),
+            false => (Method::GET, Bytes::new()),
+        };
+        let request = Request::builder().method(method).uri(target);
         let request = request.header(header::CONNECTION, "close");
         // Services negotiate their response by these, and filter their logs by them.
         let request = if self.is_consul {
@@ -99,8 +140,12 @@ impl WebCheck {
         } else {
             request.header(header::USER_AGENT, "quorate-check")
         };
-        let request = request.body(Full::new(Bytes::new()));
-        let request = request.map_err(|why| why.to_string())?;
+        let mut request = request
+            .body(Full::new(body))
+            .map_err(|why| why.to_string())?;
+        if sent.headers {
+            request.headers_mut().extend(self.headers.clone());
+        }
 
         let connection = Connection::lenient(stream, host).await;
         let mut connection = connection.map_err(|why| why.to_string())?;

@@ -121,6 +121,7 @@ impl Draft {
     }
 
     pub(super) fn check_ports(&self) -> Result<(), String> {
+        let (mut causes, mut remedies) = (Vec::new(), Vec::new());
         for (flag, usual) in LISTENERS {
             let addresses = self.conf.flag(flag).unwrap_or(usual).split(',');
             for address in addresses.flat_map(str::parse::<SocketAddr>) {
@@ -128,15 +129,22 @@ impl Draft {
                 if flag == "listen-dns" {
                     bound = bound.and_then(|()| UdpSocket::bind(address).map(drop));
                 }
-                bound.map_err(|why| {
-                    format!(
-                        "cannot listen on {address}: {why}. Stop the program that listens there, or \
-                         choose another address with --set {flag}=ADDRESS"
-                    )
-                })?;
+                if let Err(why) = bound {
+                    causes.push(format!("{address}: {why}"));
+                    remedies.push(format!("--set {flag}=ADDRESS"));
+                }
             }
         }
-        Ok(())
+        if causes.is_empty() {
+            return Ok(());
+        }
+        remedies.dedup();
+        Err(format!(
+            "cannot listen on {}. Stop the programs that listen there, or choose other addresses \
+             with {}",
+            causes.join(", and on "),
+            remedies.join(" ")
+        ))
     }
 
     /// Whether this host has no address yet, which its instances would have to keep.

@@ -98,7 +98,7 @@ fn each_skipped_file_and_entry_is_a_problem_until_it_is_corrected() {
         ("in/consul.json", script),
         ("in/twice.yaml", WEB),
         ("in/web.conf", WEB),
-        ("in/web.hcl", "service {\n}"),
+        ("in/web.hcl", "service {\n"),
     ];
     for (name, text) in mistakes
         .into_iter()

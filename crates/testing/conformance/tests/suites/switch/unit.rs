@@ -18,13 +18,13 @@ const DROP_INS: [&str; 2] = [
 /// Settings that 219 knows.
 const KNOWN: &str = "After CapabilityBoundingSet Description Environment EnvironmentFile ExecStart Group \
     InaccessibleDirectories LimitNOFILE NoNewPrivileges PermissionsStartOnly PrivateDevices PrivateTmp ProtectHome ProtectSystem \
-    Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies SystemCallArchitectures \
+    Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies RuntimeDirectory SystemCallArchitectures \
     SystemCallErrorNumber SystemCallFilter TimeoutStartSec Type UMask User WantedBy Wants WorkingDirectory";
 /// Settings that came later.
 const LATER: &str = "AmbientCapabilities LockPersonality LogsDirectory LogsDirectoryMode \
     MemoryDenyWriteExecute ProtectClock ProtectControlGroups ProtectHostname ProtectKernelLogs \
     ProtectKernelModules ProtectKernelTunables ProtectProc RemoveIPC RestrictNamespaces RestrictRealtime \
-    RestrictSUIDSGID StateDirectory StateDirectoryMode";
+    RestrictSUIDSGID RuntimeDirectoryPreserve StateDirectory StateDirectoryMode";
 
 #[test]
 fn systemd_219_reads_each_line_as_it_is_meant_or_passes_over_it() {
