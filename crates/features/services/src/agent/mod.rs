@@ -286,19 +286,18 @@ impl Agent {
     }
 
     /// Withdraws all instances until the agent is restarted. Lookups continue, and so must
-    /// [`Agent::run`]. Returns the number of instances that clients may still be using.
+    /// [`Agent::run`]. The instances of `service register` follow the record.
     ///
     /// # Errors
     /// The cluster has not confirmed it in time. The agent keeps trying.
-    pub async fn leave(&self) -> Result<usize, String> {
-        let passing = self.instances.borrow().passing_count();
+    pub async fn leave(&self) -> Result<(), String> {
         self.departure.report(
             "this host has left, so none of its instances is registered",
             "`quorate host leave` has run",
             "restart the agent, unless the host is shutting down",
         );
         if self.announce(Activity::Left, LEAVE_MAX).await {
-            return Ok(passing);
+            return Ok(());
         }
         Err(format!(
             "the cluster has not confirmed the withdrawal within {} seconds",

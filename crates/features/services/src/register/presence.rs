@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use backoff::Backoff;
 use client::{Client as _, Error};
-use hosts::{Activity, Drain, HostId, Part, Record as _};
+use hosts::{Drain, HostId, Part, Record as _};
 use proto::error;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -34,9 +34,13 @@ const GAP: Duration = Duration::from_millis(100);
 /// Pauses while the cluster rejects the calls.
 const REJECTED: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60)).doubling();
 
+const LEAVING: &str = "the host is leaving";
+
 pub(super) struct Presence<'a> {
     source: &'a Source,
     pub id: HostId,
+    /// Whether this is another process than the agent, whose departure then counts as a drain.
+    follows_agent: bool,
     /// `None`: they have not been read, or the user may not read them.
     stored: RefCell<Option<Stored>>,
     /// The last known reason of the host's drain.
@@ -52,10 +56,11 @@ pub(super) struct Presence<'a> {
 }
 
 impl<'a> Presence<'a> {
-    pub(super) fn new(source: &'a Source, id: HostId) -> Self {
+    pub(super) fn new(source: &'a Source, id: HostId, follows_agent: bool) -> Self {
         Presence {
             source,
             id,
+            follows_agent,
             stored: RefCell::default(),
             drain: RefCell::default(),
             has_looked: Cell::new(false),
@@ -110,7 +115,10 @@ impl<'a> Presence<'a> {
             response.kvs.iter().find(|kv| kv.key == key.as_bytes())
         };
         let drain = get(Part::Drain).map(|kv| Drain::decode(&kv.value).unwrap_or_default());
-        let drain = drain.map(|drain| marker::host_drain(&drain.reason));
+        let stored = Stored::of(get(Part::Agent), get(Part::Alive));
+        let departure = || (self.follows_agent && stored.is_leaving()).then(|| LEAVING.to_owned());
+        let drain = drain.map(|drain| drain.reason).or_else(departure);
+        let drain = drain.map(|reason| marker::host_drain(&reason));
         if self.drain.replace(drain.clone()) != drain {
             match drain.as_deref() {
                 Some(reason) => tracing::info!(reason, "this host is drained"),
@@ -118,7 +126,7 @@ impl<'a> Presence<'a> {
             }
             self.drain_changed.notify_one();
         }
-        (self.stored).replace(Some(Stored::of(get(Part::Agent), get(Part::Alive))));
+        self.stored.replace(Some(stored));
         self.was_read.notify_one();
         Ok(true)
     }
@@ -254,9 +262,6 @@ impl<'a> Presence<'a> {
             Change::Object(alive) => requests.push(put(Part::Alive, alive.encode(), None)),
             Change::Write { agent, alive } => {
                 requests.push(put(Part::Agent, agent.encode(), Some(0)));
-                if agent.activity == Activity::Left {
-                    requests.push(calls::delete(alive_key.clone()));
-                }
                 if let Some(alive) = alive {
                     lease = Some(self.lease(leases, ttl_s, &requests).await?);
                     requests.push(put(Part::Alive, alive.encode(), lease));

@@ -99,7 +99,7 @@ impl<'a> Publisher<'a> {
     /// Lets the instances name this host, and follow its drain.
     #[must_use]
     pub(super) fn on_host(self, host: Option<HostId>) -> Self {
-        let presence = host.map(|id| Presence::new(self.source, id));
+        let presence = host.map(|id| Presence::new(self.source, id, self.link.is_none()));
         Publisher { presence, ..self }
     }
 

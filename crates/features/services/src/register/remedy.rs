@@ -9,7 +9,8 @@ pub(super) const UNREACHABLE: &str = "check the network, and run `quorate status
 
 pub(super) fn remedy(why: &Error) -> &'static str {
     if why.is(&error::PERMISSION_DENIED) {
-        "grant this host's user readwrite permission on the service's prefix"
+        "grant this host's user readwrite permission on the service's prefix, for a group with \
+         `quorate token create --agent GROUP --service NAME`"
     } else if is_refusal(why) {
         "check this host's user, and its password or certificate"
     } else if why.is(&error::NO_SPACE) {

@@ -98,7 +98,11 @@ impl Slot {
     }
 
     pub(super) fn remove(&mut self) {
-        self.desired = None;
+        if self.desired.take().is_some()
+            && let Some(rejection) = &mut self.rejection
+        {
+            rejection.retry_at = Instant::now();
+        }
         self.needs_stored_health = false;
         self.check.failing = Some("it is no longer registered".to_owned());
     }

@@ -25,7 +25,7 @@ pub(super) async fn serve(data_dir: &Path, agent: &Agent) -> ! {
             && let Ok(Ok(_)) = timeout(TIMEOUT, stream.read_exact(&mut request)).await
             && request == LEAVE_REQUEST
         {
-            let json = serde_json::to_vec(&agent.leave().await).expect("a text or a number");
+            let json = serde_json::to_vec(&agent.leave().await).expect("a text");
             let _ = timeout(TIMEOUT, stream.write_all(&json)).await;
         }
     }

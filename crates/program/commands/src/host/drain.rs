@@ -166,9 +166,11 @@ async fn drain(call: &Invocation<'_>) -> Result<(), CommandError> {
             failures.push(format!("the drain of {} is stored, but {why}", host.id));
             continue;
         }
-        match host.drain {
-            Some(_) => say!("Host {} was already drained.", host.id),
-            None => say!("Host {} is drained.", host.id),
+        match &host.drain {
+            Some(old) if reason.is_empty() || reason == old.reason => {
+                say!("Host {} was already drained.", host.id);
+            }
+            _ => say!("Host {} is drained.", host.id),
         }
         view.warnings()
             .for_each(|text| eprintln!("Warning: {text}"));
@@ -214,7 +216,7 @@ struct View<'a> {
     is_own: bool,
     /// The instances that name the host, each with its service.
     named: Vec<(&'a str, &'a ListedInstance)>,
-    /// The passing instances at its address that name no host.
+    /// The passing instances at its address that do not name the host.
     nearby: Vec<(&'a str, &'a ListedInstance)>,
 }
 
@@ -230,7 +232,7 @@ impl<'a> View<'a> {
         let ip = host.address().and_then(|text| text.parse::<IpAddr>().ok());
         let is_nearby = |instance: &ListedInstance| {
             let is_there = |address: SocketAddr| Some(address.ip()) == ip;
-            instance.host.is_none()
+            instance.host != id
                 && instance.health == "passing"
                 && instance.address.parse().is_ok_and(is_there)
         };
@@ -259,7 +261,7 @@ impl<'a> View<'a> {
         served.retain(|(_, instance)| instance.health != "drained");
         if state != State::Alive {
             // An agent that was rolled back to 0.5.0 leaves such a record, and names no host.
-            served.extend(&self.nearby);
+            served.extend(self.nearby.iter().filter(|(_, one)| one.host.is_none()));
         }
         if !served.is_empty() {
             let advice = match state {

@@ -73,7 +73,8 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     };
     if let Some(host) = selected.iter().find(|host| is_running(host, &leases)) {
         return Err(format!(
-            "the agent of {} is running, so nothing was forgotten. Shut the host down first, or \
+            "the agent of {} is running, or its lease has not expired yet, so nothing was forgotten. \
+             Shut the host down and wait 10 seconds, or \
              take it out of service with `quorate host drain`, or lock it out with `quorate cert \
              revoke --host`",
             host.id
@@ -92,7 +93,12 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
             Some(expires) if expires > ca::now() => " Its certificate is valid, so it can return.",
             _ => "",
         };
-        say!("Host {} is forgotten.{access}", host.id);
+        let drain = if host.drain.is_some() {
+            " Its drain has ended."
+        } else {
+            ""
+        };
+        say!("Host {} is forgotten.{drain}{access}", host.id);
     }
     if removed.instances + removed.drains > 0 {
         say!(
@@ -113,6 +119,7 @@ fn is_running(host: &Host, leases: &[pb::LeaseStatus]) -> bool {
     match host.state() {
         State::Alive => true,
         State::Unknown => host.is_alive || host.id.owner().is_some_and(has_lease),
-        State::Stopped | State::Left | State::Failed | State::Revoked => false,
+        State::Left => host.is_alive,
+        State::Stopped | State::Failed | State::Revoked => false,
     }
 }

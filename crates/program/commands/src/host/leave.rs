@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
+use ctl::agent_conf::{AgentConf, OF_SERVICE};
 
 use crate::local::agent::enrollment::SERVICE_DIR;
 use crate::local::agent::{LEAVE_REQUEST, LEAVE_SOCKET};
+use crate::shared_flags::is_given;
 use crate::table::{Action, Invocation, Row};
 
 /// Longer than the agent waits for the cluster.
@@ -27,11 +29,7 @@ outlast a reboot, use `host drain`.",
     flags: || {
         vec![
             flags::text("data-dir", "data directory of the agent").default_value(SERVICE_DIR),
-            flags::duration(
-                "delay",
-                "time for clients to notice, if an instance was passing",
-            )
-            .default_value("5s"),
+            flags::duration("delay", "time for clients to notice").default_value("5s"),
         ]
     },
     examples: &[(
@@ -50,15 +48,19 @@ outlast a reboot, use `host drain`.",
 };
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let socket = Path::new(call.given.text("data-dir")).join(LEAVE_SOCKET);
+    let conf = AgentConf::locate().filter(|path| path != Path::new(OF_SERVICE));
+    let socket = match conf.filter(|_| !is_given(call.given, "data-dir")) {
+        Some(conf) => conf.with_file_name(LEAVE_SOCKET),
+        None => Path::new(call.given.text("data-dir")).join(LEAVE_SOCKET),
+    };
     let outcome = ask(&socket).map_err(|why| {
         format!(
-            "no agent responds at {}: {why}. Run this as root, and pass the --data-dir of a running \
+            "no agent responds at {}: {why}. Run this as root or its user, with the --data-dir of a running \
              agent",
             socket.display()
         )
     })?;
-    let passing = outcome.map_err(|why| {
+    outcome.map_err(|why| {
         format!(
             "{}, so the instances may stay until their leases expire",
             harmless(&why)
@@ -66,7 +68,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     })?;
 
     let delay = call.given.duration("delay");
-    if passing > 0 && !delay.is_zero() {
+    if !delay.is_zero() {
         eprintln!("Waiting {} for clients to notice.", go::show_elapsed(delay));
         std::thread::sleep(delay);
     }
@@ -74,7 +76,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn ask(socket: &Path) -> io::Result<Result<usize, String>> {
+fn ask(socket: &Path) -> io::Result<Result<(), String>> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(RESPONSE_MAX))?;
     stream.write_all(LEAVE_REQUEST)?;

@@ -56,6 +56,12 @@ impl Stored {
         }
     }
 
+    /// Whether the agent has left, and still runs. A record from before a reboot does not count.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.alive.is_some()
+            && (self.agent.as_ref()).is_some_and(|it| it.activity == Activity::Left)
+    }
+
     /// That of `alive`, or 0.
     pub(super) fn revision(&self) -> i64 {
         self.alive.as_ref().map_or(0, |(.., revision)| *revision)
@@ -127,7 +133,7 @@ impl Recorder {
             self.rival = Some((address.clone(), now));
         }
 
-        let is_running = facts.activity == Activity::Running;
+        let is_running = facts.activity != Activity::Stopped;
         let lacks_lease = is_running && own.is_none_or(|(_, held, _)| Some(*held) != lease);
         let old = (stored.agent.as_ref())
             .filter(|old| old.activity == facts.activity && (own.is_some() || !is_running));

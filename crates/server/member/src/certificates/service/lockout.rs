@@ -217,7 +217,7 @@ fn plan_for_host<'a>(
             let others = users.filter(|other| other.id != host.id).count();
             if others > 0 && request.keeps_token.is_none() {
                 return Err(format!(
-                    "nothing was revoked, because the token {id} of {} is still valid, and also \
+                    "nothing was revoked, because the token {id}, which {} may have, is still valid, and also \
                      serves {others} other host{}. Whoever has it can enroll under another name. \
                      Add --revoke-token, which affects no enrolled host, or --keep-token",
                     host.id,

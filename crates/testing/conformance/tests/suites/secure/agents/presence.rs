@@ -174,6 +174,24 @@ fn a_drain_covers_later_instances_and_outlasts_leaving() {
         one.ctl("get services/web/a").contains(r#""Reason":"own""#)
     });
 
+    // It may not register this one, which must not delay its departure.
+    one.ctl("role revoke-permission agent/apps services/ --prefix");
+    for name in ["web", "db", "cache"] {
+        one.ctl(&format!(
+            "role grant-permission agent/apps readwrite services/{name}/ --prefix"
+        ));
+    }
+    host.define_lasting("denied", "");
+    host.until_status("1 pending");
+    ok(&mut host.command("host leave --delay 0s"));
+    wait::until(LIMIT, "the registrar's withdrawal", || {
+        one.ctl("get services/cache/ --prefix")
+            .contains("the host is leaving")
+    });
+    one.fails("host forget app11 --dir m", "is running");
+
+    host.restart("");
+    host.until_status("2 registered");
     one.kill();
     let answer = run(&mut host.command("host leave --data-dir a --delay 1h"));
     assert_eq!(answer.code, 1, "{answer:?}");
