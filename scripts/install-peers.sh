@@ -21,6 +21,7 @@
 #   iptables/     iptables                    hands packets to the black box, which delays and loses them (optional)
 #   dnsmasq/      dnsmasq                     a DNS server for SRV records
 #   dns-tools/    dig, kdig, haproxy          Debian's: clients of the DNS for services
+#   resolved/     root/                       Debian's systemd-resolved, for machines that tests boot
 #   unbound/      unbound                     Debian's: a resolver that forwards to the DNS for services
 #   nginx/        nginx                       Debian's: a reverse proxy in front of members
 #   consumers/    coredns, prometheus, traefik     conda-forge's, where there is a micromamba (optional)
@@ -308,6 +309,8 @@ END
 }
 
 nginx() { deb_daemon nginx; }
+
+resolved() { deb systemd-resolved && rm -rf debs root/usr/share/{doc,man}; }
 
 unbound() { deb_daemon unbound; }
 
@@ -601,6 +604,7 @@ required confd confd confd "$clients/confd"
 required dnsmasq bin/dnsmasq dnsmasq
 required dns-tools bin/dig dns_tools
 required unbound bin/unbound unbound
+required resolved root/usr/bin/resolvectl resolved
 required nginx bin/nginx nginx
 required age age age
 required compressors bin/zip compressors

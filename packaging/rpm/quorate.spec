@@ -104,6 +104,7 @@ if [ "$1" = 0 ]; then
     systemctl --quiet --no-reload disable etcd.service || true
     systemctl --quiet --no-reload disable quorate-agent.service quorate-template.service || true
     [ ! -d /run/systemd/system ] || systemctl stop etcd.service quorate-agent.service quorate-template.service || true
+    ! rm /etc/systemd/resolved.conf.d/quorate.conf 2>/dev/null || systemctl try-restart systemd-resolved.service || true
 fi
 
 %postun

@@ -49,6 +49,7 @@ address of its services, by default the one from which it reaches the cluster.",
         let own = vec![
             flags::rest(),
             flags::text("token-file", "read the token from this file"),
+            flags::switch("resolved", "let systemd-resolved ask this host's agent for services"),
             flags::switch("read-replica", "serve clients, but never become a voter"),
             flags::text("replace", "remove this lost member, and take its place")
                 .value_name("NAME"),
@@ -89,6 +90,11 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         }
         None if is_application_host(call.given) => return Ok(agent::run(call.given, None)?),
         _ => {}
+    }
+    if call.given.is_on("resolved") && token.is_some() {
+        return Err("--resolved is for agents, but this is a member's token"
+            .to_owned()
+            .into());
     }
     let is_change = call.given.is_on("move") || call.given.is_on("set-aside");
     if call.given.is_on("move") && (call.given.is_on("set-aside") || token.is_some()) {

@@ -6,14 +6,12 @@
 use serde_json::Value;
 
 use super::folder::Skip;
-use super::service::{ALLOW_LOOPBACK, Identity, Pairs, Service, join_address};
+use super::service::{ALLOW_LOOPBACK, ANY_HOST, Identity, Pairs, Service, join_address};
 use super::{consul, document, hcl};
 use crate::names::quoted;
 use crate::register::FIELDS;
 
 pub(super) const CORRECT: &str = "correct the file, and test it with `quorate check-config FILE`";
-/// Stands for the host's address while an entry is validated.
-pub(super) const ANY_HOST: &str = "this-host";
 
 pub(super) type Entry = Result<Service, Invalid>;
 

@@ -10,6 +10,9 @@ use crate::register::Registration;
 /// The field which says that a loopback address is intended.
 pub(super) const ALLOW_LOOPBACK: &str = "allow-loopback";
 
+/// Stands for the host's address while a service is validated.
+pub(super) const ANY_HOST: &str = "this-host";
+
 /// Flags of `service register` and their values.
 pub(super) type Pairs = Vec<(String, String)>;
 
@@ -51,7 +54,8 @@ impl Service {
     pub(super) fn on(&self, host: &str) -> Pairs {
         let pairs = self.0.iter().filter(|(name, _)| name != ALLOW_LOOPBACK);
         let filled = |(name, value): &(String, String)| match value.trim().strip_prefix(':') {
-            Some("") if name == "address" => (name.clone(), host.to_owned()),
+            // Only an IP address can lack a port.
+            Some("") if name == "address" => (name.clone(), host.replace(ANY_HOST, "192.0.2.1")),
             Some(port) if name == "address" => (name.clone(), with_port(host, port)),
             _ => (name.clone(), value.clone()),
         };

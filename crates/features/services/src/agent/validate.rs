@@ -5,10 +5,11 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::definition::{ANY_HOST, CORRECT};
+use super::definition::CORRECT;
 use super::files::Files;
 use super::folder::{self, Listing};
 use super::host::Location;
+use super::service::ANY_HOST;
 use super::{definition, document};
 use crate::layout::{PREFIX, Prefixes};
 

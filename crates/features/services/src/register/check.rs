@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use client::{Channel, Connections, Endpoint, Options, TlsOptions};
 use http::Uri;
+use http::uri::Authority;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use proto::methods::Method;
@@ -126,8 +127,9 @@ impl Check {
 
     /// `None`: its host is a name.
     pub(super) fn ip(&self) -> Option<std::net::IpAddr> {
-        let address: std::net::SocketAddr = self.endpoint.host_port()?.parse().ok()?;
-        Some(address.ip().to_canonical())
+        let place: Authority = self.endpoint.host_port()?.parse().ok()?;
+        let ip: std::net::IpAddr = place.host().trim_matches(['[', ']']).parse().ok()?;
+        Some(ip.to_canonical())
     }
 
     pub(super) async fn run(&self, limit: Duration) -> Result<(), Failure> {

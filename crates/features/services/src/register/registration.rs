@@ -334,7 +334,7 @@ mod tests {
             ("ttl", "0", "ttl: \"0\" is not a duration"),
             ("check-failures", "0", "from 1 to"),
             ("meta", "a", "not NAME=VALUE"),
-            ("check-method", "POST", "is not GET or HEAD"),
+            ("check-method", "GET ALL", "is not an HTTP method"),
             ("script", "true", "unknown field \"script\""),
         ] {
             let why = read(&[(name, value)]).expect_err(name);

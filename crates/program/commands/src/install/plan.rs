@@ -10,6 +10,7 @@ use machine::user::{User, group};
 use super::conflicts::Conflict;
 use super::dpkg;
 use super::step::{Step, run, temporary};
+use crate::local::agent::{RESOLVED_CONF, RESOLVED_UNIT};
 use crate::local::contents::{
     BINARY, DIRECTORIES, HOME, LINKS, LOCAL_UNITS, MEMBER_UNIT, UNITS, USER, default_conf,
     unit_path,
@@ -80,6 +81,10 @@ pub(super) fn uninstall(conflicts: &[Conflict]) -> Result<Vec<Step>, String> {
     steps.extend(dpkg::release()?);
     if units.is_empty() && programs.is_empty() {
         return Ok(steps);
+    }
+    if is_present(RESOLVED_CONF) {
+        steps.push(Step::Remove(RESOLVED_CONF.into()));
+        steps.extend(running(RESOLVED_UNIT)?.into_iter().map(Step::Restart));
     }
     for unit in UNITS {
         if unit.name != MEMBER_UNIT || owns_member {

@@ -8,6 +8,7 @@
 //! configuration tool can repeat the command. Another token enrolls the host again.
 
 mod conf;
+mod resolved;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -70,6 +71,12 @@ pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), Strin
         ));
     }
 
+    if given.is_on("resolved") {
+        if given.get_one::<String>("dir").is_some() {
+            return Err("--resolved needs the agent's service; omit --dir".to_owned());
+        }
+        resolved::check()?;
+    }
     let place = Place::open(given.get_one("dir"))?;
     let existing = match place.as_user(|| Enrollment::load(&place.dir)) {
         Err(_) if token.is_some() => None,
@@ -135,6 +142,9 @@ pub(super) fn run(given: &ArgMatches, token: Option<&Token>) -> Result<(), Strin
     unit::systemctl_of(UNIT, &["start"])?;
     let ready = block_on(async { Ok(until_ready(&conf, &enrollment).await?) });
     ready.map_err(|why| why.text)?;
+    if given.is_on("resolved") {
+        resolved::enable(&conf)?;
+    }
     say!("{}", summary(&place, &conf, &enrollment, "is ready")?);
     Ok(())
 }

@@ -23,6 +23,9 @@ pub(crate) const STATUS_SOCKET: &str = "status.sock";
 /// The socket in the data directory at which an agent takes [`LEAVE_REQUEST`].
 pub(crate) const LEAVE_SOCKET: &str = "leave.sock";
 pub(crate) const LEAVE_REQUEST: &[u8] = b"leave\n";
+/// The drop-in of `join --resolved`.
+pub(crate) const RESOLVED_CONF: &str = "/etc/systemd/resolved.conf.d/quorate.conf";
+pub(crate) const RESOLVED_UNIT: &str = "systemd-resolved.service";
 pub(crate) const UNIT: &str = "quorate-agent.service";
 /// The default of `--advertise-address`. Release 0.5.0 ignores this variable after a rollback,
 /// whereas it would take `auto` in the flag for a host name.

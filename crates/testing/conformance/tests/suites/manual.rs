@@ -4,6 +4,7 @@
 mod disaster_recovery;
 mod quickstart;
 mod reboots;
+mod resolved;
 mod root_password;
 mod shell;
 mod tutorial;

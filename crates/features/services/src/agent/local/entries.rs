@@ -9,8 +9,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::agent::definition::ANY_HOST;
-use crate::agent::service::Service;
+use crate::agent::service::{ANY_HOST, Service};
 use crate::catalog::Refusal;
 use crate::catalog::local::{Program, Reach};
 use crate::names::quoted;

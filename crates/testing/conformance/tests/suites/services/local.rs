@@ -389,7 +389,7 @@ fn a_check_sends_its_method_headers_and_body() {
         assert_ne!(count, 0, "{request}");
         request += str::from_utf8(&buffer[..count]).expect("text");
     }
-    for part in ["POST /up ", "host: web.test\r", "x-key: k\r"] {
+    for part in ["POST /up ", "Host: web.test\r", "X-Key: k\r"] {
         assert_has(&request, part);
     }
 }
