@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
-use ctl::agent_conf::OF_SERVICE;
+use ctl::agent_conf::{AgentConf, OF_SERVICE};
 use ctl::session::Session;
 use services::register::AgentSocket;
 
@@ -25,8 +25,14 @@ pub(super) fn chosen(given: &ArgMatches) -> Option<AgentSocket> {
         return Some(AgentSocket::at(named.as_ref()));
     }
     let usual = Path::new(AgentSocket::DEFAULT);
+    // The agent's settings reach a command as if they were on its line.
+    let are_agents = || {
+        let endpoints = given.list("endpoints").join(",");
+        let conf = AgentConf::read(OF_SERVICE.as_ref());
+        conf.is_ok_and(|conf| conf.flag("endpoints") == Some(&endpoints))
+    };
     let has_none = || match given.value_source("endpoints") {
-        Some(ValueSource::CommandLine) => false,
+        Some(ValueSource::CommandLine) if !are_agents() => false,
         Some(ValueSource::DefaultValue) if !Path::new(OF_SERVICE).exists() => {
             given.text("discovery-srv").is_empty()
         }
