@@ -153,7 +153,15 @@ pub(super) fn field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     Object::new(String::new(), object).ok()?.text(name).ok()?
 }
 
-fn id_of(service: &Value) -> Option<&str> {
+/// The ID of a check that names none.
+pub(super) fn check_id(service: &str, index: usize, count: usize) -> String {
+    match count {
+        1 => format!("service:{service}"),
+        _ => format!("service:{service}:{}", index + 1),
+    }
+}
+
+pub(super) fn id_of(service: &Value) -> Option<&str> {
     field(service, "id").or_else(|| field(service, "name"))
 }
 
@@ -263,16 +271,11 @@ impl Leftovers {
                         check.path
                     ));
                 }
-                let number = if count > 1 {
-                    format!(":{}", index + 1)
-                } else {
-                    String::new()
-                };
                 let named = check.text("checkid")?.or(check.text("id")?);
                 add("check-ttl", ttl);
                 add(
                     "check-id",
-                    named.unwrap_or(&format!("service:{service_id}{number}")),
+                    named.unwrap_or(&check_id(service_id, index, count)),
                 );
                 let is_harmless = [
                     "interval",

@@ -14,7 +14,7 @@ pub(super) fn read(text: &str) -> Result<Value, String> {
     // The error's own text would quote the line, which may have a token.
     let body = hcl_edit::parser::parse_body(text).map_err(|why| {
         format!(
-            "invalid HCL on line {}: {}",
+            "invalid HCL on line {}: {}; each attribute and inner block needs a line of its own",
             why.location().line(),
             why.message()
         )
@@ -65,6 +65,9 @@ fn value_of(name: &str, expression: &Expression) -> Result<Value, String> {
                 fields.insert(key.to_owned(), value_of(key, value.expr())?);
             }
             fields.into()
+        }
+        Expression::StringTemplate(_) => {
+            return Err(format!("{name} has a template; write $${{ for a plain ${{"));
         }
         _ => return Err(wrong()),
     })

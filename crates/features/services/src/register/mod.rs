@@ -43,6 +43,7 @@ pub(crate) use leases::LeaseIds;
 pub use publisher::Publisher;
 pub use registration::{FIELDS, Field, Registration};
 pub use relay::{AgentSocket, Relay};
+pub(crate) use report::Reports;
 
 /// If its first result takes longer, an instance is published without one, before its key expires.
 const FIRST_RESULT_MAX: Duration = Duration::from_millis(250);

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use transport::http_client::{Connection, read_body};
 
-use super::Instances;
+use super::{Instances, Registration};
 use crate::listing::Listing;
 use crate::problems::{Kind, Problems, Reporter};
 
@@ -113,15 +113,22 @@ impl AgentSocket {
 pub struct Relay {
     socket: AgentSocket,
     definition: Bytes,
+    /// The agent needs a report within this time: a stopped process keeps its connection.
+    ttl: Duration,
     /// Has one task for as long as the agent holds the instance.
     hold: RefCell<JoinSet<Result<Bytes, ()>>>,
     problem: Reporter,
 }
 
 impl Relay {
-    /// `pairs` are those of [`super::Registration::new`]. The agent gets none about checks.
-    pub fn new(socket: AgentSocket, pairs: &[(String, String)]) -> Relay {
-        let mut fields = Map::new();
+    /// `pairs` are those of `registration`. The agent gets none about checks.
+    pub fn new(
+        socket: AgentSocket,
+        pairs: &[(String, String)],
+        registration: &Registration,
+    ) -> Relay {
+        let ttl_s = registration.ttl_s.unsigned_abs();
+        let mut fields = Map::from_iter([("check-ttl".to_owned(), format!("{ttl_s}s").into())]);
         for (name, value) in pairs.iter().filter(|(name, _)| !name.starts_with("check")) {
             let values = fields
                 .entry(name)
@@ -134,6 +141,7 @@ impl Relay {
         Relay {
             socket,
             definition: Value::Object(fields).to_string().into(),
+            ttl: Duration::from_secs(ttl_s),
             hold: RefCell::default(),
             problem: Problems::default().reporter(Kind::Registration, ""),
         }
@@ -192,6 +200,7 @@ impl Relay {
             tokio::select! {
                 _ = ended => sleep(RETRY).await,
                 _ = instances.changed() => {}
+                () = sleep(self.ttl / 3) => {}
             }
         }
     }

@@ -99,7 +99,10 @@ async fn run(given: &ArgMatches, words: &[OsString]) -> Result<(), CommandError>
     let registration = Registration::new(&pairs).map_err(CommandError::bad_args)?;
     let (counters, source) = (Counters::default(), std::cell::OnceCell::new());
     let registrar = match socket::chosen(given) {
-        Some(socket) => Registrar::through(Relay::new(socket, &pairs), &counters, registration),
+        Some(socket) => {
+            let relay = Relay::new(socket, &pairs, &registration);
+            Registrar::through(relay, &counters, registration)
+        }
         None => {
             let options = Session::new(given)?.options;
             // Any other user may be registering the instance of another machine.

@@ -59,7 +59,7 @@ impl Context<'_> {
             .filter(|_| rest != "service/register");
         let note = call.query.get("note").unwrap_or_default();
         match (call.method.as_str(), with_id.unwrap_or((rest, ""))) {
-            ("PUT", ("service/register", _)) => self.register_definition(call, body(call)?).await?,
+            ("PUT", ("service/register", _)) => self.add_service(call).await?,
             ("PUT", ("check/register", _)) => self.add_check(call).await?,
             ("PUT", ("service/deregister/", id)) => {
                 if !self.deregister(id, call.program).await? {
@@ -118,14 +118,20 @@ impl Context<'_> {
             }
             _ => return Err(unsupported(&call.method, &call.path)),
         };
-        let status = if is_failing {
-            StatusCode::SERVICE_UNAVAILABLE
+        let (status, word) = if is_failing {
+            (StatusCode::SERVICE_UNAVAILABLE, "critical")
         } else {
-            StatusCode::OK
+            (StatusCode::OK, "passing")
+        };
+        let is_text = route.0.starts_with("health/") && call.query.get("format") == Some("text");
+        let body = if is_text {
+            word.to_owned()
+        } else {
+            Value::to_string(&body)
         };
         Ok(Reply {
             status,
-            ..reply(Value::to_string(&body))
+            ..reply(body)
         })
     }
 
@@ -226,22 +232,33 @@ impl Context<'_> {
         }
         entry.maintenance = old.as_ref().and_then(|old| old.maintenance.clone());
 
+        let is_new = self.reports_of(&id).is_none();
         let key = self.register(&id, call.program, entry)?;
-        let reports = self
-            .folder
-            .wanted
-            .borrow()
-            .get(&key)
-            .and_then(|(_, it)| it.reports.clone());
-        // One that registers again keeps its health until its next report.
-        if let Some(reports) = reports.filter(|it| it.is_empty() && (old.is_none() || is_passing)) {
+        // A TTL check that is registered again keeps its health until its next report.
+        let reports = self.reports_of(&id);
+        if let Some(reports) = reports.filter(|it| it.is_empty() && (is_new || is_passing)) {
             reports.add((!is_passing).then_some(NO_REPORT));
         }
         self.confirm(&id, &key).await
     }
 
+    /// As in Consul, a service keeps the checks that its new definition does not name.
+    async fn add_service(self, call: &Call) -> Result<(), Refusal> {
+        let mut definition = body(call)?;
+        let old = consul::id_of(&definition).and_then(|id| self.entry(call, id).ok()?.definition);
+        if let Some(old) = old.filter(|_| !call.query.is_on("replace-existing-checks")) {
+            let (mut checks, new) = (kept_checks(&old), named_checks(&definition));
+            checks.retain(|id, _| !new.contains_key(id));
+            if !checks.is_empty() {
+                checks.extend(new);
+                set_checks(&mut definition, checks);
+            }
+        }
+        self.register_definition(call, definition).await
+    }
+
     async fn add_check(self, call: &Call) -> Result<(), Refusal> {
-        let mut check = body(call)?;
+        let check = body(call)?;
         let id = field(&check, "serviceid").ok_or_else(|| {
             invalid(
                 "a check without ServiceID is not supported; use `quorate host drain` for a host",
@@ -251,30 +268,14 @@ impl Context<'_> {
             .entry(call, id)?
             .definition
             .ok_or_else(|| unknown_service(id))?;
-        let id_of = |check: &Value| {
-            let named = ["checkid", "id", "name"]
-                .into_iter()
-                .find_map(|name| field(check, name));
-            named.map(str::to_owned)
-        };
-        let check_id = id_of(&check).ok_or_else(|| invalid("Missing check name"))?;
-        if field(&check, "checkid").is_none() {
-            check["CheckID"] = check_id.as_str().into();
-        }
+        let check_id = ["checkid", "id", "name"]
+            .into_iter()
+            .find_map(|name| field(&check, name));
+        let check_id = check_id.ok_or_else(|| invalid("Missing check name"))?;
 
-        let mut checks = Vec::from_iter(checks_in(&definition).cloned());
-        // A check of the registration keeps the ID that its position has given it.
-        if let [only] = &mut checks[..]
-            && id_of(only).is_none()
-        {
-            only["CheckID"] =
-                format!("service:{}", field(&check, "serviceid").unwrap_or_default()).into();
-        }
-        checks.retain(|old| id_of(old).as_ref() != Some(&check_id));
-        checks.push(check);
-        let fields = definition.as_object_mut().expect("it was translated");
-        fields.retain(|name, _| !normalized(name).starts_with("check"));
-        fields.insert("Checks".to_owned(), checks.into());
+        let mut checks = kept_checks(&definition);
+        checks.insert(check_id.to_owned(), check.clone());
+        set_checks(&mut definition, checks);
         self.register_definition(call, definition).await
     }
 
@@ -291,12 +292,7 @@ impl Context<'_> {
         let mut entry = self.entry(call, id)?;
         let reason = format!("maintenance: {reason}");
         entry.maintenance = is_on.then(|| reason.trim_end_matches([':', ' ']).to_owned());
-        let reports = |key: &str| self.folder.wanted.borrow().get(key)?.1.reports.clone();
-        let before = self.key_of(id).and_then(|key| reports(&key));
         let key = self.register(id, call.program, entry)?;
-        if let Some((before, after)) = before.zip(reports(&key)) {
-            after.continue_from(&before);
-        }
         self.confirm(id, &key).await
     }
 
@@ -373,6 +369,40 @@ fn checks_in(definition: &Value) -> impl Iterator<Item = &Value> {
     let lists = fields.filter(|(name, _)| matches!(&*normalized(name), "check" | "checks"));
     let checks = lists.flat_map(|(_, value)| consul::items(value));
     checks.filter(|check| check.as_object().is_some_and(|fields| !fields.is_empty()))
+}
+
+/// By their IDs. One without an ID has that of its position.
+fn named_checks(definition: &Value) -> BTreeMap<String, Value> {
+    let service = consul::id_of(definition).unwrap_or_default();
+    let count = checks_in(definition).count();
+    let named = checks_in(definition).enumerate().map(|(index, check)| {
+        let id = field(check, "checkid").or_else(|| field(check, "id"));
+        let usual = || consul::check_id(service, index, count);
+        (id.map_or_else(usual, str::to_owned), check.clone())
+    });
+    named.collect()
+}
+
+/// The checks of an earlier definition, whose initial status no longer applies.
+fn kept_checks(definition: &Value) -> BTreeMap<String, Value> {
+    let mut checks = named_checks(definition);
+    for fields in checks.values_mut().filter_map(Value::as_object_mut) {
+        fields.retain(|name, _| normalized(name) != "status");
+    }
+    checks
+}
+
+/// Each check gets its ID as a field, so that its position no longer matters.
+fn set_checks(definition: &mut Value, checks: BTreeMap<String, Value>) {
+    let list = checks.into_iter().map(|(id, mut check)| {
+        let fields = check.as_object_mut().expect("a check is an object");
+        fields.retain(|name, _| normalized(name) != "checkid");
+        fields.insert("CheckID".to_owned(), id.into());
+        check
+    });
+    let fields = definition.as_object_mut().expect("a body is an object");
+    fields.retain(|name, _| !matches!(&*normalized(name), "check" | "checks"));
+    fields.insert("Checks".to_owned(), list.collect());
 }
 
 fn unknown_service(id: &str) -> Refusal {

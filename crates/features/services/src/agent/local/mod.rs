@@ -31,7 +31,7 @@ use crate::catalog::local::{Call, LocalApi, Program, Reply};
 use crate::clock::unix_ms;
 use crate::names::quoted;
 use crate::problems::{Kind, Problems, Reporter};
-use crate::register::{Instances, Progress};
+use crate::register::{Instances, Progress, Reports};
 pub use access::Access;
 use entries::{Entries, Entry};
 
@@ -268,11 +268,25 @@ impl Context<'_> {
             .map(|(key, _)| key.clone())
     }
 
-    /// Adds or replaces an entry, and returns its key. Follow it with [`Context::confirm`].
+    /// `None`: the entry has no instance that takes reports.
+    fn reports_of(self, name: &str) -> Option<Reports> {
+        let key = self.key_of(name)?;
+        self.folder.wanted.borrow().get(&key)?.1.reports.clone()
+    }
+
+    /// Adds or replaces an entry, which keeps its last report, and returns its key. Follow it with
+    /// [`Context::confirm`].
     fn register(self, name: &str, program: Program, entry: Entry) -> Result<String, Refusal> {
         let old = self.local.entries.borrow().own(name, program)?.cloned();
         self.local.entries.borrow().check_room(name, &entry)?;
-        self.set(name, Some(entry));
+        let before = self.reports_of(name);
+        let replace = |entry| {
+            self.set(name, entry);
+            if let Some((before, after)) = before.as_ref().zip(self.reports_of(name)) {
+                after.continue_from(before);
+            }
+        };
+        replace(Some(entry));
         if let Some(key) = self.key_of(name) {
             return Ok(key);
         }
@@ -285,7 +299,7 @@ impl Context<'_> {
                 .find(|fault| fault.path == origin(name));
             fault.map_or_else(String::new, |fault| fault.cause.clone())
         };
-        self.set(name, old);
+        replace(old);
         Err((
             StatusCode::CONFLICT,
             format!("{} is not registered: {cause}", quoted(name)),
@@ -378,7 +392,7 @@ fn reply(body: String) -> Reply {
 
 fn owned_by_file(name: &str, file: &str) -> Refusal {
     let text = format!(
-        "{} belongs to the file {file}, which only an operator can change",
+        "{} belongs to the file {file}, which only an operator can change; `quorate service drain` takes it out of service",
         quoted(name)
     );
     (StatusCode::FORBIDDEN, text)

@@ -5,7 +5,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::entries::Entry;
-use super::{Context, invalid, owned_by_file, reply};
+use super::{Context, ORIGIN, invalid, owned_by_file, reply};
 use crate::agent::service::Service;
 use crate::agent::{definition, json};
 use crate::catalog::Refusal;
@@ -27,12 +27,18 @@ impl Context<'_> {
             ("GET", ("services", "")) => Ok(self.list_own(call)),
             ("PUT" | "POST", ("services", "")) => self.register_own(call).await,
             ("DELETE", ("services", name)) => {
-                if self.deregister(name, call.program).await? {
+                if self
+                    .deregister(&self.entry_name(name), call.program)
+                    .await?
+                {
                     return Ok(reply(String::new()));
                 }
                 let file = self.find(name).ok().and_then(|key| self.file_of(&key));
                 Err(file.map_or_else(|| unknown(name), |file| owned_by_file(name, &file)))
             }
+            ("PUT" | "POST", ("health", _)) if !call.body.is_empty() => Err(invalid(
+                "a report has no body; report a failure with ?failing=REASON",
+            )),
             ("PUT" | "POST", ("health", name)) => {
                 self.report(&self.find(name)?, call.program, failing(call))?;
                 Ok(reply(String::new()))
@@ -52,6 +58,13 @@ impl Context<'_> {
         self.key_of(name)
             .or_else(of_file)
             .ok_or_else(|| unknown(name))
+    }
+
+    /// An entry without an ID is also known by the `SERVICE/ID` of its instance.
+    fn entry_name(self, name: &str) -> String {
+        let (key, files) = (self.find(name).ok(), self.folder.files.borrow());
+        let own = key.and_then(|key| files.origins().get(&key)?.strip_prefix(ORIGIN));
+        own.unwrap_or(name).to_owned()
     }
 
     fn list_own(self, call: &Call) -> Reply {
@@ -83,6 +96,20 @@ impl Context<'_> {
         let (service, id) = identity.key();
         let name = format!("{}/{}", service.map_or("", |it| it), id.map_or("", |it| it));
         let is_held = entry.is_held;
+        let old = self
+            .local
+            .entries
+            .borrow()
+            .own(&name, call.program)?
+            .cloned();
+        // Each of two programs would take the instance back as soon as it had lost it.
+        if is_held
+            && self.local.holds.borrow().contains_key(&name)
+            && old.is_some_and(|old| old.service != entry.service)
+        {
+            let text = format!("a running program holds {}; use another ID", quoted(&name));
+            return Err((StatusCode::CONFLICT, text));
+        }
         let key = self.register(&name, call.program, entry)?;
         if takes_reports {
             self.report(&key, call.program, failing(call))?;

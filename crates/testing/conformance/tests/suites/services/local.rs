@@ -173,6 +173,13 @@ fn nobody_registers_until_the_operator_allows_it_and_then_only_within_limits() {
         (
             "",
             65_534,
+            "PUT /local/health/web/a",
+            "failing=down",
+            "has no body",
+        ),
+        (
+            "",
+            65_534,
             "PUT /local/health/web/a?failing",
             "",
             "no TTL check\n409",
@@ -201,6 +208,13 @@ fn nobody_registers_until_the_operator_allows_it_and_then_only_within_limits() {
         "200",
     );
     assert_eq!(stored(&server, "web/a"), "");
+
+    assert_has(
+        &host.curl("", 1_001, register, r#"{"name":"plain","port":1}"#),
+        "200",
+    );
+    let by_key = "DELETE /local/services/plain/127.0.0.1:1";
+    assert_eq!(host.curl("", 1_001, by_key, ""), "200");
 }
 
 #[test]
@@ -233,6 +247,18 @@ fn a_held_instance_outlasts_the_agent_and_ends_with_its_program() {
     });
     let conflict = run(&mut in_container("service register web/x 127.0.0.1:1"));
     assert_ne!(conflict.code, 0);
+    let rival = run(&mut in_container("service register web 127.0.0.1:1 --id a"));
+    assert_has(&rival.err, "a running program holds");
+
+    let mut hanging = conformance::process::Process::spawn(&mut in_container(
+        "service register job 127.0.0.1:1 --id a --ttl 2s",
+    ));
+    until_stored(&server, "job/a", PASSING);
+    kill_process(Pid::from_child(&hanging.child), Signal::STOP).expect("it runs");
+    until_stored(&server, "job/a", "has not reported its health within 2s");
+    kill_process(Pid::from_child(&hanging.child), Signal::CONT).expect("it runs");
+    until_stored(&server, "job/a", PASSING);
+    hanging.child.kill().expect("it runs");
 
     let mut abandoned = conformance::process::Process::spawn(&mut in_container(
         "service register db 127.0.0.1:1 --id a --ttl 1h",
@@ -337,6 +363,35 @@ fn consuls_routes_register_during_an_outage_and_follow_reports() {
     assert_eq!(page.expect("a response").status, 403);
     host.put("/v1/agent/service/deregister/a", &none, 200);
     assert_eq!(stored(&server, "web/a"), "");
+}
+
+#[test]
+fn an_added_check_fails_at_first_and_outlasts_another_registration() {
+    let server = Server::start(&need!("services", programs::quorate()));
+    let (host, none) = (Host::start(&server, "--enable-consul-api"), Value::Null);
+    host.put(REGISTER, &json!({"Name": "web", "Port": 80}), 200);
+    until_stored(&server, "web/web", PASSING);
+    let check = json!({"Name": "beat", "ServiceID": "web", "TTL": "1h"});
+    host.put("/v1/agent/check/register", &check, 200);
+    until_stored(&server, "web/web", "has not reported");
+    host.put("/v1/agent/check/fail/beat?note=full", &none, 200);
+
+    let web = json!({"Name": "web", "Port": 81});
+    host.put(REGISTER, &web, 200);
+    until("it has moved, and still fails", || {
+        let value = stored(&server, "web/web");
+        value.contains(":81") && value.contains("full")
+    });
+    let health = host.get("/v1/agent/health/service/id/web?format=text");
+    assert_eq!((health.status, health.body.as_str()), (503, "critical"));
+
+    host.put(
+        &format!("{REGISTER}?replace-existing-checks=true"),
+        &web,
+        200,
+    );
+    until_stored(&server, "web/web", PASSING);
+    host.put("/v1/agent/check/pass/beat", &none, 404);
 }
 
 #[test]
