@@ -12,10 +12,15 @@ strip_binary "$binary" "$root/usr/local/bin/quorate"
 for name in etcd etcdctl etcdutl; do
     ln -s quorate "$root/usr/local/bin/$name"
 done
-# A binary that is not static needs its libraries, where the loader finds them here.
-for library in $(is_static "$binary" || ldd "$binary" | grep -o '/[^ ]*'); do
-    cp --dereference --parents "$library" "$root"
-done
+# A binary that is not static needs the loader and its libraries. The image has no ld.so.cache, so they
+# all go beside libc, even one from the directory of another compiler.
+if ! is_static "$binary"; then
+    needed=$(ldd "$binary")
+    beside_libc=$root$(dirname "$(awk '$1 ~ /^libc\.so/ { print $3 }' <<<"$needed")")
+    mkdir -p "$beside_libc"
+    awk '$2 == "=>" { print $3 }' <<<"$needed" | xargs cp --dereference -t "$beside_libc"
+    awk '$1 ~ /^\// { print $1 }' <<<"$needed" | xargs cp --dereference --parents -t "$root"
+fi
 # Authorities that clients and members are checked with if the configuration names none.
 cp --dereference /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"
 
