@@ -115,8 +115,8 @@ impl Trouble {
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             Trouble::Refused => {
-                "check its password and permissions: repeat `quorate token create` for a group of \
-                 hosts, or set --services-user for a member, or --user for another agent"
+                "check its password and permissions: set --services-user for a member, or --user \
+                 for an agent, or create another token for the group of a host that has joined"
             }
             Trouble::LockedOut => "lookups resume when it has access again",
             Trouble::NotLoaded | Trouble::Unknown | Trouble::Stale => {
