@@ -21,6 +21,8 @@ use crate::local::user::is_unused;
 
 /// The data directory of Debian's package, in [`HOME`].
 const DEBIAN_DATA: &str = "default";
+/// systemd restarts it with the agent.
+const LEAVE_UNIT: &str = "quorate-leave.service";
 
 /// `is_unfinished`: an interrupted run may have replaced files without restarting the services.
 pub(super) fn install(binary: Vec<u8>, is_unfinished: bool) -> Result<Vec<Step>, String> {
@@ -61,7 +63,7 @@ pub(super) fn install(binary: Vec<u8>, is_unfinished: bool) -> Result<Vec<Step>,
     steps.extend(dpkg::protect()?);
     if needs_restart && has_systemd() {
         steps.push(Step::Reload);
-        for unit in UNITS {
+        for unit in UNITS.iter().filter(|unit| unit.name != LEAVE_UNIT) {
             steps.extend(running(unit.name)?.into_iter().map(Step::Restart));
         }
     }
