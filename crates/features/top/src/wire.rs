@@ -59,11 +59,13 @@ pub fn operations<'a>(
 }
 
 /// Our commands and proxies test a member by counting one of these keys. Other reads of them count.
+/// `status` also lists all hosts.
 fn is_probe(keys: Keys<'_>, message: &[u8]) -> bool {
     const COUNT_ONLY: u64 = 9;
-    keys.is_key
-        && matches!(keys.name, b"health" | b"\0")
-        && repeated(message, COUNT_ONLY).next().is_some()
+    if !keys.is_key {
+        return keys.name == hosts::PREFIX.as_bytes();
+    }
+    matches!(keys.name, b"health" | b"\0") && repeated(message, COUNT_ONLY).next().is_some()
 }
 
 /// The user in an `AuthenticateRequest`.
