@@ -24,15 +24,18 @@ pub enum Kind {
     Certificate,
     /// The data directory cannot be read or written.
     Disk,
+    /// A file of `quorate template` is not as it should be.
+    Template,
 }
 
 impl Kind {
-    const ALL: [Kind; 5] = [
+    const ALL: [Kind; 6] = [
         Kind::Lookup,
         Kind::File,
         Kind::Registration,
         Kind::Certificate,
         Kind::Disk,
+        Kind::Template,
     ];
 
     fn name(self) -> &'static str {
@@ -42,6 +45,7 @@ impl Kind {
             Kind::Registration => "registration",
             Kind::Certificate => "certificate",
             Kind::Disk => "disk",
+            Kind::Template => "template",
         }
     }
 }
@@ -96,6 +100,10 @@ impl Problems {
         Kind::ALL.into_iter().flat_map(first).collect()
     }
 
+    pub(crate) fn all(&self) -> Vec<Problem> {
+        self.lock().by_reporter.values().cloned().collect()
+    }
+
     /// The name of each kind, and the number of its problems.
     pub(crate) fn counts(&self) -> [(&'static str, u64); Kind::ALL.len()] {
         let list = self.lock();
@@ -127,6 +135,14 @@ impl Reporter {
     /// Replaces the problem. It is logged only if `message` is new, so that a retry whose cause
     /// varies cannot fill the log.
     pub fn report(&self, message: &str, cause: &str, remedy: &str) {
+        if self.record(message, cause, remedy) {
+            let subject = Some(self.subject.as_str()).filter(|text| !text.is_empty());
+            tracing::warn!(subject, cause, remedy, "{message}");
+        }
+    }
+
+    /// Replaces a problem that its owner logs. Returns whether `message` is new.
+    pub fn record(&self, message: &str, cause: &str, remedy: &str) -> bool {
         let problem = Problem {
             kind: self.id.0.name().to_owned(),
             subject: self.subject.clone(),
@@ -135,10 +151,7 @@ impl Reporter {
             remedy: remedy.to_owned(),
         };
         let old = self.problems.lock().by_reporter.insert(self.id, problem);
-        if old.is_none_or(|old| old.message != message) {
-            let subject = Some(self.subject.as_str()).filter(|text| !text.is_empty());
-            tracing::warn!(subject, cause, remedy, "{message}");
-        }
+        old.is_none_or(|old| old.message != message)
     }
 
     /// Ends the problem. Returns whether there was one.

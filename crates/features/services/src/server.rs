@@ -21,6 +21,7 @@ use crate::follow::Source;
 use crate::limits::ConnectionLimits;
 use crate::mirror::Input;
 use crate::register::{AgentLink, Instances, Publisher};
+use crate::selection::TemplateSocket;
 use crate::settings::Settings;
 use crate::shared_mirror::SharedMirror;
 use crate::update::Update;
@@ -61,6 +62,7 @@ pub(crate) struct AgentParts {
     pub counters: Arc<Counters>,
     pub link: AgentLink,
     pub local: Option<LocalApi>,
+    pub templates: Option<TemplateSocket>,
 }
 
 /// DNS and the catalog. Dropping it ends their thread.
@@ -204,8 +206,14 @@ async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>)
         let cache = &agent?.cache;
         environment.restarting(|| cache.keep(mirror)).await
     };
+    let feed = async {
+        let socket = agent?.templates.as_ref()?;
+        let serve = || socket.serve(Some((mirror, source)), &environment.problems);
+        environment.restarting(serve).await
+    };
     tokio::select! {
         () = sessions => {}
+        Some(never) = feed => never,
         Some(never) = keep => never,
     }
 }

@@ -4,6 +4,7 @@
 //! Start with [`SharedMirror::follow`].
 
 use std::cell::{Cell, Ref, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -12,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use crate::clock::Clock;
 use crate::directory::Directory;
 use crate::environment::Environment;
-use crate::follow::{Follower, Source, Subscriber, v2};
+use crate::follow::alignment::Extent;
+use crate::follow::{Follower, Position, Source, Subscriber, v2};
 use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::limits::Limits;
 use crate::mirror::{Effect, Input, Mirror, Notice, Staleness};
@@ -41,6 +43,7 @@ pub(crate) struct SharedMirror {
     spans: Vec<Span>,
     /// Never borrowed across an await.
     state: RefCell<Mirror>,
+    position: Rc<RefCell<Option<Position>>>,
     pub changed: Notify,
     /// See [`Effect::DeleteCache`].
     pub cache_outdated: Notify,
@@ -76,6 +79,7 @@ impl SharedMirror {
             clock,
             spans,
             state: state.into(),
+            position: Rc::default(),
             changed: Notify::new(),
             cache_outdated: Notify::new(),
             v2_outdated: Notify::new(),
@@ -95,7 +99,9 @@ impl SharedMirror {
     pub(crate) async fn follow(&self, source: &Source, also: Option<&dyn Subscriber>) -> ! {
         let mut subscribers: Vec<&dyn Subscriber> = vec![self];
         subscribers.extend(also);
+        self.position.take();
         let follower = Follower::new(source, self.spans.clone(), &subscribers);
+        let follower = follower.sharing(self.position.clone());
         tokio::select! {
             never = follower.run() => never,
             never = self.follow_v2(source) => never,
@@ -104,7 +110,12 @@ impl SharedMirror {
         }
     }
 
-    pub(crate) async fn follow_v2(&self, source: &Source) -> ! {
+    /// `None`: the keys are being loaded.
+    pub(crate) fn extents(&self) -> Option<Vec<Extent>> {
+        self.position.borrow().as_ref().map(Position::extents)
+    }
+
+    async fn follow_v2(&self, source: &Source) -> ! {
         loop {
             let is_allowed = self.state().follows_v2();
             tokio::select! {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use yaml::{Content, Entry};
 
-/// Each definition has its own connection and watch.
+/// Each definition that reads keys has its own connection and watch.
 const DEFINITIONS_MAX: usize = 100;
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3_600);
 
@@ -145,7 +145,11 @@ impl Definition {
         Ok(results)
     }
 
-    fn in_file(dir: &Path, path: &Path) -> Result<Definition, String> {
+    /// The paths in it are relative to `dir`.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    pub fn in_file(dir: &Path, path: &Path) -> Result<Definition, String> {
         if !path.is_file() {
             return Err("not a regular file".to_owned());
         }

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 
 use services::selection::Unavailable;
 
+use crate::process::Failed;
+
 /// Its text may quote stored values, so escape it for a terminal.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
-    /// No change in the cluster can repair it.
-    #[error("{0}")]
-    InvalidSource(String),
     #[error(transparent)]
     Cluster(#[from] Unavailable),
     #[error("{0}")]
@@ -19,12 +18,14 @@ pub enum Failure {
     File {
         action: &'static str,
         path: PathBuf,
-        error: io::Error,
+        error: String,
     },
     #[error("the check command {0}")]
-    Check(String),
+    Check(Failed),
+    #[error("the check command reads the live file; let it read \"$STAGED_FILE\"")]
+    LiveCheck,
     #[error("the reload command {0}")]
-    Reload(String),
+    Reload(Failed),
 }
 
 impl Failure {
@@ -34,7 +35,16 @@ impl Failure {
         move |error| Failure::File {
             action,
             path,
-            error,
+            error: error.to_string(),
         }
+    }
+
+    /// Its text without the output of a command.
+    pub(crate) fn summary(&self) -> String {
+        let mut bare = self.clone();
+        if let Failure::Check(failed) | Failure::Reload(failed) = &mut bare {
+            failed.output.clear();
+        }
+        bare.to_string()
     }
 }

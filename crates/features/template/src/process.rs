@@ -51,12 +51,28 @@ impl Drop for Group {
     }
 }
 
-/// Runs a user's command. The error continues a sentence that begins with "the command".
+/// Its text continues a sentence that begins with "the command".
+#[derive(Clone, Debug)]
+pub struct Failed {
+    problem: String,
+    pub(crate) output: String,
+}
+
+impl std::fmt::Display for Failed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.output.as_str() {
+            "" => f.write_str(&self.problem),
+            output => write!(f, "{}: {output}", self.problem),
+        }
+    }
+}
+
+/// Runs a user's command.
 pub(crate) async fn shell(
     script: &str,
     variables: &[(&str, &OsStr)],
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<(), Failed> {
     let spawn = || {
         let (reader, writer) = io::pipe()?;
         let mut command = machine::open_files::command("/bin/sh");
@@ -69,7 +85,10 @@ pub(crate) async fn shell(
         let pipe = Receiver::from_owned_fd(reader.into())?;
         Ok::<_, io::Error>((Group::spawn(command)?, pipe))
     };
-    let (mut group, mut pipe) = spawn().map_err(|why| format!("cannot start: {why}"))?;
+    let (mut group, mut pipe) = spawn().map_err(|why| Failed {
+        problem: format!("cannot start: {why}"),
+        output: String::new(),
+    })?;
 
     let tail = RefCell::new(Vec::new());
     let ended = tokio::select! {
@@ -93,11 +112,8 @@ pub(crate) async fn shell(
     // Closing the pipe would kill such a daemon with SIGPIPE.
     tokio::spawn(async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
 
-    match (problem, String::from_utf8_lossy(&tail.take()).trim()) {
-        (None, _) => Ok(()),
-        (Some(problem), "") => Err(problem),
-        (Some(problem), output) => Err(format!("{problem}: {output}")),
-    }
+    let output = String::from_utf8_lossy(&tail.take()).trim().to_owned();
+    problem.map_or(Ok(()), |problem| Err(Failed { problem, output }))
 }
 
 async fn read_tail(pipe: &mut Receiver, tail: &RefCell<Vec<u8>>) {

@@ -1,26 +1,51 @@
 //! Evaluates a template against a snapshot, and records what it reads.
 
+mod builtins;
+mod foreign;
 mod formats;
+mod instrument;
 mod strict;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::{fmt, io};
 
-use minijinja::value::{Enumerator, Kwargs, Object, Rest};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use minijinja::machinery::{
+    self, CompiledTemplate, Instruction, TemplateConfig, Vm, WhitespaceConfig,
+};
+use minijinja::value::{Enumerator, Kwargs, Object, Rest, from_args};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde::{Deserialize, Serialize};
 use services::selection::{Answer, Query};
 
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// Variables with this prefix may hold the cluster's password or token.
 pub(crate) const CONNECTION_VARIABLES: &str = "ETCDCTL_";
-const INSTRUCTIONS_MAX: u64 = 10_000_000;
+const INSTRUCTIONS_MAX: u64 = 50_000_000;
 const PROBLEM_CHARS_MAX: usize = 500;
 /// Parts of the templates of consul-template and confd.
 const GO_SYNTAX: [&str; 6] = ["key \"", "service \"", "getv ", "getvs ", "{{.", "{{ ."];
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Request<'a> {
+    pub source: Cow<'a, str>,
+    pub task: Task<'a>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Task<'a> {
+    Compile,
+    /// Also finds unknown filters, tests and functions in branches that are not taken today.
+    Validate,
+    Render {
+        answers: Vec<(Cow<'a, Query>, Cow<'a, Answer>)>,
+        /// The prefixes of the keys that hosts write.
+        foreign: Cow<'a, [String]>,
+    },
+}
 
 /// The outcome of a rendering. It is void if the snapshot lacks one of the queries.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,19 +58,21 @@ pub(crate) struct Report {
 pub(crate) struct Problem {
     pub line: Option<usize>,
     pub text: String,
-    pub is_syntax: bool,
 }
 
 /// The snapshot, and the queries that the template has made.
+#[derive(Default)]
 struct Inputs {
     /// An absent key is `none`.
     answers: BTreeMap<Query, Result<Value, String>>,
+    /// The services that may be empty only with `allow_empty`, each with a similar name.
+    absent: BTreeMap<Query, Option<String>>,
     queries: BTreeSet<Query>,
     /// Whether the snapshot lacks one of them.
     is_incomplete: bool,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct SharedInputs(Arc<Mutex<Inputs>>);
 
 /// Stands for an answer that the snapshot lacks. It tolerates most operations, so that one rendering
@@ -77,84 +104,188 @@ impl Object for Unknown {
 }
 
 /// Returns the report, and the text if there is no problem.
-pub(crate) fn render(source: &str, answers: Vec<(Query, Answer)>) -> (Report, Vec<u8>) {
-    let inputs = SharedInputs::new(answers);
-    let mut output = Output::default();
-    let error = environment(&inputs)
-        .template_from_str(source)
-        .and_then(|template| template.render_captured_to((), &mut output).map(drop))
-        .err();
+pub(crate) fn serve(Request { source, task }: Request<'_>) -> (Report, Vec<u8>) {
+    let inputs = SharedInputs::default();
+    let result = compile(&source).map_err(|why| Problem::of(&why, &source));
+    let result = result.and_then(|template| match task {
+        Task::Compile => Ok(String::new()),
+        Task::Validate => validate(&environment(&inputs), &template).map(|()| String::new()),
+        Task::Render { answers, foreign } => {
+            for (query, answer) in answers {
+                (inputs.lock()).add(query.into_owned(), answer.into_owned(), &foreign);
+            }
+            render(&environment(&inputs), &template).map_err(|why| Problem::of(&why, &source))
+        }
+    });
 
-    let report = Report {
-        queries: std::mem::take(&mut inputs.lock().queries),
-        problem: error.map(|error| Problem::of(&error, source)),
+    let queries = std::mem::take(&mut inputs.lock().queries);
+    let (text, problem) = match result {
+        Ok(text) => (text.into_bytes(), None),
+        Err(problem) => (Vec::new(), Some(problem)),
     };
-    if report.problem.is_some() {
-        output.0.clear();
+    (Report { queries, problem }, text)
+}
+
+fn compile(source: &str) -> Result<CompiledTemplate<'_>, Error> {
+    let config = TemplateConfig {
+        syntax_config: Default::default(),
+        ws_config: WhitespaceConfig {
+            keep_trailing_newline: true,
+            ..Default::default()
+        },
+        default_auto_escape: Arc::new(|_| AutoEscape::None),
+    };
+    CompiledTemplate::new("template", source, &config)
+}
+
+fn render<'a>(
+    environment: &'a Environment<'a>,
+    template: &CompiledTemplate<'a>,
+) -> Result<String, Error> {
+    let instructions = instrument::checked(&template.instructions);
+    let blocks = template.blocks.iter();
+    let blocks = blocks.map(|(name, block)| (*name, instrument::checked(block)));
+    let (blocks, mut text) = (blocks.collect(), String::new());
+    Vm::new(environment).eval(
+        &instructions,
+        ().into(),
+        &blocks,
+        &mut machinery::make_string_output(&mut text),
+        AutoEscape::None,
+    )?;
+
+    let text = foreign::as_words(text);
+    if text.len() > OUTPUT_BYTES_MAX {
+        return Err(invalid(format!(
+            "the output exceeds {} MiB",
+            OUTPUT_BYTES_MAX >> 20
+        )));
     }
-    (report, output.0)
+    Ok(text)
+}
+
+fn validate(environment: &Environment<'_>, template: &CompiledTemplate<'_>) -> Result<(), Problem> {
+    use minijinja::tests::{is_filter, is_test};
+
+    let parts = [&template.instructions]
+        .into_iter()
+        .chain(template.blocks.values());
+    let all =
+        Vec::from_iter(parts.flat_map(|part| {
+            (0..).map_while(|index| Some((part.get(index)?, part.get_line(index))))
+        }));
+    let mut known = BTreeSet::from(["caller", "loop", "super"]);
+    known.extend(environment.globals().map(|(name, _)| name));
+    known.extend(all.iter().filter_map(|(instruction, _)| match instruction {
+        Instruction::StoreLocal(name) => Some(*name),
+        _ => None,
+    }));
+
+    let state = environment.empty_state();
+    for (instruction, line) in all {
+        let text = match instruction {
+            Instruction::ApplyFilter(name, ..) if !is_filter(&state, name) => {
+                format!("unknown filter {name}")
+            }
+            Instruction::PerformTest(name, ..) if !is_test(&state, name) => {
+                format!("unknown test {name}")
+            }
+            Instruction::CallFunction(name, _) if !known.contains(name) => {
+                format!("unknown function {name}")
+            }
+            Instruction::Include(false) | Instruction::LoadBlocks => {
+                "a template cannot include, import or extend another one".to_owned()
+            }
+            _ => continue,
+        };
+        return Err(Problem { line, text });
+    }
+    Ok(())
 }
 
 fn environment<'a>(inputs: &SharedInputs) -> Environment<'a> {
-    let mut environment = Environment::new();
+    type Function = fn(&SharedInputs, &State<'_, '_>, &[Value]) -> Result<Value, Error>;
+
+    let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_auto_escape_callback(|_| AutoEscape::None);
-    environment.set_keep_trailing_newline(true);
     environment.set_fuel(Some(INSTRUCTIONS_MAX));
+    builtins::add_to(&mut environment);
     formats::add_to(&mut environment);
     strict::add_to(&mut environment);
 
-    let shared = inputs.clone();
-    environment.add_function("key", move |key: &str, default: Rest<Value>| {
-        shared.key(key, default_of(&default)?)
-    });
-    let shared = inputs.clone();
-    environment.add_function("keys", move |prefix: &str, options: Kwargs| {
-        let query = Query::Keys(non_empty(prefix)?);
-        shared.collection(query, &options, "has no keys")
-    });
-    let shared = inputs.clone();
-    environment.add_function(
-        "service",
-        move |name: &str, tag: Option<&str>, options: Kwargs| {
+    let functions: [(_, Function); 5] = [
+        ("env", |_, state, all| {
+            let (name, default) = name_and_default(state, all)?;
+            env(&name, default)
+        }),
+        ("key", |inputs, state, all| {
+            let (name, default) = name_and_default(state, all)?;
+            inputs.key(Query::Key(name), default)
+        }),
+        ("keys", |inputs, state, all| {
+            builtins::check(state, all, strict::present)?;
+            let (prefix, options): (&str, Kwargs) = from_args(all)?;
+            inputs.collection(Query::Keys(name_in(prefix)?), &options, "has no keys")
+        }),
+        ("service", |inputs, state, all| {
+            builtins::check(state, all, strict::present)?;
+            let (name, tag, options): (&str, Option<&str>, Kwargs) = from_args(all)?;
+            let tag = tag.or(options.get("tag")?);
             let query = Query::Service {
-                name: non_empty(name)?,
-                tag: tag.or(options.get("tag")?).map(str::to_owned),
+                name: name_in(name)?,
+                tag: tag.map(|tag| foreign::plain(tag).into_owned()),
             };
-            shared.collection(query, &options, "has no healthy instances")
-        },
-    );
-    let shared = inputs.clone();
-    environment.add_function("services", move |options: Kwargs| {
-        shared.collection(Query::Services, &options, "is empty")
-    });
-    environment.add_function("env", env);
+            inputs.collection(query, &options, "has no healthy instances")
+        }),
+        ("services", |inputs, state, all| {
+            builtins::check(state, all, strict::present)?;
+            let (options,): (Kwargs,) = from_args(all)?;
+            inputs.collection(Query::Services, &options, "is empty")
+        }),
+    ];
+    for (name, function) in functions {
+        let inputs = inputs.clone();
+        environment.add_function(name, move |state: &State, all: Rest<Value>| {
+            function(&inputs, state, &all)
+        });
+    }
     environment
 }
 
-impl SharedInputs {
-    fn new(answers: Vec<(Query, Answer)>) -> SharedInputs {
-        let convert = |(query, answer)| {
-            let value = match answer {
-                Answer::Instances(instances) => Ok(Value::from_serialize(instances)),
-                Answer::Names(names) => Ok(Value::from(names)),
-                Answer::Value(value) => Ok(Value::from(value)),
-                Answer::Values(values) => Ok(Value::from_iter(values)),
-                Answer::Denied => Err(format!(
-                    "permission denied for {query}; grant read access to the user"
-                )),
-                Answer::Unknown(why) => Err(format!("cannot read the instances of {query}: {why}")),
-                Answer::NotText(key) => Err(format!("key {key} is not UTF-8 text")),
-            };
-            (query, value)
+impl Inputs {
+    fn add(&mut self, query: Query, answer: Answer, foreign: &[String]) {
+        let text_of = |key: &str, text: &str| {
+            let is_foreign = foreign.iter().any(|prefix| key.starts_with(prefix));
+            if is_foreign {
+                foreign::marked(text)
+            } else {
+                text.to_owned()
+            }
         };
-        SharedInputs(Arc::new(Mutex::new(Inputs {
-            answers: answers.into_iter().map(convert).collect(),
-            queries: BTreeSet::new(),
-            is_incomplete: false,
-        })))
+        let name = match &query {
+            Query::Key(name) | Query::Keys(name) => name.as_str(),
+            Query::Service { .. } | Query::Services => "",
+        };
+        let marked = |value: Value| foreign::with_texts(&value, &foreign::marked);
+        let value = match answer {
+            Answer::Instances(instances) => Ok(marked(Value::from_serialize(instances))),
+            Answer::Absent { similar } => {
+                self.absent.insert(query.clone(), similar);
+                Ok(Vec::<Value>::new().into())
+            }
+            Answer::Names(names) => Ok(marked(names.into())),
+            Answer::Value(value) => Ok(value.map(|value| text_of(name, &value)).into()),
+            Answer::Values(values) => Ok(Value::from_iter(values.iter().map(|(rest, value)| {
+                let key = format!("{name}{rest}");
+                (text_of(&key, rest), text_of(&key, value))
+            }))),
+            unreadable => Err(unreadable.fault(&query).unwrap_or_default()),
+        };
+        self.answers.insert(query, value);
     }
+}
 
+impl SharedInputs {
     fn lock(&self) -> MutexGuard<'_, Inputs> {
         self.0.lock().expect("a panic ends the process")
     }
@@ -178,8 +309,7 @@ impl SharedInputs {
         Ok(Value::from_object(Unknown))
     }
 
-    fn key(&self, key: &str, default: Option<Value>) -> Result<Value, Error> {
-        let query = Query::Key(non_empty(key)?);
+    fn key(&self, query: Query, default: Option<Value>) -> Result<Value, Error> {
         let value = self.get(&query)?;
         if !value.is_none() {
             return Ok(value);
@@ -196,22 +326,24 @@ impl SharedInputs {
         options.assert_all_used()?;
 
         let value = self.get(&query)?;
-        if value.len() == Some(0) && !allows_empty && !Unknown::is_in(&value) {
-            return Err(invalid(format!(
-                "{query} {lack}; to accept that, pass allow_empty=true"
-            )));
+        if value.len() != Some(0) || allows_empty || Unknown::is_in(&value) {
+            return Ok(value);
         }
-        Ok(value)
+        let advice = match (self.lock().absent.get(&query), &query) {
+            (None, Query::Service { .. }) => return Ok(value),
+            (Some(Some(similar)), _) => format!("did you mean {similar}?"),
+            _ => "to accept that, pass allow_empty=true".to_owned(),
+        };
+        Err(invalid(format!("{query} {lack}; {advice}")))
     }
 }
 
-fn env(name: &str, default: Rest<Value>) -> Result<Value, Error> {
+fn env(name: &str, default: Option<Value>) -> Result<Value, Error> {
     if name.starts_with(CONNECTION_VARIABLES) {
         return Err(invalid(format!(
             "{CONNECTION_VARIABLES} variables may hold credentials, so templates cannot read them"
         )));
     }
-    let default = default_of(&default)?;
     match std::env::var(name) {
         Ok(value) => Ok(value.into()),
         Err(std::env::VarError::NotPresent) => default.ok_or_else(|| {
@@ -223,25 +355,31 @@ fn env(name: &str, default: Rest<Value>) -> Result<Value, Error> {
     }
 }
 
-/// The optional last argument, which may be `none` or be named `default`.
-fn default_of(arguments: &[Value]) -> Result<Option<Value>, Error> {
-    match arguments {
-        [] => Ok(None),
+/// The default may be `none`, and may be named.
+fn name_and_default(state: &State, all: &[Value]) -> Result<(String, Option<Value>), Error> {
+    let (name, rest) = all.split_first().ok_or(ErrorKind::MissingArgument)?;
+    strict::present(state, name)?;
+    let name = name
+        .as_str()
+        .ok_or_else(|| invalid("a name must be text"))?;
+    let default = match rest {
+        [] => None,
         [named] if named.is_kwargs() => {
             let options = Kwargs::try_from(named.clone())?;
             let default = options.get("default")?;
-            options.assert_all_used().map(|()| Some(default))
+            options.assert_all_used().map(|()| Some(default))?
         }
-        [default] => Ok(Some(default.clone())),
-        _ => Err(ErrorKind::TooManyArguments.into()),
-    }
+        [default] => Some(default.clone()),
+        _ => return Err(ErrorKind::TooManyArguments.into()),
+    };
+    Ok((name_in(name)?, default))
 }
 
-fn non_empty(name: &str) -> Result<String, Error> {
-    if name.is_empty() {
+fn name_in(text: &str) -> Result<String, Error> {
+    if text.is_empty() {
         return Err(invalid("a key, prefix or service name is empty"));
     }
-    Ok(name.to_owned())
+    Ok(foreign::plain(text).into_owned())
 }
 
 fn invalid(text: impl Into<String>) -> Error {
@@ -256,9 +394,10 @@ impl Problem {
         let is_go = |line: &str| GO_SYNTAX.iter().any(|part| line.contains(part));
         let text = match (error.kind(), error.detail()) {
             (ErrorKind::OutOfFuel, _) => format!("it takes more than {INSTRUCTIONS_MAX} steps"),
-            (ErrorKind::WriteFailure, _) => {
-                format!("the output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20)
-            }
+            (kind @ ErrorKind::UndefinedError, None) => match strict::last_undefined() {
+                Some(name) => format!("{kind}: {name}"),
+                None => kind.to_string(),
+            },
             (ErrorKind::SyntaxError, _) if line.is_some_and(is_go) => {
                 "syntax error: templates are Jinja, not Go's; see docs/develop/templates.md"
                     .to_owned()
@@ -269,24 +408,7 @@ impl Problem {
         };
         Problem {
             line: error.line(),
-            text: text.chars().take(PROBLEM_CHARS_MAX).collect(),
-            is_syntax: error.kind() == ErrorKind::SyntaxError,
+            text: foreign::as_words(text.chars().take(PROBLEM_CHARS_MAX).collect()),
         }
-    }
-}
-
-#[derive(Default)]
-struct Output(Vec<u8>);
-
-impl io::Write for Output {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > OUTPUT_BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

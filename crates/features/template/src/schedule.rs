@@ -20,6 +20,8 @@ pub(crate) struct Schedule {
     /// The first and the last change that no rendering has seen.
     changes: Option<(Duration, Duration)>,
     first_pauses: Backoff,
+    /// The last rendering that has tried all held services again.
+    thorough: Duration,
     /// For each step, its next attempt and the pauses after further failures.
     steps: [(Option<Duration>, Backoff); 2],
 }
@@ -32,6 +34,7 @@ impl Schedule {
             debounce,
             changes: None,
             first_pauses: pauses,
+            thorough: Duration::ZERO,
             steps: [(Some(Duration::ZERO), pauses), (None, pauses)],
         }
     }
@@ -52,6 +55,15 @@ impl Schedule {
     pub(crate) fn note_change(&mut self, now: Duration) {
         let first = self.changes.map_or(now, |(first, _)| first);
         self.changes = Some((first, now));
+    }
+
+    /// Whether this rendering tries all held services again. That must not delay each change.
+    pub(crate) fn begin_rendering(&mut self, now: Duration) -> bool {
+        let is_thorough = self.changes.is_none() || now >= self.thorough + RETRY_MAX;
+        if is_thorough {
+            self.thorough = now;
+        }
+        is_thorough
     }
 
     /// Notes that the program has not loaded the current file.

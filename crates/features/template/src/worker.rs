@@ -2,20 +2,18 @@
 //!
 //! The child reads a request as JSON. It writes a report as one line of JSON, and then the text.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, setrlimit};
-use services::selection::{Answer, Query};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::pipe::{Receiver, Sender};
 
 use crate::Failure;
 use crate::process::Group;
-use crate::render::{self, CONNECTION_VARIABLES, OUTPUT_BYTES_MAX, Problem, Report};
+use crate::render::{self, CONNECTION_VARIABLES, OUTPUT_BYTES_MAX, Problem, Report, Request};
 
 const TIME_MAX: Duration = Duration::from_secs(10);
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
@@ -37,12 +35,11 @@ pub fn serve() -> io::Result<()> {
     };
     let _ = setrlimit(Resource::Core, none);
 
-    let (source, answers): (String, Vec<(Query, Answer)>) =
-        serde_json::from_str(&io::read_to_string(io::stdin())?)?;
+    let request: Request = serde_json::from_str(&io::read_to_string(io::stdin())?)?;
     let (sender, results) = channel();
     std::thread::Builder::new()
         .stack_size(STACK_BYTES)
-        .spawn(move || sender.send(render::render(&source, answers)))?;
+        .spawn(move || sender.send(render::serve(request)))?;
 
     let resident_bytes = || machine::process::usage().map_or(0, |usage| usage.resident_bytes);
     let (report, text) = loop {
@@ -63,13 +60,12 @@ pub fn serve() -> io::Result<()> {
     output.flush()
 }
 
-/// Renders `source` in a new process.
-pub(crate) async fn render(
+/// Serves a request in a new process.
+pub(crate) async fn ask(
     launcher: Launcher,
-    source: &str,
-    answers: &BTreeMap<Query, Answer>,
+    request: &Request<'_>,
 ) -> Result<(Report, Vec<u8>), Failure> {
-    let exchange = exchange(launcher, source, answers);
+    let exchange = exchange(launcher, request);
     match tokio::time::timeout(TIME_MAX, exchange).await {
         Ok(result) => {
             result.map_err(|why| Failure::Rendering(format!("the rendering process failed: {why}")))
@@ -81,11 +77,7 @@ pub(crate) async fn render(
     }
 }
 
-async fn exchange(
-    launcher: Launcher,
-    source: &str,
-    answers: &BTreeMap<Query, Answer>,
-) -> io::Result<(Report, Vec<u8>)> {
+async fn exchange(launcher: Launcher, request: &Request<'_>) -> io::Result<(Report, Vec<u8>)> {
     let (stdin, requests) = io::pipe()?;
     let (responses, stdout) = io::pipe()?;
     let mut command = launcher()?;
@@ -99,7 +91,7 @@ async fn exchange(
     let mut group = Group::spawn(command)?;
 
     // If this fails, the exit status has the reason.
-    let request = serde_json::to_vec(&(source, Vec::from_iter(answers)))?;
+    let request = serde_json::to_vec(request)?;
     let _ = (Sender::from_owned_fd(requests.into())?)
         .write_all(&request)
         .await;
@@ -132,7 +124,6 @@ impl Report {
             problem: Some(Problem {
                 line: None,
                 text: format!("the rendering was stopped: {limit}"),
-                is_syntax: false,
             }),
         }
     }

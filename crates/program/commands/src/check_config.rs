@@ -2,6 +2,7 @@
 
 mod agent_conf;
 mod kind;
+mod templates;
 
 use std::path::{Path, PathBuf};
 
@@ -25,18 +26,22 @@ pub(crate) const ROW: Row = Row {
     summary: "Check the configuration of a member or an agent",
     usage: "[FILE|DIR]... [flags]",
     description: "\
-Checks a member's file, an `agent.conf`, service files, or a directory of service files. The content
-shows the kind of a file, so it may have any name. The command changes nothing, needs no cluster,
-and is safe to run while the member or agent is running.
+Checks a member's file, an `agent.conf`, service files, templates with their definitions, or a
+directory of either. The content shows the kind of a file, so it may have any name. The command
+changes nothing, needs no cluster, and is safe to run while the member or agent is running.
 
 A member's file contains variables for systemd, YAML for `--config-file` or a static pod manifest.
 It gets the startup checks: certificates, listen addresses, data directory and log files. For an
 `agent.conf`, the agent's services directory is checked too.
 
 FILE defaults to the file that `QUORATE_ENV_FILE` names or `etcd.service` reads, or else to
-`/etc/etcd/etcd.conf`. On an application host, it defaults to `/etc/etcd/agent.conf`.",
+`/etc/etcd/etcd.conf`. On an application host, it defaults to `/etc/etcd/agent.conf` and
+`/etc/etcd/templates.d`.",
     flags: || {
-        let kind = flags::text("as", "kind of the files: member, agent or services");
+        let kind = flags::text(
+            "as",
+            "kind of the files: member, agent, services or templates",
+        );
         let kind = kind.value_parser(PossibleValuesParser::new(Kind::NAMES));
         vec![flags::rest(), kind.value_name("KIND")]
     },
@@ -60,7 +65,7 @@ FILE defaults to the file that `QUORATE_ENV_FILE` names or `etcd.service` reads,
         (0, "The files are valid, possibly with warnings"),
         (
             1,
-            "A member or agent would not start, or a line or a service does not have its intended effect",
+            "A member or agent would not start, or a line, a service or a template does not have its intended effect",
         ),
         (2, "Invalid command line"),
     ],
@@ -75,11 +80,19 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         return usage("use /dev/stdin to check standard input");
     }
     let mut chosen = (call.given.get_one::<String>("as")).and_then(|name| Kind::named(name));
+    let mut check = Check::default();
+    let of_unit = Path::new(crate::local::templates::SERVICE_DIR);
+    if paths.is_empty() && chosen == Some(Kind::Templates) {
+        paths.push(of_unit.display().to_string());
+    }
     if paths.is_empty() {
         let conf = match (chosen, agent_of_host()) {
             (Some(Kind::Member), _) | (None, None) => return check_member(None),
             (_, conf) => conf.unwrap_or(OF_SERVICE.into()),
         };
+        if chosen.is_none() && conf == Path::new(OF_SERVICE) && has_entries(of_unit) {
+            check.add_templates(of_unit, true)?;
+        }
         let path = match *chosen.get_or_insert(Kind::Agent) {
             Kind::Services => agent_conf::services_dir_of(&conf),
             _ => conf,
@@ -87,19 +100,13 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         paths.push(path.display().to_string());
     }
 
-    let mut check = Check::default();
     let mut members = Vec::new();
     for path in &paths {
-        if Path::new(path).is_dir() && chosen.is_none_or(|kind| kind == Kind::Services) {
-            check.add_folder(path.as_ref())?;
-            continue;
-        }
-        let bytes = text_file::read(path);
-        let bytes = bytes.map_err(|why| CommandError::bare(format!("{path}: {why}"), 1))?;
-        match chosen.unwrap_or_else(|| Kind::of(path, &bytes, || agent_of_host().is_some())) {
-            Kind::Member => members.push((path.as_str(), bytes)),
-            Kind::Agent => check.add_agent_conf(path, &bytes)?,
-            Kind::Services => check.add_service_file(path, bytes)?,
+        let is_dir = Path::new(path).is_dir();
+        match is_dir.then(|| chosen.unwrap_or_else(|| Kind::of_directory(path.as_ref()))) {
+            Some(Kind::Services) => check.add_folder(path.as_ref())?,
+            Some(Kind::Templates) => check.add_templates(path.as_ref(), true)?,
+            _ => check.add_file(path, chosen, &mut members)?,
         }
     }
     // The check of a member changes the user and the working directory, so it comes last.
@@ -111,6 +118,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         check_member(Some((path, bytes)))?;
     }
     CommandError::exit_with(u8::from(!is_valid))
+}
+
+fn has_entries(dir: &Path) -> bool {
+    std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 /// The `agent.conf` of this host, unless it has a member.
@@ -128,6 +139,35 @@ struct Check {
 }
 
 impl Check {
+    /// The file of a member is added to `members`.
+    fn add_file<'a>(
+        &mut self,
+        path: &'a str,
+        chosen: Option<Kind>,
+        members: &mut Vec<(&'a str, Vec<u8>)>,
+    ) -> Result<(), CommandError> {
+        let bytes = text_file::read(path);
+        let bytes = bytes.map_err(|why| CommandError::bare(format!("{path}: {why}"), 1))?;
+        match chosen.unwrap_or_else(|| Kind::of(path, &bytes, || agent_of_host().is_some())) {
+            Kind::Member => members.push((path, bytes)),
+            Kind::Agent => self.add_agent_conf(path, &bytes)?,
+            Kind::Services => self.add_service_file(path, bytes)?,
+            Kind::Templates => {
+                let is_yaml = path.ends_with(".yaml") || path.ends_with(".yml");
+                self.add_templates(path.as_ref(), is_yaml || kind::is_definition(&bytes))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_templates(&mut self, path: &Path, is_definition: bool) -> Result<(), CommandError> {
+        let found = async { Ok(templates::check(path, is_definition).await) };
+        let (valid, errors) = crate::runtime::block_on(found)?;
+        self.print(&[], &errors);
+        say!("valid templates: {valid}; invalid ones: {}", errors.len());
+        Ok(())
+    }
+
     fn add_agent_conf(&mut self, path: &str, bytes: &[u8]) -> Result<(), String> {
         let user = user_of_service(path.as_ref());
         let found = as_user(user.as_ref(), || Ok(agent_conf::check(path, bytes)))?;

@@ -18,6 +18,7 @@ pub(crate) mod new_data;
 pub(crate) mod peers;
 pub(crate) mod setup;
 pub(crate) mod surroundings;
+pub(crate) mod templates;
 pub(crate) mod unit;
 pub(crate) mod user;
 

@@ -2,9 +2,8 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Command;
+use std::rc::Rc;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
@@ -14,27 +13,29 @@ use cli::{CommandError, show};
 use ctl::Signals;
 use ctl::session::Session;
 use futures_util::future::join_all;
-use machine::executable::Executable;
-use services::selection::Selection;
-use services::{Prefixes, Source};
-use template::{Definition, SETTINGS, Template};
+use services::problems::{Kind, Problems, Reporter};
+use services::selection::Feed;
+use template::{Context, Definition, Group, Outcome, SETTINGS, Template};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 
+use crate::local::agent::data_dir;
+use crate::local::agent::enrollment::SERVICE_DIR;
+use crate::local::templates::{WORKER, worker};
 use crate::table::{Action, Connection, Invocation, Row};
 use crate::{runtime, shared_flags};
-
-/// Makes the command a worker process of another one.
-const WORKER: &str = "QUORATE_TEMPLATE_WORKER";
 
 pub(crate) const ROW: Row = Row {
     name: "template",
     summary: "Render a file from keys and services, and keep it current",
     usage: "SOURCE DEST [flags]",
     description: "\
-Renders the Jinja template SOURCE to DEST, and again whenever something that it reads changes. On
-a missing key, a service without instances, an outage or a failed check, the last file stays.
+Renders the Jinja template SOURCE to DEST, and again whenever something that it reads changes. A
+service that the template or the check rejects is held back, and the others go on changing. On a
+missing key or an outage, the last file stays. SIGHUP reads the definitions and templates again.
 
   {% for i in service(\"web\") %}
-  server {{ i.address }} weight={{ i.weight }};
+  server {{ i.address }};
   {% endfor %}
   client_max_body_size {{ key(\"/config/web/max-body\", \"1m\") }};
 
@@ -61,7 +62,7 @@ and `mode`.",
         ),
         (
             1,
-            "A template is invalid, or `--once` or `--dry-run` failed",
+            "No template is valid, or `--once` or `--dry-run` failed or held a service back",
         ),
         (2, "No endpoints"),
         (128, "Invalid or conflicting arguments"),
@@ -80,11 +81,16 @@ fn flags() -> Vec<Arg> {
     });
     let others = [
         flags::switch("once", "update DEST and reload once, then exit"),
-        flags::switch("dry-run", "print a diff and exit; runs no command"),
+        flags::switch("dry-run", "run the check, print a diff, and exit"),
         flags::text(
             "templates-dir",
             "directory of definitions to run instead of SOURCE and DEST",
         ),
+        flags::text(
+            "agent-data-dir",
+            "data directory of the agent that supplies instances and reports problems",
+        )
+        .default_value(SERVICE_DIR),
         shared_flags::services_prefix_flag().help("key prefixes of services"),
         flags::rest(),
     ];
@@ -99,39 +105,160 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     runtime::with_log(run_all(call.given))
 }
 
-fn worker() -> std::io::Result<Command> {
-    let mut command = Executable::find()?.command_of_same_version();
-    command.arg0("quorate").arg(ROW.name);
-    command.env(WORKER, "1").env("QUORATE_ETCDCTL_CONF", "");
-    Ok(command)
-}
-
 async fn run_all(given: &ArgMatches) -> Result<(), CommandError> {
     let definitions = definitions(given)?;
     let prefixes = shared_flags::services_prefixes(given)?;
-    let session = Session::new(given)?;
+    let agent_dir = data_dir(given, "agent-data-dir");
+    let feed = Rc::new(Feed::new(
+        Session::new(given)?.options,
+        prefixes,
+        agent_dir,
+    )?);
+    let context = Rc::new(Context {
+        launcher: worker,
+        problems: Problems::default(),
+        foreign: feed.foreign_prefixes(),
+    });
     let mut signals = Signals::catch()?;
 
-    // One template's failure does not end the others.
-    let runs = definitions.into_iter().map(async |definition| {
-        let result = match definition {
-            Ok(definition) => run_one(given, &session, &prefixes, definition).await,
-            Err(why) => Err(why),
-        };
-        if let Err(why) = &result {
-            eprintln!("Error: {}", harmless(why));
+    let process = Process {
+        given,
+        feed,
+        context,
+    };
+    let is_lasting = !given.is_on("once") && !given.is_on("dry-run");
+    // The problems of a single run are its errors.
+    let reported = if is_lasting {
+        process.context.problems.clone()
+    } else {
+        Problems::default()
+    };
+    let work = async {
+        match is_lasting {
+            true => process.keep_current(definitions).await,
+            false => process.run_once(definitions).await,
         }
-        result.is_ok()
-    });
+    };
     tokio::select! {
-        results = join_all(runs) => CommandError::exit_with(results.contains(&false).into()),
-        () = signals.next() => {
-            CommandError::exit_with((given.is_on("once") || given.is_on("dry-run")).into())
+        result = work => result,
+        never = process.feed.run(&reported) => never,
+        () = signals.next() => CommandError::exit_with((!is_lasting).into()),
+    }
+}
+
+type Definitions = Vec<Result<Definition, String>>;
+
+struct Process<'a> {
+    given: &'a ArgMatches,
+    feed: Rc<Feed>,
+    context: Rc<Context>,
+}
+
+impl Process<'_> {
+    /// The groups of the valid templates, and a problem for each other one.
+    async fn open(&self, definitions: Definitions) -> Result<(Vec<Group>, Vec<Reporter>), String> {
+        let (mut templates, mut invalid) = (Vec::new(), Vec::new());
+        for definition in definitions {
+            let opened = async {
+                let definition = definition?;
+                let dest = definition.dest.display().to_string();
+                let template = Template::open(definition, &self.context).await;
+                // In a directory, the destination is tried again like any other failure.
+                let is_alone = self.given.text("templates-dir").is_empty();
+                let check = |it: Template| match is_alone {
+                    true => it.check_destination().map(|()| it),
+                    false => Ok(it),
+                };
+                template
+                    .and_then(check)
+                    .map_err(|why| format!("{dest}: {why}"))
+            };
+            match opened.await {
+                Ok(template) => templates.push(template),
+                Err(why) => invalid.push(self.invalid(&why)),
+            }
+        }
+        let patience = self.given.duration("command-timeout");
+        Ok((Group::all_of(templates, &self.feed, patience)?, invalid))
+    }
+
+    fn invalid(&self, why: &str) -> Reporter {
+        eprintln!("Error: {}", harmless(why));
+        let (subject, cause) = why.split_once(": ").unwrap_or(("", why));
+        let reporter = self.context.problems.reporter(Kind::Template, subject);
+        let remedy = "correct it, and run `systemctl reload quorate-template`";
+        reporter.record("a template is not rendered", cause, remedy);
+        reporter
+    }
+
+    async fn run_once(&self, definitions: Definitions) -> Result<(), CommandError> {
+        let (groups, invalid) = self.open(definitions).await?;
+        let runs = groups
+            .iter()
+            .map(async |group| match self.given.is_on("dry-run") {
+                true => group.preview().await,
+                false => group.run_once().await,
+            });
+        let outcomes = Vec::from_iter(join_all(runs).await.into_iter().flatten());
+        outcomes.iter().for_each(print);
+        let has_failed = !invalid.is_empty() || outcomes.iter().any(|it| !it.errors.is_empty());
+        CommandError::exit_with(has_failed.into())
+    }
+
+    async fn keep_current(&self, first: Definitions) -> Result<(), CommandError> {
+        let mut hangups = signal(SignalKind::hangup()).map_err(|why| why.to_string())?;
+        let (mut groups, mut invalid) = self.open(first).await?;
+        // Only an agent can show the failure of a process that keeps running.
+        let is_alone = self.given.text("templates-dir").is_empty();
+        if groups.is_empty() && !invalid.is_empty() && (is_alone || !self.feed.has_agent().await) {
+            return CommandError::exit_with(1);
+        }
+        loop {
+            let is_stopped = watch::Sender::new(false);
+            let runs = groups.iter().map(|group| {
+                group.run(async { _ = is_stopped.subscribe().wait_for(|it| *it).await })
+            });
+            let until_hangup = async {
+                hangups.recv().await;
+                is_stopped.send_replace(true);
+            };
+            tokio::join!(join_all(runs), until_hangup);
+
+            tracing::info!("reading the definitions again");
+            let opened = match definitions(self.given) {
+                Ok(definitions) => self.open(definitions).await,
+                Err(why) => Err(why.text),
+            };
+            match opened {
+                Ok(opened) => (groups, invalid) = opened,
+                Err(why) => invalid = vec![self.invalid(&why)],
+            }
+            tracing::info!(invalid = invalid.len(), "read the definitions");
         }
     }
 }
 
-fn definitions(given: &ArgMatches) -> Result<Vec<Result<Definition, String>>, CommandError> {
+fn print(outcome: &Outcome<'_>) {
+    let dest = outcome.dest.display().to_string();
+    let dest = harmless(&dest);
+    if let Some((old, new)) = &outcome.preview
+        && old.as_ref() != Some(new)
+    {
+        let old_name = old.as_ref().map_or("/dev/null", |_| &dest);
+        show!("--- {old_name}\n+++ {dest}\n");
+        let old = old.as_deref().unwrap_or_default();
+        if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            show!("{}", keys::diff::unified(old, new));
+        } else {
+            cli::output::write_bytes(&keys::diff::exact(old, new));
+        }
+    }
+    for why in &outcome.errors {
+        eprintln!("Error: {dest}: {}", harmless(why));
+    }
+}
+
+fn definitions(given: &ArgMatches) -> Result<Definitions, CommandError> {
     let is_given = |name| given.value_source(name) == Some(ValueSource::CommandLine);
     let path = |bytes: &[u8]| PathBuf::from(OsString::from_vec(bytes.to_vec()));
 
@@ -162,38 +289,5 @@ fn definitions(given: &ArgMatches) -> Result<Vec<Result<Definition, String>>, Co
         _ => Err(CommandError::bad_args(
             "expected either SOURCE and DEST, or --templates-dir",
         )),
-    }
-}
-
-async fn run_one(
-    given: &ArgMatches,
-    session: &Session,
-    prefixes: &Prefixes,
-    definition: Definition,
-) -> Result<(), String> {
-    let dest = definition.dest.display().to_string();
-    let failed = |failure| format!("{dest}: {failure}");
-    let selection = Selection::new(Source::lasting(session.options.clone())?, prefixes.clone());
-    let patience = given.duration("command-timeout");
-    let template = Template::open(definition, selection, worker, patience).map_err(failed)?;
-
-    if given.is_on("dry-run") {
-        let (old, new) = template.preview().await.map_err(failed)?;
-        if old.as_ref() != Some(&new) {
-            let new_name = harmless(&dest);
-            let old_name = old.as_ref().map_or("/dev/null", |_| &new_name);
-            show!("--- {old_name}\n+++ {new_name}\n");
-            let old = old.unwrap_or_default();
-            if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-                show!("{}", keys::diff::unified(&old, &new));
-            } else {
-                cli::output::write_bytes(&keys::diff::exact(&old, &new));
-            }
-        }
-        Ok(())
-    } else if given.is_on("once") {
-        template.run_once().await.map_err(failed)
-    } else {
-        Err(failed(template.run().await))
     }
 }

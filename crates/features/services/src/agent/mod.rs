@@ -39,6 +39,7 @@ use crate::environment::Environment;
 use crate::follow::Source;
 use crate::problems::{Kind, Problems, Reporter};
 use crate::register::{AgentLink, Instances, Progress, Publisher};
+use crate::selection::{self, TemplateSocket};
 use crate::server::{AgentParts, Ports, Server};
 use crate::settings::Settings;
 use client::Client as _;
@@ -97,7 +98,7 @@ pub struct Agent {
 enum Registry {
     Server(Server),
     /// Without a listener, the agent follows only its own keys.
-    Alone(Box<Source>),
+    Alone(Box<Source>, Option<TemplateSocket>),
 }
 
 /// Whether an agent with this data directory has ever read the services of a cluster.
@@ -136,6 +137,9 @@ impl Agent {
             || has_api.then(|| ServicesDir::without_files(settings.prefixes.clone()));
         let services_dir = services_dir.transpose()?.or_else(without_files);
         settings.has_consul |= access.has_consul;
+        let identity = selection::identity(&cluster, &settings.prefixes);
+        // Without this socket, templates follow the cluster themselves.
+        let templates = || TemplateSocket::bind(&data_dir, identity).ok();
         let source = Source::lasting(cluster)?;
         let instances = watch::Sender::<Instances>::default();
         if services_dir.is_none() {
@@ -170,6 +174,7 @@ impl Agent {
             let parts = AgentParts {
                 cache,
                 local: api,
+                templates: templates(),
                 instances: instances.subscribe(),
                 counters: counters.clone(),
                 link: link.clone(),
@@ -187,7 +192,7 @@ impl Agent {
             );
             Registry::Server(server?)
         } else {
-            Registry::Alone(Box::new(source))
+            Registry::Alone(Box::new(source), templates())
         };
         Ok(Agent {
             registry,
@@ -217,11 +222,16 @@ impl Agent {
                     ended = server.accept() => ended,
                     ended = server.accept_at(self.socket.as_ref()) => ended,
                 },
-                Registry::Alone(source) => {
+                Registry::Alone(source, templates) => {
                     let instances = self.instances.subscribe();
                     let publisher =
                         Publisher::new(source, &self.counters, &self.problems, instances);
-                    publisher.for_agent(&self.link).run_alone().await
+                    let publisher = publisher.for_agent(&self.link);
+                    let feed = async { templates.as_ref()?.serve(None, &self.problems).await };
+                    tokio::select! {
+                        never = publisher.run_alone() => never,
+                        Some(never) = feed => never,
+                    }
                 }
             }
         };

@@ -10,22 +10,55 @@ use client::{Client, Error, cost};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use proto::error;
 use proto::etcdserverpb::RangeRequest;
+use serde::{Deserialize, Serialize};
 
-use super::position::Part;
 use super::{Position, read};
+use crate::layout::Span;
 
 const CONCURRENT_READS: usize = 16;
 
-/// The revision at which the cluster had exactly the keys that were delivered up to `position`.
+/// The delivered keys of one span.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Extent {
+    bounds: [Vec<u8>; 2],
+    revision: i64,
+    keys: i64,
+    is_mid_revision: bool,
+}
+
+impl Extent {
+    /// The same keys, which are known to be those of a later revision too.
+    pub(crate) fn at(self, revision: i64) -> Extent {
+        Extent { revision, ..self }
+    }
+
+    fn span(&self) -> Span {
+        let [start, end] = self.bounds.clone().map(Into::into);
+        Span { start, end }
+    }
+}
+
+impl Position {
+    pub(crate) fn extents(&self) -> Vec<Extent> {
+        let extents = self.parts.iter().map(|part| Extent {
+            bounds: [part.span.start.to_vec(), part.span.end.to_vec()],
+            revision: part.revision,
+            keys: part.keys,
+            is_mid_revision: part.is_mid_revision,
+        });
+        extents.collect()
+    }
+}
+
+/// The revision at which the cluster had exactly these keys, or 0 if there are none.
 /// `None`: events are on their way. `on_page` is called whenever a long comparison advances.
 pub(crate) async fn common_revision(
     client: &impl Client,
-    position: &Position,
+    parts: &[Extent],
     on_page: &impl Fn(),
 ) -> Result<Option<i64>, Error> {
-    let parts = &position.parts;
     let Some(newest) = parts.iter().max_by_key(|part| part.revision) else {
-        return Ok(None);
+        return Ok(Some(0));
     };
     if parts.iter().any(|part| part.is_mid_revision) {
         return Ok(None);
@@ -41,7 +74,7 @@ pub(crate) async fn common_revision(
     };
     match compare_at(newest.revision).await {
         Err(why) if why.is(&error::COMPACTED) => {
-            compare_at(read::probe(client, &newest.span).await?).await
+            compare_at(read::probe(client, &newest.span()).await?).await
         }
         result => result,
     }
@@ -49,13 +82,13 @@ pub(crate) async fn common_revision(
 
 async fn is_unchanged(
     client: &impl Client,
-    part: &Part,
+    part: &Extent,
     revision: i64,
     on_page: &impl Fn(),
 ) -> Result<bool, Error> {
     let range = RangeRequest {
-        key: part.span.start.clone(),
-        range_end: part.span.end.clone(),
+        key: part.span().start,
+        range_end: part.span().end,
         revision,
         keys_only: true,
         ..RangeRequest::default()

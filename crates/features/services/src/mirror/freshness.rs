@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::update::HEARTBEAT;
 
 /// The mirror is stale once a heartbeat is a second late.
-pub(super) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
+pub(crate) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
 /// The time for which a vanished instance is still served.
 pub(super) const GRACE_MS: u64 = 15_000;
 /// After a fault, leases keep expiring until their owners have reconnected too.

@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 
 use crate::directory::{Api, Directory, Gap, Key, Unknown};
 use crate::layout::{Prefixes, Span};
+pub(crate) use freshness::STALE_AFTER_MS;
 pub use freshness::Staleness;
-use freshness::{Freshness, GRACE_MS, STALE_AFTER_MS};
+use freshness::{Freshness, GRACE_MS};
 pub(crate) use ports::{Effect, Input, Lacks, Notice, Saved, SavedKey, Trouble};
 
 /// A member starts before its first election, so the first seconds are no trouble.
@@ -30,11 +31,8 @@ const LOOKS_MAX: u64 = 32;
 /// All times are those of one `Clock`.
 #[derive(Debug)]
 pub(crate) struct Mirror {
-    prefixes: Prefixes,
     /// The followed keys of v3.
     wanted: Vec<Span>,
-    /// The only services that are kept, by their names in lowercase.
-    selected: Option<BTreeSet<Vec<u8>>>,
     directory: Directory,
     freshness: Freshness,
     v3: V3,
@@ -113,10 +111,8 @@ impl Mirror {
         // From the time, so that the catalog's index keeps increasing after a restart.
         let index = now_ms * 1_000;
         Mirror {
-            directory: Directory::new(prefixes.clone(), index, bytes_max),
-            prefixes,
+            directory: Directory::new(prefixes, index, bytes_max),
             wanted: spans,
-            selected: None,
             freshness: Freshness::default(),
             v3: V3::Unknown,
             has_read_v2: false,
@@ -141,7 +137,6 @@ impl Mirror {
             Input::V2(update) => self.take_v2(update, now_ms),
             Input::Restored(saved) => self.restore(saved, now_ms),
             Input::OwnChecks(checks) => self.directory.set_own_checks(checks),
-            Input::Selected(services) => self.select(services),
             Input::Budget(bytes) => self.directory.bytes_max = bytes,
             Input::Tick {
                 unreachable,
@@ -298,18 +293,6 @@ impl Mirror {
         self.has_read_v2 = true;
     }
 
-    fn select(&mut self, services: BTreeSet<Vec<u8>>) {
-        let is_selected = |key: &[u8]| is_among(&services, &self.prefixes, key);
-        self.directory.retain(Api::V3, None, is_selected);
-        self.selected = Some(services);
-        self.load = Load::Planned;
-        self.has_read_v2 = false;
-    }
-
-    fn keeps(&self, key: &[u8]) -> bool {
-        (self.selected.as_ref()).is_none_or(|services| is_among(services, &self.prefixes, key))
-    }
-
     fn report_staleness(&mut self, unreachable: Option<&str>, now_ms: u64) {
         let uptime_ms = now_ms - self.started_ms;
         if uptime_ms < STARTING_MS || self.is_denied() || self.staleness(now_ms).is_none() {
@@ -341,9 +324,4 @@ impl Mirror {
     fn log(&mut self, notice: Notice) {
         self.effects.push(Effect::Log(notice));
     }
-}
-
-fn is_among(services: &BTreeSet<Vec<u8>>, prefixes: &Prefixes, key: &[u8]) -> bool {
-    let parts = prefixes.locate(key);
-    parts.is_some_and(|(name, _)| services.contains(&name.to_ascii_lowercase()))
 }

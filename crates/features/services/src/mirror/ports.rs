@@ -1,6 +1,6 @@
 //! The inputs and effects of a [`Mirror`](super::Mirror).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -14,8 +14,6 @@ pub(crate) enum Input<'a> {
     Restored(Saved),
     /// The current results of this host's checks, by key.
     OwnChecks(BTreeMap<Bytes, OwnCheck>),
-    /// Keep only the v3 keys of these services, which are in lowercase. A load follows.
-    Selected(BTreeSet<Vec<u8>>),
     /// The memory that the directory may use, in bytes.
     Budget(usize),
     /// Time has passed. `unreachable` is the reason why no member can be reached, if that is so.

@@ -420,23 +420,6 @@ fn untrusted_keys_are_discarded_with_the_cache() {
 }
 
 #[test]
-fn a_selection_keeps_only_its_services_and_its_own_load_is_no_fault() {
-    let mut rig = Rig::loaded(&["services/db/a", "services/web/b", "services/web/c"]);
-    rig.take(Input::Selected([b"web".to_vec()].into()));
-    rig.load(&["services/db/a", "services/web/b"]);
-    rig.v2(V2Update::Loaded);
-    assert_eq!(rig.served(), "b");
-
-    assert_eq!(rig.event(EventType::Put, "services/web2/d"), []);
-    assert_eq!(rig.mirror.revision(), 5);
-    rig.event(EventType::Put, "/services/WEB/e");
-    assert_eq!(rig.served(), "e b");
-
-    rig.load(&[]);
-    assert_eq!(rig.served(), "e b?");
-}
-
-#[test]
 fn a_full_directory_asks_for_a_load_once_it_has_room() {
     let keys = ["services/web/a", "services/web/b", "services/web/c"];
     let mut rig = Rig::new(1_000);

@@ -45,9 +45,8 @@ impl Mirror {
         self.denied = Gap::denied(&self.wanted, readable);
         self.directory.set_gaps(|_| false, self.denied.clone());
 
-        // A selection reports a denial with each of its queries instead.
         let unreadable = self.unreadable();
-        if unreadable != before && !unreadable.is_empty() && self.selected.is_none() {
+        if unreadable != before && !unreadable.is_empty() {
             self.log(Notice::Unreadable(unreadable));
         }
     }
@@ -79,9 +78,7 @@ impl Mirror {
             self.directory.vanish(&key, grace);
         }
         for kv in page {
-            if self.keeps(&kv.key) {
-                self.put(kv, grace);
-            }
+            self.put(kv, grace);
         }
     }
 
@@ -110,11 +107,7 @@ impl Mirror {
         let grace = self.freshness.grace_end_ms(now_ms);
         for event in events {
             let Some(kv) = &event.kv else { continue };
-            // Also for a key that is not kept: a member that lacks its change must not be read.
             self.revision = self.revision.max(kv.mod_revision);
-            if !self.keeps(&kv.key) {
-                continue;
-            }
 
             let is_deleted = event.r#type() == EventType::Delete;
             let key = Key::v3(kv.key.clone());
@@ -175,6 +168,7 @@ impl Mirror {
             self.forget();
             self.v3 = V3::Denied(trouble);
         }
+        self.last_error = Some(why.to_owned());
         self.effects.push(Effect::Refused(true));
         self.report(trouble, Some(why.to_owned()));
     }

@@ -1,139 +1,136 @@
-//! Follows a few services and plain keys, and answers queries about them at one revision.
+//! Answers the queries of some templates at one revision.
 //!
-//! Instances pass through a mirror, so they have the drains and the grace period of DNS. A name
-//! matches in any case, so all services are watched, but only the selected ones are kept.
+//! ```text
+//! Selection --+-- plain --> kept                        a follower for each template
+//!             +-- feed --+-- socket --> reader          the agent's mirror
+//!                        +-- reader                     or the one mirror of this process
+//! ```
+//!
+//! Instances come from a mirror, so they have the drains and the grace period of DNS.
 //!
 //! Start with [`Selection::snapshot`].
 
+mod feed;
 mod kept;
+mod plain;
 mod query;
+mod reader;
+mod similar;
+mod socket;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::rc::Rc;
 use std::time::Duration;
 
 use backoff::Backoff;
-use tokio::sync::Notify;
+use futures_util::future::join_all;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::environment::Environment;
-use crate::follow::{Follower, Position, Source, Subscriber, alignment, is_refusal, reason};
-use crate::layout::Prefixes;
-use crate::mirror::Input;
-use crate::shared_mirror::{STALE_POLL, SharedMirror};
-use crate::update::Update;
-use kept::{Kept, VALUE_BYTES_MAX};
+use crate::follow::{Source, alignment, is_refusal, reason};
+use crate::shared_mirror::STALE_POLL;
+pub use feed::Feed;
+use feed::Subscription;
+use plain::PlainKeys;
 pub use query::{Answer, Query, Target};
+use reader::NotReady;
+pub(crate) use socket::{TemplateSocket, identity};
 
 /// Pauses between the attempts at a snapshot.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
-/// The answers to the selected queries. Only v2 instances, and those in their grace period, are not
-/// of `revision`.
+pub type Answers = BTreeMap<Query, Answer>;
+
+/// Only v2 instances, and those in their grace period, are not of `revision`.
 #[derive(Debug, Default)]
 pub struct Snapshot {
     pub revision: i64,
-    pub answers: BTreeMap<Query, Answer>,
+    /// For each template.
+    pub answers: Vec<Answers>,
 }
 
 /// The reason why there is no snapshot.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Unavailable {
     #[error("cannot read from the cluster: {0}; see `quorate status`")]
     Outage(String),
     #[error("the cluster denies access: {0}; check the user's password and permissions")]
     Denied(String),
-    #[error("the keys exceed {} MiB; read narrower prefixes", VALUE_BYTES_MAX >> 20)]
-    TooManyKeys,
 }
 
 /// The selected part of a cluster's keys. [`Selection::follow`] must run beside its other methods.
 pub struct Selection {
-    source: Source,
-    mirror: SharedMirror,
-    kept: RefCell<Kept>,
-    position: Rc<RefCell<Option<Position>>>,
-    reselected: Notify,
+    feed: Rc<Feed>,
+    instances: Mutex<Subscription>,
+    /// For each template: its plain keys, and its queries about services.
+    parts: Vec<(PlainKeys, RefCell<BTreeSet<Query>>)>,
+    keys_changed: Rc<Notify>,
+    /// The versions of the plain keys that the caller knows.
+    seen: RefCell<Vec<(u64, bool)>>,
     /// The time of the last sign that a snapshot is getting closer.
     progressed: Cell<Instant>,
-    /// The fingerprint that the caller knows.
-    seen: Cell<u64>,
 }
 
 impl Selection {
-    /// Selects nothing. `source` must be [lasting](Source::lasting).
-    pub fn new(source: Source, prefixes: Prefixes) -> Selection {
-        Selection {
-            source,
-            kept: Kept::new(prefixes.clone()).into(),
-            mirror: SharedMirror::new(prefixes, false, Environment::standalone()),
-            position: Rc::default(),
-            reselected: Notify::new(),
+    /// Selects nothing for `count` templates.
+    ///
+    /// # Errors
+    /// As [`Source::new`].
+    pub fn new(feed: &Rc<Feed>, count: usize) -> Result<Selection, String> {
+        let keys_changed = Rc::new(Notify::new());
+        let part = |_| {
+            let source = Source::lasting(feed.cluster.clone())?;
+            Ok((
+                PlainKeys::new(source, keys_changed.clone()),
+                RefCell::default(),
+            ))
+        };
+        Ok(Selection {
+            feed: feed.clone(),
+            instances: Subscription::new(feed.clone()).into(),
+            parts: (0..count).map(part).collect::<Result<_, String>>()?,
+            keys_changed,
+            seen: RefCell::default(),
             progressed: Cell::new(Instant::now()),
-            seen: Cell::new(0),
-        }
+        })
     }
 
-    /// Replaces the queries, and loads their keys.
-    pub fn select(&self, queries: BTreeSet<Query>) {
-        let services = self.kept.borrow_mut().select(queries);
-        self.mirror.apply(Input::Selected(services));
-        self.position.take();
-        self.reselected.notify_one();
+    /// Replaces the queries of one template.
+    pub fn select(&self, template: usize, queries: BTreeSet<Query>) {
+        let (keys, services) = &self.parts[template];
+        let (of_keys, of_services) = queries.into_iter().partition(Query::reads_keys);
+        keys.select(of_keys);
+        services.replace(of_services);
     }
 
     pub async fn follow(&self) -> ! {
-        loop {
-            // The old follower must not run again once the queries have changed.
-            tokio::select! {
-                biased;
-                () = self.reselected.notified() => {}
-                never = self.follow_queries() => return never,
-            }
-        }
+        join_all(self.parts.iter().map(|(keys, _)| keys.follow())).await;
+        std::future::pending().await
     }
 
-    async fn follow_queries(&self) -> ! {
-        let spans = self.kept.borrow().spans();
-        if spans.is_empty() {
-            std::future::pending::<!>().await;
-        }
-
-        let follower = Follower::new(&self.source, spans, &[self]).sharing(self.position.clone());
-        let reads_services = self.kept.borrow().reads_services();
-        tokio::select! {
-            never = follower.run() => never,
-            never = self.mirror.follow_v2(&self.source), if reads_services => never,
-        }
+    fn versions(&self) -> Vec<(u64, bool)> {
+        self.parts.iter().map(|(keys, _)| keys.version()).collect()
     }
 
     /// Waits until a snapshot may differ from the last one, or the cluster is lost or back.
     pub async fn changed(&self) {
-        loop {
-            let fingerprint = self.fingerprint();
-            if self.seen.replace(fingerprint) != fingerprint {
-                return;
+        let of_keys = async {
+            while self.seen.replace(self.versions()) == self.versions() {
+                let _ = timeout(STALE_POLL, self.keys_changed.notified()).await;
             }
-            let _ = timeout(STALE_POLL, self.mirror.changed.notified()).await;
+        };
+        let of_instances = async { self.instances.lock().await.changed().await };
+        tokio::select! {
+            () = of_keys => {}
+            () = of_instances => {}
         }
-    }
-
-    fn fingerprint(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        let state = self.mirror.state();
-        self.kept
-            .borrow()
-            .fingerprint(state.directory(), &mut hasher);
-        self.mirror.staleness().is_some().hash(&mut hasher);
-        hasher.finish()
     }
 
     /// Answers all queries at one revision.
     ///
     /// # Errors
-    /// The keys are denied or too large, or the cluster has made no progress for `patience`.
+    /// The cluster has made no progress for `patience`, or has just ended the user's access.
     pub async fn snapshot(&self, patience: Duration) -> Result<Snapshot, Unavailable> {
         self.progressed.set(Instant::now());
         let stalled = async {
@@ -141,13 +138,19 @@ impl Selection {
                 sleep_until(self.progressed.get() + patience).await;
             }
         };
+        let last = RefCell::new(NotReady::default());
         let attempts = async {
-            let mut pauses = PAUSES;
+            let (mut pauses, mut progress) = (PAUSES, BTreeSet::new());
             loop {
-                match self.try_snapshot().await.transpose() {
-                    Some(result) => return result,
-                    None => sleep(pauses.pause()).await,
+                let waiting = match self.try_snapshot().await? {
+                    Ok(snapshot) => return Ok(snapshot),
+                    Err(waiting) => waiting,
+                };
+                if waiting.cause.is_none() && progress.insert(waiting.progress) {
+                    self.progressed.set(Instant::now());
                 }
+                last.replace(waiting);
+                sleep(pauses.pause()).await;
             }
         };
 
@@ -155,82 +158,55 @@ impl Selection {
             biased;
             result = attempts => result,
             () = stalled => {
-                let cause = self.source.channel.unreachable();
-                let cause = cause.or_else(|| self.mirror.state().last_error().map(str::to_owned));
-                Err(Unavailable::Outage(cause.unwrap_or_else(|| self.source.silence())))
+                let cause = last.take().cause.unwrap_or_else(|| self.feed.source.silence());
+                Err(Unavailable::Outage(cause))
             }
         }
     }
 
-    async fn try_snapshot(&self) -> Result<Option<Snapshot>, Unavailable> {
-        self.seen.set(self.fingerprint());
-        if self.kept.borrow().is_empty() {
-            return Ok(Some(Snapshot::default()));
-        }
-        let Some(position) = self.usable_position()? else {
-            return Ok(None);
+    async fn try_snapshot(&self) -> Result<Result<Snapshot, NotReady>, Unavailable> {
+        let mut instances = self.instances.lock().await;
+        let services = self.parts.iter().flat_map(|(_, own)| own.borrow().clone());
+        instances.select(services.collect());
+        let extents = instances.read().await;
+        self.seen.replace(self.versions());
+        let mut extents = match extents {
+            Ok(extents) => extents,
+            Err(waiting) => return Ok(Err(waiting)),
         };
 
-        // No await separates the answers from the position, so the comparison covers them.
-        let answers = self.kept.borrow().answers(self.mirror.state().directory());
+        // Only a source with a follower fails over. Without one, all extents have the same revision.
+        let (mut answers, mut source) = (Vec::new(), &self.feed.source);
+        for (keys, services) in &self.parts {
+            let (mut own, own_extents) = match keys.read() {
+                Ok(read) => read,
+                Err(waiting) => return Ok(Err(waiting)),
+            };
+            if !own_extents.is_empty() {
+                source = &keys.source;
+            }
+            extents.extend(own_extents);
+            let answer = |query| Some((Query::clone(query), instances.answers.get(query)?.clone()));
+            own.extend(services.borrow().iter().filter_map(answer));
+            answers.push(own);
+        }
+
+        extents.sort();
+        extents.dedup();
         let on_page = || self.progressed.set(Instant::now());
-        match alignment::common_revision(&self.source, &position, &on_page).await {
-            Ok(revision) => Ok(revision.map(|revision| Snapshot { revision, answers })),
+        match alignment::common_revision(source, &extents, &on_page).await {
+            Ok(Some(revision)) => Ok(Ok(Snapshot { revision, answers })),
+            Ok(None) => Ok(Err(NotReady::default())),
             Err(why) if is_refusal(&why) => Err(Unavailable::Denied(reason(&why))),
-            Err(why) => {
-                self.mirror.take(Update::Failed(&reason(&why)));
-                Ok(None)
-            }
+            Err(why) => Ok(Err(NotReady {
+                cause: Some(reason(&why)),
+                progress: 0,
+            })),
         }
     }
 
-    /// The position, if all keys are loaded and were confirmed recently.
-    fn usable_position(&self) -> Result<Option<Position>, Unavailable> {
-        let kept = self.kept.borrow();
-        if let Some(refusal) = kept.refusal.clone() {
-            return Err(Unavailable::Denied(refusal));
-        }
-        let position = self.position.borrow().clone();
-        let Some(position) = position.filter(|position| position.covers(&kept.readable)) else {
-            return Ok(None);
-        };
-
-        if kept.is_full {
-            return Err(Unavailable::TooManyKeys);
-        }
-        let lacks_v2 = kept.reads_services() && self.mirror.state().known().is_none();
-        Ok((!lacks_v2 && self.mirror.staleness().is_none()).then_some(position))
-    }
-}
-
-impl Subscriber for Selection {
-    fn take(&self, update: Update<'_>) {
-        let mut kept = self.kept.borrow_mut();
-        let version = kept.version;
-        kept.take(update);
-        if let Update::Page(..) = update {
-            self.progressed.set(Instant::now());
-        }
-        self.mirror.take(match update {
-            // The mirror would log advice that is meant for DNS.
-            Update::Refused(_) => Update::Untrusted,
-            _ => update,
-        });
-
-        if kept.version != version {
-            self.mirror.changed.notify_waiters();
-        }
-    }
-
-    fn revision(&self) -> i64 {
-        self.mirror.revision()
-    }
-
-    fn lacks_keys(&self, is_thorough: bool) -> bool {
-        self.mirror.lacks_keys(is_thorough) || is_thorough && self.kept.borrow().may_fit_now
-    }
-
-    fn confirmation_due(&self) -> Option<Instant> {
-        self.mirror.confirmation_due()
+    /// Names what a template may have meant with a key or a prefix that does not exist.
+    pub async fn similar_key(&self, template: usize, query: &Query) -> Option<String> {
+        similar::similar_key(&self.parts[template].0.source, query).await
     }
 }

@@ -1,19 +1,19 @@
 //! The questions that a selection answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::directory::{Directory, Entry, Unknown};
 use crate::layout::Span;
-use crate::names::{Address, quoted};
+use crate::names::{Address, is_dns_name, quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Query {
     /// The passing instances.
     Service { name: String, tag: Option<String> },
-    /// The names of the services that have keys, if they are valid in DNS.
+    /// The names of the registered services, if they are valid in DNS.
     Services,
     /// A key, which is not empty.
     Key(String),
@@ -22,6 +22,18 @@ pub enum Query {
 }
 
 impl Query {
+    pub fn reads_keys(&self) -> bool {
+        matches!(self, Query::Key(_) | Query::Keys(_))
+    }
+
+    /// The name of its service, in lowercase.
+    pub fn service(&self) -> Option<String> {
+        match self {
+            Query::Service { name, .. } => Some(name.to_ascii_lowercase()),
+            _ => None,
+        }
+    }
+
     /// Its plain keys.
     pub(super) fn span(&self) -> Option<Span> {
         match self {
@@ -51,6 +63,11 @@ impl fmt::Display for Query {
 pub enum Answer {
     /// One for each address, sorted by it.
     Instances(Vec<Target>),
+    /// No instance of any health has this name and tag.
+    Absent {
+        /// What may have been meant, such as `service "web"`.
+        similar: Option<String>,
+    },
     /// Sorted.
     Names(Vec<String>),
     Value(Option<String>),
@@ -58,10 +75,30 @@ pub enum Answer {
     Values(BTreeMap<String, String>),
     /// The user may not read all of it.
     Denied,
+    /// The user may read nothing, for this reason.
+    Refused(String),
     /// It could not be read or kept, for this reason.
     Unknown(String),
     /// This key, in quotes, or its value is not UTF-8.
     NotText(String),
+}
+
+impl Answer {
+    /// The reason why this does not answer `query`, if it does not.
+    pub fn fault(&self, query: &Query) -> Option<String> {
+        Some(match self {
+            Answer::Denied => {
+                format!("permission denied for {query}; grant read access to the user")
+            }
+            Answer::Refused(why) => format!(
+                "permission denied for {query}, because the cluster denies access: {why}; check \
+                 the user's password and permissions"
+            ),
+            Answer::Unknown(why) => format!("cannot read {query}: {why}"),
+            Answer::NotText(key) => format!("key {key} is not UTF-8 text"),
+            _ => return None,
+        })
+    }
 }
 
 impl From<Unknown> for Answer {
@@ -88,15 +125,26 @@ pub struct Target {
     pub metadata: BTreeMap<String, String>,
 }
 
+/// A service that does not fit into memory is listed, so that it is not taken for gone.
+pub(super) fn names(directory: &Directory) -> Result<Answer, Unknown> {
+    let names = directory.names().chain(directory.evicted());
+    let names = BTreeSet::from_iter(names.filter(|name| is_dns_name(name)));
+    match directory.doubt(None).filter(|_| names.is_empty()) {
+        Some(why) => Err(why),
+        None => Ok(Answer::Names(
+            names.into_iter().map(str::to_owned).collect(),
+        )),
+    }
+}
+
 /// The instances of a service's SRV records. `name` is in lowercase.
 pub(super) fn targets(
     directory: &Directory,
     name: &str,
     tag: Option<&str>,
-) -> Result<Vec<Target>, Unknown> {
-    let is_wanted = |Entry { instance, .. }: &Entry| {
-        instance.is_passing() && tag.is_none_or(|tag| instance.has_tag(tag))
-    };
+) -> Result<Answer, Unknown> {
+    let has_tag = |entry: &Entry| tag.is_none_or(|tag| entry.instance.has_tag(tag));
+    let is_wanted = |entry: &Entry| entry.instance.is_passing() && has_tag(entry);
     let mut targets = BTreeMap::new();
     for entry in directory.find(name, is_wanted)? {
         let instance = &entry.instance;
@@ -118,7 +166,34 @@ pub(super) fn targets(
             .entry((address.host, address.port))
             .or_insert(target);
     }
-    Ok(targets.into_values().collect())
+    if targets.is_empty() && directory.find(name, has_tag)?.is_empty() {
+        let similar = similar_service(directory, name, tag);
+        return Ok(Answer::Absent { similar });
+    }
+    Ok(Answer::Instances(targets.into_values().collect()))
+}
+
+fn similar_service(directory: &Directory, name: &str, tag: Option<&str>) -> Option<String> {
+    fn is_similar(one: &str, other: &str) -> bool {
+        let shares_end = one.bytes().next() == other.bytes().next()
+            || one.bytes().last() == other.bytes().last();
+        shares_end
+            && one.len().abs_diff(other.len()) <= 1
+            && strsim::osa_distance(one, other) <= 1 + one.len() / 8
+    }
+
+    let entries = directory.find(name, |_| true).ok()?;
+    match tag.filter(|_| !entries.is_empty()) {
+        Some(tag) => {
+            let mut tags = entries.iter().flat_map(|entry| &entry.instance.tags);
+            let found = tags.find(|own| is_similar(tag, own))?;
+            Some(format!("the tag {}", quoted(found)))
+        }
+        None => {
+            let found = directory.names().find(|own| is_similar(name, own))?;
+            Some(format!("service {}", quoted(found)))
+        }
+    }
 }
 
 fn as_word(id: &str) -> String {

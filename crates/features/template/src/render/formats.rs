@@ -1,62 +1,192 @@
 //! The filters `fromjson`, `tojson`, `fromyaml` and `toyaml`. Their errors quote no value.
 
-use minijinja::value::ValueKind;
-use minijinja::{Environment, Error, ErrorKind, Value};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use minijinja::value::{Kwargs, Object, ObjectRepr, Rest, ValueKind, from_args};
+use minijinja::{Environment, Error, State, Value};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 use yaml::{Content, Invalid, Limits, Node, Problem};
 
-use super::{Unknown, invalid};
+use super::{Unknown, builtins, foreign, invalid, strict};
 
 /// The depth is that of `serde_json`. The size is four times what a template may read.
 const YAML_LIMITS: Limits = Limits {
     depth: 128,
     size: 64 << 20,
 };
+const INDENT_MAX: usize = 64;
+
+/// A number in JSON that no integer or float can hold.
+#[derive(Debug)]
+pub(super) struct Digits(String);
+
+impl Digits {
+    pub(super) fn is_in(value: &Value) -> bool {
+        value.downcast_object_ref::<Digits>().is_some()
+    }
+}
+
+impl Object for Digits {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Plain
+    }
+
+    fn render(self: &Arc<Self>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A value on its way into either format.
+enum Tree {
+    /// A null, a boolean or a number, as it is written.
+    Atom(String),
+    Text(String),
+    List(Vec<Tree>),
+    Mapping(BTreeMap<String, Tree>),
+}
 
 pub(super) fn add_to(environment: &mut Environment<'_>) {
-    environment.add_filter("fromjson", |value: Value| parse(value, from_json));
-    environment.add_filter("fromyaml", |value: Value| parse(value, from_yaml));
-    environment.add_filter("tojson", |value: Value| {
-        Ok::<_, Error>(to_json(&value)?.to_string())
+    environment.add_filter("fromjson", |state: &State, value: &Value| {
+        parse(state, value, from_json)
     });
-    environment.add_filter("toyaml", |value: Value| {
-        Ok::<_, Error>(to_yaml(&to_json(&value)?).join("\n"))
+    environment.add_filter("fromyaml", |state: &State, value: &Value| {
+        parse(state, value, from_yaml)
+    });
+    environment.add_filter(
+        "tojson",
+        |state: &State, value: &Value, rest: Rest<Value>| {
+            builtins::check(state, &rest, strict::defined)?;
+            let (indent, options): (Option<usize>, Kwargs) = from_args(&rest)?;
+            let indent = indent.or(options.get("indent")?);
+            options.assert_all_used()?;
+            let mut text = String::new();
+            let indent = indent.map(|indent| indent.min(INDENT_MAX));
+            write_json(&mut text, &Tree::checked(state, value)?, indent, 0);
+            Ok::<_, Error>(text)
+        },
+    );
+    environment.add_filter("toyaml", |state: &State, value: &Value| {
+        Ok::<_, Error>(to_yaml(&Tree::checked(state, value)?).join("\n"))
     });
 }
 
-fn parse(value: Value, parser: fn(&str) -> Result<Value, Error>) -> Result<Value, Error> {
-    match value.as_str() {
-        _ if Unknown::is_in(&value) => Ok(Value::from_object(Unknown)),
-        Some(text) => parser(text.trim_start_matches('\u{feff}')),
-        None => Err(invalid(format!("expected text, not {}", value.kind()))),
+fn parse(
+    state: &State,
+    value: &Value,
+    parser: fn(&str) -> Result<Value, Error>,
+) -> Result<Value, Error> {
+    strict::present(state, value)?;
+    let text = match value.as_str() {
+        _ if Unknown::is_in(value) => return Ok(Value::from_object(Unknown)),
+        Some(text) => text,
+        None => return Err(invalid(format!("expected text, not {}", value.kind()))),
+    };
+    let parsed = parser(foreign::plain(text).trim_start_matches('\u{feff}'))?;
+    // An escape can stand for any character, and has a special one.
+    if foreign::has_marks(text) {
+        return Ok(foreign::with_texts(&parsed, &foreign::marked));
     }
+    Ok(parsed)
 }
 
 fn from_json(text: &str) -> Result<Value, Error> {
-    let json = serde_json::from_str::<Json>(text);
-    let json = json.map_err(|why| invalid(format!("the value is not JSON: {why}")))?;
-    Ok(Value::from_serialize(json))
+    let value = serde_json::from_str(text).and_then(|raw| json_value(raw, 0));
+    value.map_err(|why| invalid(format!("the value is not JSON: {why}")))
 }
 
-fn to_json(value: &Value) -> Result<Json, Error> {
-    check_defined(value)?;
-    let mut json = serde_json::to_value(value).map_err(|why| invalid(why.to_string()))?;
-    json.sort_all_objects();
-    Ok(json)
-}
-
-/// Serialization would turn an undefined value into null.
-fn check_defined(value: &Value) -> Result<(), Error> {
-    match value.kind() {
-        ValueKind::Undefined => Err(ErrorKind::UndefinedError.into()),
-        ValueKind::Map => {
-            (value.try_iter()?).try_for_each(|key| check_defined(&value.get_item(&key)?))
+/// Reads one level at a time, because only raw text has all digits of a number.
+fn json_value(raw: &RawValue, depth: usize) -> serde_json::Result<Value> {
+    let text = raw.get();
+    let inner = |raw| json_value(raw, depth + 1);
+    match text.as_bytes()[0] {
+        b'[' | b'{' if depth == YAML_LIMITS.depth => {
+            Err(serde::de::Error::custom("nested too deeply"))
         }
-        ValueKind::Seq | ValueKind::Iterable => {
-            value.try_iter()?.try_for_each(|item| check_defined(&item))
-        }
-        _ => Ok(()),
+        b'[' => (serde_json::from_str::<Vec<&RawValue>>(text)?.into_iter())
+            .map(inner)
+            .collect(),
+        b'{' => (serde_json::from_str::<BTreeMap<String, &RawValue>>(text)?.into_iter())
+            .map(|(key, raw)| Ok((key, inner(raw)?)))
+            .collect(),
+        b'-' | b'0'..=b'9' => Ok(json_number(text)),
+        _ => serde_json::from_str::<Json>(text).map(Value::from_serialize),
     }
+}
+
+fn json_number(text: &str) -> Value {
+    let significant = |text: &str| {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+        mantissa
+            .replace(['-', '.'], "")
+            .trim_matches('0')
+            .to_owned()
+    };
+    let is_exact = |float: &f64| {
+        text.contains(['.', 'e', 'E']) && significant(&format!("{float:e}")) == significant(text)
+    };
+    (text.parse::<i64>().ok().map(Value::from))
+        .or_else(|| text.parse::<i128>().ok().map(Value::from))
+        .or_else(|| text.parse().ok().filter(is_exact).map(Value::from))
+        .unwrap_or_else(|| Value::from_object(Digits(text.to_owned())))
+}
+
+impl Tree {
+    fn checked(state: &State, value: &Value) -> Result<Tree, Error> {
+        strict::throughout(state, value, strict::defined)?;
+        Tree::of(value)
+    }
+
+    /// Texts lose their marks, because they will be quoted.
+    fn of(value: &Value) -> Result<Tree, Error> {
+        let text = |value: &Value| foreign::plain(&value.to_string()).into_owned();
+        Ok(match value.kind() {
+            ValueKind::String => Tree::Text(text(value)),
+            ValueKind::Seq | ValueKind::Iterable => {
+                let items = value.try_iter()?.map(|item| Tree::of(&item));
+                Tree::List(items.collect::<Result<_, _>>()?)
+            }
+            ValueKind::Map => {
+                let entry = |key: Value| Ok((text(&key), Tree::of(&value.get_item(&key)?)?));
+                Tree::Mapping(value.try_iter()?.map(entry).collect::<Result<_, Error>>()?)
+            }
+            _ if Digits::is_in(value) => Tree::Atom(value.to_string()),
+            _ => Tree::Atom(serde_json::to_string(value).map_err(|why| invalid(why.to_string()))?),
+        })
+    }
+
+    fn is_block(&self) -> bool {
+        matches!(self, Tree::List(items) if !items.is_empty())
+            || matches!(self, Tree::Mapping(entries) if !entries.is_empty())
+    }
+}
+
+fn write_json(text: &mut String, tree: &Tree, indent: Option<usize>, depth: usize) {
+    let (brackets, items): (_, Vec<_>) = match tree {
+        Tree::Atom(atom) => return text.push_str(atom),
+        Tree::Text(own) => return text.push_str(&Json::from(own.as_str()).to_string()),
+        Tree::List(items) => (['[', ']'], items.iter().map(|item| (None, item)).collect()),
+        Tree::Mapping(all) => (
+            ['{', '}'],
+            all.iter().map(|(key, it)| (Some(key), it)).collect(),
+        ),
+    };
+    let indent = indent.filter(|_| tree.is_block());
+    let line = |depth| indent.map_or(String::new(), |by| format!("\n{}", " ".repeat(by * depth)));
+    text.push(brackets[0]);
+    for (index, (key, item)) in items.into_iter().enumerate() {
+        text.extend((index > 0).then_some(','));
+        text.push_str(&line(depth + 1));
+        if let Some(key) = key {
+            text.push_str(&Json::from(key.as_str()).to_string());
+            text.push_str(if indent.is_some() { ": " } else { ":" });
+        }
+        write_json(text, item, indent, depth + 1);
+    }
+    text.push_str(&line(depth));
+    text.push(brackets[1]);
 }
 
 fn from_yaml(text: &str) -> Result<Value, Error> {
@@ -107,21 +237,21 @@ fn not_yaml(why: Invalid) -> Error {
 }
 
 /// The lines of a value in block style. All text is quoted.
-fn to_yaml(value: &Json) -> Vec<String> {
+fn to_yaml(value: &Tree) -> Vec<String> {
     let mut lines = Vec::new();
     let indented = |line| format!("  {line}");
     match value {
-        Json::Array(items) if !items.is_empty() => {
+        Tree::List(items) if !items.is_empty() => {
             for item in items {
                 let mut inner = to_yaml(item).into_iter();
                 lines.extend(inner.next().map(|first| format!("- {first}")));
                 lines.extend(inner.map(indented));
             }
         }
-        Json::Object(entries) if !entries.is_empty() => {
+        Tree::Mapping(entries) if !entries.is_empty() => {
             for (key, item) in entries {
                 let inner = to_yaml(item);
-                if is_block(item) {
+                if item.is_block() {
                     lines.push(format!("{}:", yaml_text(key)));
                     lines.extend(inner.into_iter().map(indented));
                 } else {
@@ -129,15 +259,12 @@ fn to_yaml(value: &Json) -> Vec<String> {
                 }
             }
         }
-        Json::String(text) => lines.push(yaml_text(text)),
-        _ => lines.push(value.to_string()),
+        Tree::List(_) => lines.push("[]".to_owned()),
+        Tree::Mapping(_) => lines.push("{}".to_owned()),
+        Tree::Text(text) => lines.push(yaml_text(text)),
+        Tree::Atom(atom) => lines.push(atom.clone()),
     }
     lines
-}
-
-fn is_block(value: &Json) -> bool {
-    value.as_array().is_some_and(|items| !items.is_empty())
-        || value.as_object().is_some_and(|entries| !entries.is_empty())
 }
 
 /// JSON's quoting, plus escapes for the characters that YAML forbids or reads as line breaks.

@@ -8,18 +8,40 @@ fn key(name: &str) -> Query {
     Query::Key(name.to_owned())
 }
 
-/// Renders with `value` in the key `/v`. A problem is returned as `LINE: TEXT`.
+fn render(source: &str, answers: Vec<(Query, Answer)>) -> (Report, Vec<u8>) {
+    let answers = answers.into_iter();
+    let task = Task::Render {
+        answers: answers
+            .map(|(query, it)| (Cow::Owned(query), Cow::Owned(it)))
+            .collect(),
+        foreign: vec!["services/".to_owned()].into(),
+    };
+    let source = source.into();
+    serve(Request { source, task })
+}
+
+/// Renders with `value` in the keys `/v` and `services/v`, and in the tag and the metadata of `web`.
+/// A problem is returned as `LINE: TEXT`.
 fn with_value(source: &str, value: &str) -> String {
-    let idle = Query::Service {
-        name: "idle".to_owned(),
+    let service = |name: &str| Query::Service {
+        name: name.to_owned(),
         tag: None,
     };
+    let target = json!({
+        "id": "a", "address": "[::1]:80", "host": "::1", "port": 80, "weight": 1, "priority": 0,
+        "tags": [value], "metadata": {"v": value, value: value},
+    });
     let answers = vec![
         (key("/v"), Answer::Value(Some(value.to_owned()))),
         (key("/absent"), Answer::Value(None)),
         (key("/denied"), Answer::Denied),
         (Query::Keys("/no/".to_owned()), Answer::Values([].into())),
-        (idle, Answer::Instances(Vec::new())),
+        (service("idle"), Answer::Absent { similar: None }),
+        (
+            service("web"),
+            Answer::Instances(vec![serde_json::from_value(target).unwrap()]),
+        ),
+        (key("services/v"), Answer::Value(Some(value.to_owned()))),
     ];
     let (report, text) = render(source, answers);
     match report.problem {
@@ -75,6 +97,266 @@ fn what_is_missing_is_an_error_with_its_line_unless_the_template_allows_it() {
     ] {
         let result = with_value(&format!("\n{{{{ {expression} }}}}"), "{}");
         assert!(result.starts_with(expected), "{expression}: {result}");
+    }
+}
+
+const FILTERS: &str = "abs attr('a') batch(1) bool capitalize chain([1]) count dictsort e escape first \
+    float format('a') fromjson fromyaml groupby('a') indent int items join last length lines list lower \
+    map('upper') max min pprint raw reject rejectattr('a') replace('a','b') reverse round safe select \
+    selectattr('a') slice(1) sort split string sum title tojson toyaml trim truncate unique upper \
+    urlencode zip([1])";
+const TYPE_TESTS: &str = "boolean eq(1) equalto(1) escaped false float in([1]) int integer iterable \
+    mapping ne(1) none number safe sameas(1) sequence string true";
+const VALUE_TESTS: &str = "divisibleby(2) endingwith('a') even filter ge(1) greaterthan(1) gt(1) le(1) \
+    lessthan(1) lower lt(1) odd startingwith('a') test upper";
+
+/// `X` stands for the operand.
+fn uses() -> impl Iterator<Item = String> {
+    let operators = "+ - * / // % ** ~ < <= > >=".split(' ');
+    let others = "-(X);1<2<X;1 in X;X in 'a';X[1:];X.upper();'a'.startswith(X);[1][X];[X]|join;[[X]]|string;\
+        {'a':X};[1]|join(X);'a'|replace('a',X);'%s'|format(X);[X,1]|sort;[X]|max;range(1,X);key(X);\
+        keys(X);env(X);service(X);service('web',X);service('web',tag=X);service('idle',allow_empty=X)";
+    let filters = FILTERS.split(' ').filter(|name| !name.starts_with("to"));
+    (filters.map(|filter| format!("X | {filter}")))
+        .chain(VALUE_TESTS.split(' ').map(|test| format!("X is {test}")))
+        .chain(operators.flat_map(|it| [format!("X {it} 1"), format!("1 {it} X")]))
+        .chain(others.split(';').map(str::to_owned))
+}
+
+#[test]
+fn an_undefined_value_or_a_null_fails_in_every_operation_and_is_named() {
+    let result = |source: &str, operand| {
+        let source = format!(
+            "{{% set c = key('/v') | fromjson %}}{}",
+            source.replace('X', operand)
+        );
+        with_value(&source, r#"{"port": null}"#)
+    };
+    let printed = |expression: String| format!("{{{{ {expression} }}}}");
+    for source in uses()
+        .map(printed)
+        .chain(["{% for i in X %}{% endfor %}".to_owned()])
+    {
+        assert_eq!(
+            result(&source, "c.prot"),
+            "1: undefined value: c.prot",
+            "{source}"
+        );
+        let null = result(&source, "c.port");
+        assert!(
+            null.starts_with("1: a null value cannot be used: c.port"),
+            "{source}: {null}"
+        );
+    }
+
+    let of_nulls = "X==1;1!=X;X in [1];not X;1 if X and 1;X or 1;1 if X;X|tojson;[X]|toyaml;[X]|length;[X]|list|length";
+    let tests = TYPE_TESTS.split(' ').map(|test| format!("X is {test}"));
+    for source in tests
+        .chain(of_nulls.split(';').map(str::to_owned))
+        .map(printed)
+    {
+        assert_eq!(
+            result(&source, "c.prot"),
+            "1: undefined value: c.prot",
+            "{source}"
+        );
+        assert!(
+            !result(&source, "c.port").contains("null value"),
+            "{source}"
+        );
+    }
+    assert_eq!(result("{{ X }}", "c['a'].b"), "1: undefined value: c['a']");
+}
+
+#[test]
+fn text_is_no_number_and_no_boolean_until_it_is_converted() {
+    for (expression, value, expected) in [
+        ("v > 5", "3", "1: text is used as a number"),
+        ("1 < 2 < v", "3", "1: text is used as a number"),
+        ("v == 3", "3\n", "1: text is used as a number"),
+        ("v in [1, 3]", "3", "1: text is used as a number"),
+        ("v * 2", "3", "1: text is used as a number"),
+        ("v is odd", "3", "1: text is used as a number"),
+        ("[v, 5] | max", "3", "1: text is used as a number"),
+        (
+            "[v] | select('gt', 5) | list",
+            "3",
+            "1: text is used as a number",
+        ),
+        ("v == 3", "auto", "False"),
+        ("v == true", "true", "1: text is compared with a boolean"),
+        ("'a' if v", "false\n", "1: a text that means false"),
+        ("not v", "0", "1: a text that means false"),
+        ("[v] | select | list", "No", "1: a text that means false"),
+        ("'a' if v", "x", "a"),
+        ("v or 5", "0", "0"),
+        ("v | bool", " Off\n", "False"),
+        ("v | bool", "yes", "True"),
+        ("v | bool", "maybe", "1: bool expects"),
+        ("v | int + 1", "8\r\n", "9"),
+        ("v | int", "9007199254740993", "9007199254740993"),
+        ("v | int", "1e60", "1: int expects"),
+        ("v | float", "0.5\n", "0.5"),
+        ("v | float", "nan", "1: float expects"),
+        (
+            "v | fromjson",
+            "18446744073709551616",
+            "18446744073709551616",
+        ),
+        (
+            "v | fromjson > 1",
+            "1e999",
+            "1: a number has too many digits",
+        ),
+        (
+            "v | fromjson | tojson",
+            "[1.50, 1e3, -7, 0.12345678901234567891, 1e999]",
+            "[1.5,1000.0,-7,0.12345678901234567891,1e999]",
+        ),
+    ] {
+        let source = format!("{{% set v = key('/v') %}}{{{{ {expression} }}}}");
+        let result = with_value(&source, value);
+        assert!(result.starts_with(expected), "{expression}: {result}");
+    }
+}
+
+#[test]
+fn what_people_know_from_jinja_works() {
+    for (source, expected) in [
+        (
+            "{% for i in [1, 2] %}{{ i }}{{ ',' if loop.nextitem is defined }}{% endfor %}",
+            "1,2",
+        ),
+        (
+            "{% for i in [1, 2, 3] if i > 1 %}{{ i }}{% break %}{% endfor %}",
+            "2",
+        ),
+        (
+            "{% for i in [[1], 2] recursive %}{{ loop(i) if i is sequence else i }}{% endfor %}",
+            "12",
+        ),
+        (
+            "{% macro m(a, b=2) %}{{ a }}{{ b }}{{ caller() }}{% endmacro %}{% call m(1) %}3{% endcall %}",
+            "123",
+        ),
+        (
+            "{% block a %}{{ 1 < 1 + key('/v') | length <= 4 not in [1] }}{% endblock %}",
+            "True",
+        ),
+        (
+            "{{ key('/v').split(',')[1:] | join }} {{ key('/v') | urlencode }}",
+            "b a%2Cb",
+        ),
+        (
+            "{% for k, v in {'a': 1}.items() %}{{ k.upper() }}{{ v }}{% endfor %}",
+            "A1",
+        ),
+        (
+            "{{ {'a': 1}.get('b', 2) }}{{ typo | default(3) }}{{ ('a' if false) ~ 4 }}",
+            "234",
+        ),
+        ("{{ [typo, 1] | select('defined') | first }}", "1"),
+        (
+            "{{ {'a': [1], 'b': {}} | tojson(indent=2) }}",
+            "{\n  \"a\": [\n    1\n  ],\n  \"b\": {}\n}",
+        ),
+    ] {
+        assert_eq!(with_value(source, "a,b"), expected, "{source}");
+    }
+}
+
+#[test]
+fn no_operation_lets_the_text_of_a_host_add_syntax() {
+    const SPECIAL: &str = ";\n\r#$`&|<>()\\\u{85}\u{2028}";
+    let hostile = [
+        format!("a{SPECIAL}{{}}\"' b"),
+        r#"{"a": "\u003b\n\u0023"}"#.to_owned(),
+        r#""\x3b\n""#.to_owned(),
+    ];
+    let quoted = |name: &&str| !["raw", "tojson", "toyaml"].contains(name);
+    let filters = FILTERS
+        .split(' ')
+        .filter(quoted)
+        .map(|name| format!("X | {name}"));
+    let others = "X;X~X;X+X;X*2;X[1:];X[1];[X];{X:X};'%s'|format(X);'{}'.format(X);X.strip('a');\
+        X.split('a');X.upper();X.replace('a','c');'a'|replace('a',X);[1,2]|join(X);(X|fromjson).a;\
+        X|split(' ')|first;X|lines|last;X.splitlines()|join;i;i.metadata|list|join";
+    let expressions = Vec::from_iter(filters.chain(others.split(';').map(str::to_owned)));
+    let mut printed = 0;
+    for (expression, value) in expressions
+        .iter()
+        .flat_map(|it| hostile.iter().map(move |value| (it, value)))
+    {
+        for operand in ["i.tags[0]", "i.metadata.v", "key('services/v')"] {
+            let expression = expression.replace('X', operand);
+            let source = format!("{{% set i = service('web')[0] %}}{{{{ {expression} }}}}");
+            let result = with_value(&source, value).replace("<iterator>", "");
+            if !result.starts_with("1: ") {
+                printed += 1;
+                let is_clean = !result.contains(|c| SPECIAL.contains(c));
+                assert!(is_clean && result.is_ascii(), "{expression}: {result}");
+            }
+        }
+    }
+    assert!(printed > 300, "{printed}");
+}
+
+#[test]
+fn the_text_of_a_host_keeps_its_meaning_within_the_template() {
+    for (expression, value, expected) in [
+        (
+            "v",
+            "https://a.test/é?b=1,2+3@x_y-z",
+            "https://a.test/é?b=1,2+3@x_y-z",
+        ),
+        ("i.address", "", "[::1]:80"),
+        ("v", "a b;\n", "a_20b_3B_0A"),
+        ("v | raw", "a b;", "a b;"),
+        ("v | tojson", "a b\n", "\"a b\\n\""),
+        ("v | urlencode", "a b", "a%20b"),
+        (
+            "v == 'a b' and 'a b' in i.tags and ' ' in v and v is startingwith('a ')",
+            "a b",
+            "True",
+        ),
+        ("i.metadata['a b'] ~ {'a b': 1}[v]", "a b", "a_20b1"),
+        ("v | split(' ') | join('; ')", "a b;", "a; b_3B"),
+        ("('x; ' ~ v ~ '\\n') | trim", "a;\n", "x; a_3B"),
+        ("('x; ' ~ v) | replace(' ', '-')", "a b;", "x;-a-b_3B"),
+        ("v | int", " 8\n", "8"),
+        ("(v | fromjson).a", r#"{"a": "b c"}"#, "b_20c"),
+    ] {
+        let source = format!(
+            "{{% set i = service('web')[0] %}}{{% set v = i.tags[0] %}}{{{{ {expression} }}}}"
+        );
+        assert_eq!(with_value(&source, value), expected, "{expression}");
+    }
+}
+
+#[test]
+fn validation_finds_unknown_names_in_any_branch() {
+    for (source, expected) in [
+        (
+            "{% if false %}\n{{ 1 | uper }}{% endif %}",
+            Some("unknown filter uper"),
+        ),
+        (
+            "{% if false %}\n{{ 1 is od }}{% endif %}",
+            Some("unknown test od"),
+        ),
+        (
+            "{% if false %}\n{{ servcie('a') }}{% endif %}",
+            Some("unknown function servcie"),
+        ),
+        (
+            "{% macro m(f) %}{{ f() }}{% endmacro %}{{ m(services) | raw }}",
+            None,
+        ),
+    ] {
+        let (source, task) = (source.into(), Task::Validate);
+        let problem = serve(Request { source, task }).0.problem;
+        let expected = expected.map(|text| (Some(2), text.to_owned()));
+        assert_eq!(problem.map(|it| (it.line, it.text)), expected);
     }
 }
 

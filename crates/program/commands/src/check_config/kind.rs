@@ -1,6 +1,6 @@
 //! Tells the kinds of configuration files apart, mostly by their content.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use config::ServiceVariables;
 
@@ -16,14 +16,29 @@ pub(super) enum Kind {
     Member,
     Agent,
     Services,
+    /// Definitions of templates, or the source of one.
+    Templates,
 }
 
 impl Kind {
-    pub(super) const NAMES: [&str; 3] = ["member", "agent", "services"];
+    pub(super) const NAMES: [&str; 4] = ["member", "agent", "services", "templates"];
 
     pub(super) fn named(name: &str) -> Option<Kind> {
-        let kinds = [Kind::Member, Kind::Agent, Kind::Services];
+        let kinds = [Kind::Member, Kind::Agent, Kind::Services, Kind::Templates];
         Some(kinds[Kind::NAMES.iter().position(|own| *own == name)?])
+    }
+
+    pub(super) fn of_directory(path: &Path) -> Kind {
+        let files = std::fs::read_dir(path).into_iter().flatten().flatten();
+        let mut files = files
+            .map(|entry| entry.path())
+            .filter(|file| file.is_file());
+        let defines =
+            |file: PathBuf| machine::text_file::read(&file).is_ok_and(|it| is_definition(&it));
+        match path.ends_with("templates.d") || !path.ends_with("services.d") && files.any(defines) {
+            true => Kind::Templates,
+            false => Kind::Services,
+        }
     }
 
     /// Where neither the path nor the content decides, the role of this host does.
@@ -38,6 +53,12 @@ impl Kind {
         }
         if path.ends_with(".hcl") || folder.is_some_and(|name| name == "services.d") {
             return Kind::Services;
+        }
+        let is_source = [".j2", ".jinja", ".jinja2"]
+            .iter()
+            .any(|end| path.ends_with(end));
+        if is_source || folder.is_some_and(|name| name == "templates.d") || is_definition(bytes) {
+            return Kind::Templates;
         }
 
         let variables = ServiceVariables::read(path, bytes, &|_| false).variables;
@@ -77,13 +98,18 @@ impl Kind {
     }
 }
 
+pub(super) fn is_definition(bytes: &[u8]) -> bool {
+    let keys = services::agent::outer_keys(bytes);
+    keys.iter().any(|key| key == "source" || key == "dest")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_content_decides_and_then_the_role_of_the_host() {
-        use Kind::{Agent, Member, Services};
+        use Kind::{Agent, Member, Services, Templates};
         for (text, kinds) in [
             ("name: a\nport: 80\nmeta: {debug: 1}", [Services; 2]),
             (
@@ -91,6 +117,7 @@ mod tests {
                 [Services; 2],
             ),
             ("- name: a", [Services; 2]),
+            ("source: a\ndest: b\ncheck: c", [Templates; 2]),
             ("{\"service\": {\"name\": \"a\"", [Services; 2]),
             ("service {\n  name = \"a\"\n}", [Services; 2]),
             ("AGENT_OPTS=--a", [Agent; 2]),

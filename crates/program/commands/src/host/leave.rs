@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
-use ctl::agent_conf::{AgentConf, OF_SERVICE};
 
 use crate::local::agent::enrollment::SERVICE_DIR;
-use crate::local::agent::{LEAVE_REQUEST, LEAVE_SOCKET};
-use crate::shared_flags::is_given;
+use crate::local::agent::{LEAVE_REQUEST, LEAVE_SOCKET, data_dir};
 use crate::table::{Action, Invocation, Row};
 
 /// Longer than the agent waits for the cluster.
@@ -48,11 +46,7 @@ outlast a reboot, use `host drain`.",
 };
 
 fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let conf = AgentConf::locate().filter(|path| path != Path::new(OF_SERVICE));
-    let socket = match conf.filter(|_| !is_given(call.given, "data-dir")) {
-        Some(conf) => conf.with_file_name(LEAVE_SOCKET),
-        None => Path::new(call.given.text("data-dir")).join(LEAVE_SOCKET),
-    };
+    let socket = data_dir(call.given, "data-dir").join(LEAVE_SOCKET);
     let outcome = ask(&socket).map_err(|why| {
         format!(
             "no agent responds at {}: {why}. Run this as root or its user, with the --data-dir of a running \

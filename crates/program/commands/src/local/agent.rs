@@ -111,3 +111,12 @@ pub(crate) fn refuse_application_host(given: &ArgMatches) -> Result<(), String> 
         ),
     })
 }
+
+/// The data directory of this host's agent, unless `flag` names another one than its default.
+pub(crate) fn data_dir(given: &ArgMatches, flag: &str) -> std::path::PathBuf {
+    let conf = agent_conf::AgentConf::locate().filter(|path| path != agent_conf::OF_SERVICE);
+    match conf.filter(|_| !crate::shared_flags::is_given(given, flag)) {
+        Some(conf) => conf.with_file_name(""),
+        None => given.text(flag).into(),
+    }
+}

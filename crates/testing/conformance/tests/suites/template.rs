@@ -3,6 +3,9 @@
 mod balancers;
 mod cluster;
 mod files;
+mod holding;
+mod mistakes;
+mod sharing;
 
 use std::fs;
 use std::path::PathBuf;

@@ -182,7 +182,7 @@ fn no_request_fails_while_instances_come_fail_and_are_drained_or_the_cluster_is_
     };
     let b = Backend::start(&operator, "b");
     until_served_by(&balancers, &["a", "b"]);
-    let c = Backend::start(&operator, "c");
+    let _c = Backend::start(&operator, "c");
     until_served_by(&balancers, &["a", "b", "c"]);
 
     a.is_healthy.store(false, Relaxed);
@@ -196,15 +196,8 @@ fn no_request_fails_while_instances_come_fail_and_are_drained_or_the_cluster_is_
     put(&server, "/config/max-body", "large");
     put(&server, "/config/buffer", "large");
     until_logged(&mut balancers, "the check command failed");
-    c.is_healthy.store(false, Relaxed);
-    for balancer in &balancers {
-        wait::until(LIMIT, "no instance is left", || {
-            let log = balancer.template.log();
-            let last = log.rfind("keeping the last file").unwrap_or(0);
-            log[last..].contains("has no healthy instances")
-        });
-    }
     operator.ctl("del --prefix /config/");
+    until_logged(&mut balancers, "the file is current again");
 
     let logs = balancers.each_ref().map(|one| one.template.log().len());
     server.kill();
@@ -216,7 +209,6 @@ fn no_request_fails_while_instances_come_fail_and_are_drained_or_the_cluster_is_
     until_served_by(&balancers, &["c"]);
     assert_eq!(balancers.each_ref().map(|one| one.host.read("dest")), files);
 
-    c.is_healthy.store(true, Relaxed);
     server.start_again().expect("a restart");
     let _d = Backend::start(&operator, "d");
     until_served_by(&balancers, &["c", "d"]);

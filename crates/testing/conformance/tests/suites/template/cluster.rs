@@ -153,7 +153,7 @@ fn a_change_is_rendered_after_its_revision_was_compacted() {
     let host = Host::new(&server, "{{ key('/a') }} {{ key('/b', '-') }}");
     put(&server, "/a", "1");
     host.write("allowed", "");
-    let mut running = host.start(&["--check", "rm allowed"]);
+    let mut running = host.start(&["--check", "test -s $STAGED_FILE && rm allowed"]);
     host.until("dest", "1 -");
     put(&server, "/a", "2");
     running.until("the check command failed").unwrap();
