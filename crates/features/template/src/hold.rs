@@ -25,6 +25,10 @@ const SAMPLES_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Old,
+    /// The withdrawals, except from a list that they would empty.
+    Trimmed,
+    /// All changes, except to a list that they would empty. A service has one list for each tag.
+    Filled,
     Withdrawn,
     New,
 }
@@ -41,8 +45,8 @@ pub(crate) struct Versions {
 
 #[derive(Default)]
 struct Change {
-    /// The old and the withdrawn answer of each of its queries that has changed.
-    answers: BTreeMap<Query, [Answer; 2]>,
+    /// The old, the withdrawn and the new answer of each of its queries that has changed.
+    answers: BTreeMap<Query, [Answer; 3]>,
     /// Whether the list of services had it, if that has changed.
     was_listed: Option<bool>,
     /// Whether the file has never had one of those queries.
@@ -100,7 +104,9 @@ impl Versions {
                 }
                 None => old.clone(),
             };
-            change.answers.insert(query.clone(), [old, withdrawn]);
+            change
+                .answers
+                .insert(query.clone(), [old, withdrawn, answer.clone()]);
         }
 
         if let Some(list @ Answer::Names(names)) = new.get(&Query::Services) {
@@ -122,22 +128,20 @@ impl Versions {
 
     /// All that is new of one service.
     pub(crate) fn news_of(&self, name: &str) -> Vec<Answer> {
-        let queries = self.changes.get(name).into_iter();
-        let queries = queries.flat_map(|change| change.answers.keys());
-        queries.map(|query| self.new[query].clone()).collect()
+        let change = self.changes.get(name).into_iter();
+        let news = change.flat_map(|change| change.at(Level::New));
+        news.map(|(_, answer)| answer.clone()).collect()
     }
 
     pub(crate) fn answers(&self, choice: &Choice) -> Answers {
         let mut answers = self.new.clone();
         for (name, level) in choice.iter().filter(|(_, level)| **level != Level::New) {
             let change = &self.changes[name];
-            for (query, versions) in &change.answers {
-                answers.insert(query.clone(), versions[*level as usize].clone());
-            }
+            answers.extend((change.at(*level)).map(|(query, it)| (query.clone(), it.clone())));
             if let Some(Answer::Names(names)) = answers.get_mut(&Query::Services) {
-                match (names.binary_search(name), change.was_listed, level) {
-                    (Ok(at), Some(false), _) => _ = names.remove(at),
-                    (Err(at), Some(true), Level::Old) => names.insert(at, name.clone()),
+                match (names.binary_search(name), change.is_listed_at(*level)) {
+                    (Ok(at), Some(false)) => _ = names.remove(at),
+                    (Err(at), Some(true)) => names.insert(at, name.clone()),
                     _ => {}
                 }
             }
@@ -148,22 +152,37 @@ impl Versions {
     /// The one name for each different content of a service.
     fn normal(&self, name: &str, level: Level) -> Level {
         let change = &self.changes[name];
-        let mut answers = change.answers.iter();
-        let only_withdraws = change.was_listed != Some(false)
-            && (answers.clone()).all(|(query, [_, withdrawn])| *withdrawn == self.new[query]);
-        let withdraws_nothing = change.was_listed != Some(true)
-            && answers.all(|(_, [old, withdrawn])| old == withdrawn);
-        match level {
-            Level::Withdrawn if only_withdraws => Level::New,
-            Level::Withdrawn if withdraws_nothing => Level::Old,
-            level => level,
-        }
+        let is_same = |other: &Level| {
+            *other == level
+                || change.is_listed_at(*other) == change.is_listed_at(level)
+                    && change.at(*other).eq(change.at(level))
+        };
+        let preferred = [Level::New, Level::Old, Level::Withdrawn, Level::Trimmed];
+        preferred.into_iter().find(is_same).unwrap_or(level)
+    }
+}
+
+impl Change {
+    fn at(&self, level: Level) -> impl Iterator<Item = (&Query, &Answer)> {
+        self.answers
+            .iter()
+            .map(move |(query, [old, withdrawn, new])| {
+                let answer = match level {
+                    Level::Old => old,
+                    Level::Trimmed | Level::Withdrawn => withdrawn,
+                    Level::Filled | Level::New => new,
+                };
+                let is_kept = level < Level::Withdrawn && instances(answer) == Some(&[]);
+                (query, if is_kept { old } else { answer })
+            })
     }
 
-    fn is_emptied(&self, name: &str) -> bool {
-        let is_empty = |answer| instances(answer) == Some(&[]);
-        let mut answers = self.changes[name].answers.values();
-        answers.any(|[old, withdrawn]| is_empty(withdrawn) && !is_empty(old))
+    /// `None`: that has not changed.
+    fn is_listed_at(&self, level: Level) -> Option<bool> {
+        Some(match self.was_listed? {
+            true => level < Level::Withdrawn,
+            false => matches!(level, Level::Filled | Level::New),
+        })
     }
 }
 
@@ -229,6 +248,9 @@ pub(crate) async fn search<J: Judge>(
         return Ok(Err(first));
     }
 
+    search
+        .raise(&open, suspects, Level::Trimmed, &first)
+        .await?;
     let stuck = search
         .raise(&open, suspects, Level::Withdrawn, &first)
         .await?;
@@ -236,6 +258,8 @@ pub(crate) async fn search<J: Judge>(
         why.withdraws = !stuck.contains_key(&name);
         held.insert(name, why);
     }
+    open.retain(|name| versions.normal(name, Level::Filled) == Level::Filled);
+    search.raise(&open, suspects, Level::Filled, &first).await?;
     Ok(Ok(held))
 }
 
@@ -274,19 +298,9 @@ impl<J: Judge> Search<'_, J> {
     async fn find_base(&mut self, names: &[&String]) -> Result<bool, J::Stop> {
         let versions = self.versions;
         let is_added = |name: &str| versions.changes[name].was_listed == Some(false);
-        let levels: [&dyn Fn(&str) -> Level; 3] = [
-            &|_| Level::Withdrawn,
-            &|name| {
-                if versions.is_emptied(name) {
-                    Level::Old
-                } else {
-                    Level::Withdrawn
-                }
-            },
-            &|_| Level::Old,
-        ];
+        let levels = [Level::Withdrawn, Level::Trimmed, Level::Old];
         for level in levels {
-            if self.attempt(names, level).await?.is_ok() {
+            if self.attempt(names, |_| level).await?.is_ok() {
                 return Ok(true);
             }
         }
@@ -305,11 +319,7 @@ impl<J: Judge> Search<'_, J> {
             };
             for level in levels {
                 let level = |name: &str| {
-                    if is_needed(name) {
-                        Level::New
-                    } else {
-                        level(name)
-                    }
+                    if is_needed(name) { Level::New } else { level }
                 };
                 if self.judge.has_time() && self.attempt(names, level).await?.is_ok() {
                     return Ok(true);

@@ -182,8 +182,18 @@ fn validate(environment: &Environment<'_>, template: &CompiledTemplate<'_>) -> R
     }));
 
     let state = environment.empty_state();
-    for (instruction, line) in all {
+    for (index, (instruction, line)) in all.iter().copied().enumerate() {
+        let is_used = matches!(
+            all.get(index + 1),
+            Some((
+                Instruction::Emit | Instruction::GetAttr(_) | Instruction::PushLoop(_),
+                _
+            ))
+        );
         let text = match instruction {
+            Instruction::Lookup(name) if is_used && !known.contains(name) => {
+                format!("undefined value: {name}")
+            }
             Instruction::ApplyFilter(name, ..) if !is_filter(&state, name) => {
                 format!("unknown filter {name}")
             }
@@ -401,6 +411,9 @@ impl Problem {
             (ErrorKind::SyntaxError, _) if line.is_some_and(is_go) => {
                 "syntax error: templates are Jinja, not Go's; see docs/develop/templates.md"
                     .to_owned()
+            }
+            (_, Some(detail)) if detail.contains("% operator on unsupported types string") => {
+                "`%` does not format text; write `'%s:%d' | format(host, port)`".to_owned()
             }
             (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
             (kind, Some(detail)) => format!("{kind}: {detail}"),

@@ -267,7 +267,7 @@ impl Held {
         match (self.is_proven, self.withdraws) {
             (false, _) => format!("the changes of service {name:?} wait for their check"),
             (true, true) => format!("holding back the additions and changes of service {name:?}"),
-            (true, false) => format!("keeping the last instances of service {name:?}"),
+            (true, false) => format!("keeping the last instances in a list of service {name:?}"),
         }
     }
 }

@@ -128,22 +128,20 @@ async fn run_all(given: &ArgMatches) -> Result<(), CommandError> {
     };
     let is_lasting = !given.is_on("once") && !given.is_on("dry-run");
     // The problems of a single run are its errors.
-    let reported = if is_lasting {
-        process.context.problems.clone()
-    } else {
-        Problems::default()
-    };
+    let reported = is_lasting.then_some(&process.context.problems);
     let work = async {
         match is_lasting {
             true => process.keep_current(definitions).await,
             false => process.run_once(definitions).await,
         }
     };
-    tokio::select! {
+    let result = tokio::select! {
         result = work => result,
-        never = process.feed.run(&reported) => never,
+        never = process.feed.run(reported) => never,
         () = signals.next() => CommandError::exit_with((!is_lasting).into()),
-    }
+    };
+    process.feed.leave().await;
+    result
 }
 
 type Definitions = Vec<Result<Definition, String>>;

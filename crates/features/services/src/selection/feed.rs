@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::query::{Answer, Query};
@@ -35,6 +35,8 @@ pub struct Feed {
     origin: watch::Sender<Option<Origin>>,
     /// Whether a template has asked the own mirror, which loads nothing before that.
     is_wanted: watch::Sender<bool>,
+    /// The connection for the reports.
+    reports: Mutex<Option<Connection>>,
 }
 
 #[derive(Clone)]
@@ -61,6 +63,7 @@ impl Feed {
             agent_dir,
             origin: watch::Sender::new(None),
             is_wanted: watch::Sender::new(false),
+            reports: Mutex::new(None),
         })
     }
 
@@ -82,24 +85,36 @@ impl Feed {
         Ok((connection, identity == self.identity))
     }
 
-    /// Also passes `problems` to the agent, even to one of another cluster or user.
-    pub async fn run(&self, problems: &Problems) -> ! {
+    /// Also passes `problems` to the agent, even to one of another cluster or user. With those, the
+    /// agent reports the end of the process, unless [`Feed::leave`] precedes it.
+    pub async fn run(&self, problems: Option<&Problems>) -> ! {
         tokio::select! {
             never = self.follow_agent(problems) => never,
             never = self.follow_cluster() => never,
         }
     }
 
-    async fn follow_agent(&self, problems: &Problems) -> ! {
+    /// Call it after [`Feed::run`] has been dropped.
+    pub async fn leave(&self) {
+        let _ = timeout(REPORT_EVERY * 4, self.report(None)).await;
+    }
+
+    async fn report(&self, problems: Option<&Problems>) -> io::Result<Response> {
+        let mut connection = self.reports.lock().await;
+        let connection = connection.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        connection
+            .send(&Request::Report(problems.map(Problems::all)))
+            .await?;
+        connection.receive().await
+    }
+
+    async fn follow_agent(&self, problems: Option<&Problems>) -> ! {
         let mut heard = None;
         loop {
-            if let Ok((mut connection, is_alike)) = self.connect().await {
+            if let Ok((connection, is_alike)) = self.connect().await {
                 self.choose(is_alike);
-                let mut report = async || {
-                    connection.send(&Request::Report(problems.all())).await?;
-                    connection.receive::<Response>().await
-                };
-                while let Ok(Ok(_)) = timeout(SILENCE_MAX, report()).await {
+                *self.reports.lock().await = Some(connection);
+                while let Ok(Ok(_)) = timeout(SILENCE_MAX, self.report(problems)).await {
                     heard = Some(Instant::now());
                     sleep(REPORT_EVERY).await;
                 }

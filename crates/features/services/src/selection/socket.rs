@@ -37,8 +37,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Replaces the problems of this connection, which end with it.
-    Report(Vec<Problem>),
+    /// Replaces the problems of this connection, which end with it. Its end is a problem too,
+    /// unless the last report was `None`: the process runs only once, or is being stopped.
+    Report(Option<Vec<Problem>>),
     /// `None`: the same queries as before.
     Read(Option<BTreeSet<Query>>),
 }
@@ -138,6 +139,7 @@ impl TemplateSocket {
             }
         };
         let users = [0, rustix::process::geteuid().as_raw()];
+        let loss = problems.reporter(Kind::Template, "");
         let mut sessions = FuturesUnordered::new();
         loop {
             let accepted = tokio::select! {
@@ -150,7 +152,18 @@ impl TemplateSocket {
             };
             let is_allowed = (stream.peer_cred()).is_ok_and(|peer| users.contains(&peer.uid()));
             if is_allowed && sessions.len() < CONNECTIONS_MAX {
-                sessions.push(self.session(stream, mirror, problems));
+                let loss = &loss;
+                sessions.push(async move {
+                    let mut is_lasting = false;
+                    let _ = (self.session(stream, mirror, problems, loss, &mut is_lasting)).await;
+                    if is_lasting {
+                        loss.report(
+                            "rendered files are no longer updated",
+                            "`quorate template` has ended unexpectedly",
+                            "start it again, or restart the agent if it is no longer needed",
+                        );
+                    }
+                });
             }
         }
     }
@@ -160,6 +173,8 @@ impl TemplateSocket {
         stream: UnixStream,
         mirror: Option<(&SharedMirror, &Source)>,
         problems: &Problems,
+        loss: &Reporter,
+        is_lasting: &mut bool,
     ) -> io::Result<!> {
         let mut connection = Connection::new(stream, REQUEST_BYTES_MAX);
         let identity = mirror.map_or("", |_| &self.identity);
@@ -179,8 +194,14 @@ impl TemplateSocket {
             is_watching |= matches!(request, Some(Request::Read(_)));
             let response = match request {
                 None => Response::Changed,
-                Some(Request::Report(reported)) => {
+                Some(Request::Report(Some(reported))) => {
+                    *is_lasting = true;
+                    loss.clear();
                     reporters = adopt(reporters, reported, problems);
+                    Response::Reported
+                }
+                Some(Request::Report(None)) => {
+                    *is_lasting = false;
                     Response::Reported
                 }
                 Some(Request::Read(queries)) => {

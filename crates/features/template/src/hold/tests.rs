@@ -137,6 +137,22 @@ fn few_bad_services_among_hundreds_cost_few_attempts_and_many_take_several_updat
 }
 
 #[test]
+fn an_empty_tag_holds_back_no_other_list_of_its_service() {
+    let lists = |blue: &[(u16, u16)], green: &[(u16, u16)]| {
+        let tagged = |tag: &str| Query::Service {
+            name: "web".to_owned(),
+            tag: Some(tag.to_owned()),
+        };
+        Answers::from([(tagged("blue"), list(blue)), (tagged("green"), list(green))])
+    };
+    let old = lists(&[(1, 1)], &[(2, 1), (3, 1)]);
+    for (green, expected) in [(&[(4, 1)][..], (4, 1)), (&[(3, 1), (4, 0)], (3, 1))] {
+        let result = update(&old, &lists(&[], green), false, &AllHeld::new());
+        assert_eq!(result.unwrap().0, lists(&[(1, 1)], &[expected]));
+    }
+}
+
+#[test]
 fn a_service_can_join_a_file_in_which_another_one_is_held_back() {
     let mut file = Answers::from([(query("db"), list(&[(80, 1)]))]);
     let new = [("db", 0), ("web", 1)].map(|(name, weight)| (query(name), list(&[(80, weight)])));

@@ -1,7 +1,7 @@
 //! Jinja's filters, tests, functions and methods, behind the rules of [`strict`]. The environment
 //! starts empty, so a template can use none that is not listed here.
 
-use minijinja::value::{Kwargs, Rest, ValueKind};
+use minijinja::value::{Kwargs, Rest, ValueKind, from_args};
 use minijinja::{Environment, Error, ErrorKind, State, Value, filters, functions, tests};
 use minijinja_contrib::pycompat;
 
@@ -11,6 +11,7 @@ use super::{Unknown, foreign, invalid};
 
 /// Checks the arguments of a built-in, and calls it.
 type Wrapper = fn(&State<'_, '_>, &Value, &[Value]) -> Result<Value, Error>;
+type Conversion = fn(&State<'_, '_>, &Value) -> Result<Value, Error>;
 
 macro_rules! table {
     ($module:ident: $($($name:ident $(as $alias:literal)?),+ => $wrapper:expr;)+) => {
@@ -25,38 +26,57 @@ macro_rules! table {
 pub(super) fn add_to(environment: &mut Environment<'_>) {
     use minijinja_contrib::{filters as more_filters, globals as more_functions};
 
-    let wrapped = |builtin: Value, wrapper: Wrapper| {
-        move |state: &State, arguments: Rest<Value>| wrapper(state, &builtin, &arguments)
+    let wrapped = |name: &'static str, builtin: Value, wrapper: Wrapper| {
+        let named = move |why: Error| match (why.kind(), why.detail()) {
+            (ErrorKind::UndefinedError | ErrorKind::OutOfFuel, _) | (_, Some(_)) => why,
+            (kind, None) => Error::new(kind, format!("in {name}")),
+        };
+        move |state: &State, all: Rest<Value>| wrapper(state, &builtin, &all).map_err(named)
     };
     let filters = table! { filters:
         default, default as "d" => |state, builtin, arguments| builtin.call(state, arguments);
-        capitalize, escape, escape as "e", format, indent, join, lower, pprint, safe, string,
+        capitalize, escape, escape as "e", format, indent, lower, pprint, safe, string,
             title, upper => printing;
+        join => |state, builtin, all| printing(state, builtin, &of_attribute(state, all)?);
+        sum => |state, builtin, all| arranging(state, builtin, &of_attribute(state, all)?);
+        max, min => extreme;
         urlencode => quoting;
         lines, split, trim => cutting;
-        abs, round => calculating;
+        abs, round => |state, builtin, all| {
+            check(state, &all[..all.len().min(1)], strict::number)?;
+            printing(state, builtin, all)
+        };
         attr, first, last, length, length as "count" => peeking;
-        batch, chain, dictsort, items, list, reverse, slice, sum, zip => arranging;
-        max, min, sort, unique => |state, builtin, all| ordering(state, builtin, all, None);
+        batch, chain, dictsort, items, list, reverse, slice, zip => arranging;
+        sort, unique => |state, builtin, all| ordering(state, builtin, all, None);
         groupby => |state, builtin, all| ordering(state, builtin, all, all.get(1));
         map => mapping;
         reject, select => |state, builtin, all| selecting(state, builtin, all, 1);
         rejectattr, selectattr => |state, builtin, all| selecting(state, builtin, all, 2);
     };
     for (name, builtin, wrapper) in filters.into_iter().chain(table! { more_filters:
-        truncate => printing;
+        truncate => |state, builtin, all| match all {
+            [text, length] if !length.is_kwargs() => {
+                let options = Kwargs::from_iter([("length", length.clone())]);
+                printing(state, builtin, &[text.clone(), options.into()])
+            }
+            _ => printing(state, builtin, all),
+        };
     }) {
-        environment.add_filter(name, wrapped(builtin, wrapper));
+        environment.add_filter(name, wrapped(name, builtin, wrapper));
     }
     for (name, builtin, wrapper) in table! { tests:
         is_defined, is_undefined => |state, builtin, arguments| builtin.call(state, arguments);
-        is_boolean, is_false, is_float, is_integer, is_integer as "is_int", is_iterable, is_mapping,
-            is_none, is_number, is_safe, is_safe as "is_escaped", is_sameas, is_sequence, is_string,
-            is_true => |state, builtin, all| checked(state, builtin, all, strict::defined);
+        is_boolean, is_float, is_integer, is_integer as "is_int", is_iterable, is_mapping,
+            is_none, is_number, is_safe, is_safe as "is_escaped", is_sameas, is_sequence, is_string
+            => |state, builtin, all| checked(state, builtin, all, strict::defined);
+        is_false, is_true => |state, builtin, all| {
+            checked(state, builtin, all, |state, it| strict::equal(state, it, &true.into()).map(drop))
+        };
         is_divisibleby, is_even, is_odd => calculating;
         is_endingwith, is_filter, is_lower, is_startingwith, is_test, is_upper => quoting;
     } {
-        let test = wrapped(builtin, wrapper);
+        let test = wrapped(name, builtin, wrapper);
         environment.add_test(
             &name["is_".len()..],
             move |state: &State, all: Rest<Value>| test(state, all).map(|result| result.is_true()),
@@ -67,14 +87,22 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
         debug, dict, namespace => |state, builtin, all| checked(state, builtin, all, strict::defined);
     };
     for (name, builtin, wrapper) in functions.into_iter().chain(table! { more_functions:
-        cycler, joiner => printing;
+        cycler => |state, builtin, all| printing(state, builtin, &[all.to_vec().into()]);
+        joiner => printing;
     }) {
-        environment.add_function(name, wrapped(builtin, wrapper));
+        environment.add_function(name, wrapped(name, builtin, wrapper));
     }
 
     environment.add_filter("bool", to_bool);
-    environment.add_filter("int", to_int);
-    environment.add_filter("float", to_float);
+    for (name, convert) in [("int", to_int as Conversion), ("float", to_float)] {
+        environment.add_filter(name, move |state: &State, all: Rest<Value>| {
+            check(state, &all, strict::present)?;
+            let (value, default, options): (&Value, Option<Value>, Kwargs) = from_args(&all)?;
+            let default = default.or(options.get("default")?);
+            options.assert_all_used()?;
+            convert(state, value).or_else(|why| default.ok_or(why))
+        });
+    }
     environment.add_filter("replace", |state: &State, all: Rest<Value>| {
         replace(state, &all)
     });
@@ -132,13 +160,25 @@ fn cut(
     let (whole, rest) = all.split_first().ok_or(ErrorKind::MissingArgument)?;
     strict::printable(state, whole)?;
     check(state, rest, strict::defined)?;
-    let text = whole.to_string();
+    let text = without_quotes_for(whole, rest);
     let mut all = plain(all);
     if !foreign::has_marks(&text) {
         return call(&all);
     }
     all[0] = foreign::plain(&text).as_ref().into();
     Ok(foreign::remarked(&text, &call(&all)?))
+}
+
+/// Text is no longer quoted if these arguments can remove its quotes.
+fn without_quotes_for(text: &Value, arguments: &[Value]) -> String {
+    let has_quote = |it: &Value| {
+        it.as_str()
+            .is_some_and(|it| foreign::plain(it).contains(['"', '\\']))
+    };
+    match arguments.iter().any(has_quote) {
+        true => foreign::unquoted(&text.to_string()),
+        false => text.to_string(),
+    }
 }
 
 fn calculating(state: &State, builtin: &Value, all: &[Value]) -> Result<Value, Error> {
@@ -186,6 +226,31 @@ fn attributes(items: &Value, path: &str) -> Result<Vec<Value>, Error> {
         })
     };
     items.try_iter()?.map(of).collect()
+}
+
+/// With the option `attribute`, replaces the items with its values.
+fn of_attribute(state: &State, all: &[Value]) -> Result<Vec<Value>, Error> {
+    let (Some(path), [items, rest @ .., options]) = (option(all, "attribute"), all) else {
+        return Ok(all.to_vec());
+    };
+    check(state, all, strict::present)?;
+    if options.len() != Some(1) {
+        return Err(ErrorKind::TooManyArguments.into());
+    }
+    Ok([&[attributes(items, &path.to_string())?.into()], rest].concat())
+}
+
+/// With the option `attribute`, the result is the first item that has that value.
+fn extreme(state: &State, builtin: &Value, all: &[Value]) -> Result<Value, Error> {
+    let values = of_attribute(state, all)?;
+    let found = ordering(state, builtin, &values, None)?;
+    if option(all, "attribute").is_none() {
+        return Ok(found);
+    }
+    let mut pairs = items_of(&all[0]).zip(items_of(&values[0]));
+    Ok(pairs
+        .find(|(_, value)| *value == found)
+        .map_or(found, |(item, _)| item))
 }
 
 fn ordering(
@@ -250,7 +315,8 @@ fn replace(state: &State, all: &[Value]) -> Result<Value, Error> {
             "replace takes the old text, the new one, and optionally a count",
         ));
     };
-    let [whole, from, to] = [whole, from, to].map(Value::to_string);
+    let whole = without_quotes_for(whole, std::slice::from_ref(from));
+    let [from, to] = [from, to].map(Value::to_string);
     let count = count.try_into().unwrap_or(usize::MAX);
     Ok(foreign::replaced(&whole, &from, &to, count).into())
 }
@@ -264,10 +330,20 @@ fn call_method(state: &State, value: &Value, name: &str, rest: &[Value]) -> Resu
         _ if Unknown::is_in(value) => Ok(Value::from_object(Unknown)),
         (ValueKind::Map, "get", [key, default @ ..]) if default.len() < 2 => {
             check(state, rest, strict::defined)?;
-            let found = Some(foreign::item(value, key)?).filter(|it| !it.is_undefined());
+            let found = Some(strict::item(value, key)?).filter(|it| !it.is_undefined());
             Ok(found.or(default.first().cloned()).into())
         }
         (ValueKind::Map, ..) => call(&all),
+        (ValueKind::Seq, "count", [wanted]) => {
+            let matches =
+                items_of(value).map(|item| strict::equal(state, wanted, &item).map(u64::from));
+            matches.sum::<Result<u64, _>>().map(Value::from)
+        }
+        (_, "isalnum" | "isalpha" | "isdigit" | "isnumeric" | "isspace", [])
+            if value.as_str() == Some("") =>
+        {
+            Ok(false.into())
+        }
         (_, "replace", _) => replace(state, &all),
         (_, "split" | "splitlines" | "strip" | "lstrip" | "rstrip", _) => cut(state, &all, call),
         _ => {
@@ -304,18 +380,16 @@ fn to_int(state: &State, value: &Value) -> Result<Value, Error> {
     /// Larger floats have lost digits.
     const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 
-    strict::present(state, value)?;
     let Some(text) = numeral(value) else {
         return filters::int(state, value);
     };
-    let truncated = || text.parse().ok().filter(|it: &f64| it.abs() <= EXACT_MAX);
+    let truncated = || text.parse().ok().filter(|it: &f64| it.abs() < EXACT_MAX);
     let number = text.parse().ok().or_else(|| Some(truncated()? as i128));
     (number.map(Value::from))
         .ok_or_else(|| invalid("int expects a decimal number of at most 38 digits"))
 }
 
 fn to_float(state: &State, value: &Value) -> Result<Value, Error> {
-    strict::present(state, value)?;
     let Some(text) = numeral(value) else {
         return filters::float(state, value);
     };

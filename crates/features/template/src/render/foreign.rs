@@ -4,6 +4,8 @@
 //! letter that stands for it. Marks pass through every filter and operator, and [`as_words`] prints
 //! them as `_XX`. So an operation that knows nothing of them is safe. One that compares or cuts text
 //! looks at the [`plain`] text, and puts the marks back into its result.
+//!
+//! Within quotes, a *quoted mark* prints as the character itself, and still shows its origin.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -20,6 +22,8 @@ const FIRST_MARK: u32 = 0x1_8800;
 /// The marks of the characters below this one are in their order. Those of `BREAKS` follow.
 const CONTROLS_END: u32 = 0xa0;
 const BREAKS: [char; 2] = ['\u{2028}', '\u{2029}'];
+/// The distance from a mark to its quoted mark.
+const QUOTED: u32 = 0x100;
 const ORDINARY: &str = "-_.:/=@+,%?*~";
 
 fn mark_of(c: char) -> Option<char> {
@@ -32,10 +36,56 @@ fn mark_of(c: char) -> Option<char> {
 }
 
 fn meaning_of(mark: char) -> Option<char> {
-    match u32::from(mark).checked_sub(FIRST_MARK)? {
+    let offset = u32::from(mark).checked_sub(FIRST_MARK)?;
+    match (offset < 2 * QUOTED).then_some(offset % QUOTED)? {
         offset @ ..CONTROLS_END => char::from_u32(offset),
         offset => BREAKS.get((offset - CONTROLS_END) as usize).copied(),
     }
+}
+
+fn is_quoted(c: char) -> bool {
+    u32::from(c) >= FIRST_MARK + QUOTED && meaning_of(c).is_some()
+}
+
+/// Writes a text with `quote`, whose result must be a string in JSON.
+pub(super) fn quoted(text: &str, quote: impl Fn(&str) -> String) -> String {
+    let literal = quote(&plain(text));
+    if !has_marks(text) {
+        return literal;
+    }
+    let mark = |c| char::from_u32(u32::from(mark_of(c)?) + QUOTED);
+    literal.chars().map(|c| mark(c).unwrap_or(c)).collect()
+}
+
+/// For an operation that may remove the quotes.
+pub(super) fn unquoted(text: &str) -> String {
+    let mark = |c| mark_of(meaning_of(c)?);
+    text.chars().map(|c| mark(c).unwrap_or(c)).collect()
+}
+
+/// Gives each result of [`quoted`] plain quotes and marks within them, for a parser. `None`: the text
+/// has other marks.
+pub(super) fn with_marks_in_quotes(text: &str) -> Option<String> {
+    let (mut rest, mut result) = (text, String::new());
+    while let Some(start) = rest.find(|c| meaning_of(c).is_some()) {
+        let mut chars = rest[start..].chars();
+        let mut next = || chars.next().map(|c| meaning_of(c).unwrap_or(c));
+        let mut literal =
+            String::from(next().filter(|c| *c == '"' && rest[start..].starts_with(is_quoted))?);
+        loop {
+            let c = next()?;
+            literal.push(c);
+            match c {
+                '"' => break,
+                '\\' => literal.push(next()?),
+                _ => {}
+            }
+        }
+        let content: String = serde_json::from_str(&literal).ok()?;
+        write!(result, "{}\"{}\"", &rest[..start], marked(&content)).ok()?;
+        rest = chars.as_str();
+    }
+    Some(result + rest)
 }
 
 pub(super) fn has_marks(text: &str) -> bool {
@@ -47,7 +97,11 @@ pub(super) fn marked(text: &str) -> String {
     if text.starts_with('[') && text.parse::<std::net::SocketAddr>().is_ok() {
         return text.to_owned();
     }
-    text.chars().map(|c| mark_of(c).unwrap_or(c)).collect()
+    // A host could store a quoted mark, too.
+    plain(text)
+        .chars()
+        .map(|c| mark_of(c).unwrap_or(c))
+        .collect()
 }
 
 /// The text as it is stored.
@@ -64,8 +118,8 @@ pub(super) fn as_words(text: String) -> String {
     }
     let mut words = String::with_capacity(text.len());
     for c in text.chars() {
-        let Some(meaning) = meaning_of(c) else {
-            words.push(c);
+        let Some(meaning) = meaning_of(c).filter(|_| !is_quoted(c)) else {
+            words.push(meaning_of(c).unwrap_or(c));
             continue;
         };
         for byte in meaning.encode_utf8(&mut [0; 4]).bytes() {

@@ -84,12 +84,15 @@ fn parse(
         Some(text) => text,
         None => return Err(invalid(format!("expected text, not {}", value.kind()))),
     };
-    let parsed = parser(foreign::plain(text).trim_start_matches('\u{feff}'))?;
-    // An escape can stand for any character, and has a special one.
-    if foreign::has_marks(text) {
-        return Ok(foreign::with_texts(&parsed, &foreign::marked));
+    let text = text.trim_start_matches('\u{feff}');
+    match foreign::with_marks_in_quotes(text) {
+        Some(text) => parser(&text),
+        // An escape can stand for any character.
+        None => Ok(foreign::with_texts(
+            &parser(&foreign::plain(text))?,
+            &foreign::marked,
+        )),
     }
-    Ok(parsed)
 }
 
 fn from_json(text: &str) -> Result<Value, Error> {
@@ -139,9 +142,8 @@ impl Tree {
         Tree::of(value)
     }
 
-    /// Texts lose their marks, because they will be quoted.
     fn of(value: &Value) -> Result<Tree, Error> {
-        let text = |value: &Value| foreign::plain(&value.to_string()).into_owned();
+        let text = Value::to_string;
         Ok(match value.kind() {
             ValueKind::String => Tree::Text(text(value)),
             ValueKind::Seq | ValueKind::Iterable => {
@@ -163,10 +165,14 @@ impl Tree {
     }
 }
 
+fn json_text(text: &str) -> String {
+    foreign::quoted(text, |text| Json::from(text).to_string())
+}
+
 fn write_json(text: &mut String, tree: &Tree, indent: Option<usize>, depth: usize) {
     let (brackets, items): (_, Vec<_>) = match tree {
         Tree::Atom(atom) => return text.push_str(atom),
-        Tree::Text(own) => return text.push_str(&Json::from(own.as_str()).to_string()),
+        Tree::Text(own) => return text.push_str(&json_text(own)),
         Tree::List(items) => (['[', ']'], items.iter().map(|item| (None, item)).collect()),
         Tree::Mapping(all) => (
             ['{', '}'],
@@ -180,7 +186,7 @@ fn write_json(text: &mut String, tree: &Tree, indent: Option<usize>, depth: usiz
         text.extend((index > 0).then_some(','));
         text.push_str(&line(depth + 1));
         if let Some(key) = key {
-            text.push_str(&Json::from(key.as_str()).to_string());
+            text.push_str(&json_text(key));
             text.push_str(if indent.is_some() { ": " } else { ":" });
         }
         write_json(text, item, indent, depth + 1);
@@ -267,8 +273,12 @@ fn to_yaml(value: &Tree) -> Vec<String> {
     lines
 }
 
-/// JSON's quoting, plus escapes for the characters that YAML forbids or reads as line breaks.
 fn yaml_text(text: &str) -> String {
+    foreign::quoted(text, yaml_literal)
+}
+
+/// JSON's quoting, plus escapes for the characters that YAML forbids or reads as line breaks.
+fn yaml_literal(text: &str) -> String {
     let mut quoted = String::new();
     for c in Json::from(text).to_string().chars() {
         if c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) {

@@ -45,7 +45,7 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
     });
     environment.add_filter(ITEM, |state: &State, container: &Value, key: &Value| {
         present(state, key)?;
-        foreign::item(container, key)
+        item(container, key)
     });
     environment.add_test(CONDITION, |state: &State, value: &Value| {
         condition(state, value).map(|()| value.is_true())
@@ -72,6 +72,10 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
         }
     }
     environment.add_test("in", is_in);
+    environment.add_test(
+        "contains",
+        |state: &State, container: &Value, value: &Value| is_in(state, value, container),
+    );
 }
 
 /// The test for an operator in a chain of comparisons, and whether its result is negated.
@@ -201,7 +205,7 @@ pub(super) fn number(state: &State<'_, '_>, value: &Value) -> Result<(), Error> 
 }
 
 /// Text may differ from a number or a boolean only if it does not look like one.
-fn equal(state: &State<'_, '_>, a: &Value, b: &Value) -> Result<bool, Error> {
+pub(super) fn equal(state: &State<'_, '_>, a: &Value, b: &Value) -> Result<bool, Error> {
     for (one, other) in [(a, b), (b, a)] {
         defined(state, one)?;
         match other.kind() {
@@ -252,11 +256,31 @@ pub(super) fn order(state: &State<'_, '_>, a: &Value, b: &Value) -> Result<Order
     }
 }
 
+/// A lookup must not miss only because one key is a number, and the other one text.
+pub(super) fn item(container: &Value, key: &Value) -> Result<Value, Error> {
+    let found = foreign::item(container, key)?;
+    let twin = match key.as_str() {
+        _ if !found.is_undefined() => None,
+        Some(text) => foreign::plain(text)
+            .trim()
+            .parse::<i64>()
+            .ok()
+            .map(Value::from),
+        None => key.is_integer().then(|| key.to_string().into()),
+    };
+    match twin.map(|twin| container.get_item(&twin)).transpose()? {
+        Some(other) if !other.is_undefined() => Err(invalid(
+            "one key is text, and the other a number; convert it with `| int` or `| string`",
+        )),
+        _ => Ok(found),
+    }
+}
+
 fn is_in(state: &State<'_, '_>, value: &Value, container: &Value) -> Result<bool, Error> {
     defined(state, value)?;
     present(state, container)?;
     match container.kind() {
-        ValueKind::Map => Ok(!foreign::item(container, value)?.is_undefined()),
+        ValueKind::Map => Ok(!item(container, value)?.is_undefined()),
         ValueKind::Seq | ValueKind::Iterable => {
             for item in container.try_iter()? {
                 if equal(state, value, &item)? {

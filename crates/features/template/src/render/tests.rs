@@ -165,7 +165,10 @@ fn an_undefined_value_or_a_null_fails_in_every_operation_and_is_named() {
             "{source}"
         );
     }
-    assert_eq!(result("{{ X }}", "c['a'].b"), "1: undefined value: c['a']");
+    assert_eq!(
+        result("{{ X }}", "c['a'].b"),
+        "1: undefined value: c[\"a\"]"
+    );
 }
 
 #[test]
@@ -183,6 +186,13 @@ fn text_is_no_number_and_no_boolean_until_it_is_converted() {
             "3",
             "1: text is used as a number",
         ),
+        ("v in {3: 1}", "3", "1: one key is text"),
+        ("{3: 1}.get(v, 2)", "3", "1: one key is text"),
+        ("[3].count(v)", "3", "1: text is used as a number"),
+        ("v is false", "false", "1: text is compared with a boolean"),
+        ("v.isdigit()", "", "False"),
+        ("v | int(7) + v | int(default=1)", "x", "8"),
+        ("v | int", "9007199254740993.0", "1: int expects"),
         ("v == 3", "auto", "False"),
         ("v == true", "true", "1: text is compared with a boolean"),
         ("'a' if v", "false\n", "1: a text that means false"),
@@ -255,6 +265,15 @@ fn what_people_know_from_jinja_works() {
             "{{ {'a': 1}.get('b', 2) }}{{ typo | default(3) }}{{ ('a' if false) ~ 4 }}",
             "234",
         ),
+        (
+            "{% set a = [{'w': 1}, {'w': 2}] %}{{ a | join(',', attribute='w') }} \
+             {{ a | sum(attribute='w') }} {{ (a | max(attribute='w')).w }}",
+            "1,2 3 2",
+        ),
+        (
+            "{{ cycler('a', 'b').next() }}{{ 'a' | truncate(9) }}{{ [1] is contains(1) }}",
+            "aaTrue",
+        ),
         ("{{ [typo, 1] | select('defined') | first }}", "1"),
         (
             "{{ {'a': [1], 'b': {}} | tojson(indent=2) }}",
@@ -272,6 +291,8 @@ fn no_operation_lets_the_text_of_a_host_add_syntax() {
         format!("a{SPECIAL}{{}}\"' b"),
         r#"{"a": "\u003b\n\u0023"}"#.to_owned(),
         r#""\x3b\n""#.to_owned(),
+        // The marks of `"`, `;` and a line break, and the same within quotes.
+        "\u{18822}\u{1883b}\u{1880a}\u{18922}\u{1893b}\u{1890a}".to_owned(),
     ];
     let quoted = |name: &&str| !["raw", "tojson", "toyaml"].contains(name);
     let filters = FILTERS
@@ -280,7 +301,9 @@ fn no_operation_lets_the_text_of_a_host_add_syntax() {
         .map(|name| format!("X | {name}"));
     let others = "X;X~X;X+X;X*2;X[1:];X[1];[X];{X:X};'%s'|format(X);'{}'.format(X);X.strip('a');\
         X.split('a');X.upper();X.replace('a','c');'a'|replace('a',X);[1,2]|join(X);(X|fromjson).a;\
-        X|split(' ')|first;X|lines|last;X.splitlines()|join;i;i.metadata|list|join";
+        X|split(' ')|first;X|lines|last;X.splitlines()|join;i;i.metadata|list|join;\
+        X|tojson|fromjson;([X]|toyaml|fromyaml)[0];X|tojson|tojson|fromjson;X|tojson|trim('\"');\
+        X|tojson|replace('\"','')";
     let expressions = Vec::from_iter(filters.chain(others.split(';').map(str::to_owned)));
     let mut printed = 0;
     for (expression, value) in expressions
@@ -313,6 +336,12 @@ fn the_text_of_a_host_keeps_its_meaning_within_the_template() {
         ("v", "a b;\n", "a_20b_3B_0A"),
         ("v | raw", "a b;", "a b;"),
         ("v | tojson", "a b\n", "\"a b\\n\""),
+        ("v | tojson | replace('$', '$$')", "$a b", "\"$$a b\""),
+        (
+            "(('[a b, ' ~ v | tojson ~ ']') | fromyaml) | join('/')",
+            "c\" d",
+            "a b/c_22_20d",
+        ),
         ("v | urlencode", "a b", "a%20b"),
         (
             "v == 'a b' and 'a b' in i.tags and ' ' in v and v is startingwith('a ')",
@@ -347,6 +376,10 @@ fn validation_finds_unknown_names_in_any_branch() {
         (
             "{% if false %}\n{{ servcie('a') }}{% endif %}",
             Some("unknown function servcie"),
+        ),
+        (
+            "{% if a is defined %}\n{{ nope }}{% endif %}",
+            Some("undefined value: nope"),
         ),
         (
             "{% macro m(f) %}{{ f() }}{% endmacro %}{{ m(services) | raw }}",

@@ -122,9 +122,21 @@ fn the_agent_supplies_the_instances_and_reports_the_problems() {
     host.until("dest", "2 4 5");
     send(&agent, Signal::CONT);
 
+    until_watchers(of_agent);
+    register(&server, "web", 3, 1);
+    wait::until(LIMIT, "the problem", || problems() == 1.0);
+    send(&running, Signal::KILL);
+    let is_reported = || http_get(catalog, "/health").is_ok_and(|it| it.body.contains("has ended"));
+    wait::until(LIMIT, "its end is reported", is_reported);
+    let mut running = host.start(&["--agent-data-dir=agent", "--check", check]);
+    wait::until(LIMIT, "its return", || !is_reported() && problems() == 1.0);
+    running.terminate();
+    wait::until(LIMIT, "a clean stop", || {
+        running.status() == Some(0) && problems() == 0.0
+    });
+
     // That agent has the instances of other keys.
     put(&server, "other/web/1", "127.0.0.1:9");
-    drop(running);
     assert_eq!(
         host.once(&["--agent-data-dir=agent", "--services-prefix=other"])
             .code,
