@@ -78,7 +78,7 @@ impl Versions {
             };
             let is_known = matches!(answer, Answer::Instances(_)) || written.contains_key(query);
             let empty = match &*answer {
-                _ if has_check && is_known => Answer::Instances(Vec::new()),
+                _ if has_check && is_known => Answer::Instances([].into()),
                 absent @ Answer::Absent { .. } => absent.clone(),
                 _ => Answer::Absent { similar: None },
             };

@@ -19,7 +19,7 @@ use minijinja::machinery::{
 use minijinja::value::{Enumerator, Kwargs, Object, Rest, from_args};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde::{Deserialize, Serialize};
-use services::selection::{Answer, Query};
+use services::selection::{Answer, Query, Target};
 
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// Variables with this prefix may hold the cluster's password or token.
@@ -114,7 +114,19 @@ pub(crate) fn serve(Request { source, task }: Request<'_>) -> (Report, Vec<u8>) 
             for (query, answer) in answers {
                 (inputs.lock()).add(query.into_owned(), answer.into_owned(), &foreign);
             }
-            render(&environment(&inputs), &template).map_err(|why| Problem::of(&why, &source))
+            let environment = environment(&inputs);
+            let text = render(&environment, &template, false).or_else(|why| {
+                let is_unnamed = why.kind() == ErrorKind::UndefinedError
+                    || why
+                        .detail()
+                        .is_some_and(|text| text.starts_with(strict::NULL));
+                if is_unnamed {
+                    render(&environment, &template, true)
+                } else {
+                    Err(why)
+                }
+            });
+            text.map_err(|why| Problem::of(&why, &source))
         }
     });
 
@@ -141,10 +153,11 @@ fn compile(source: &str) -> Result<CompiledTemplate<'_>, Error> {
 fn render<'a>(
     environment: &'a Environment<'a>,
     template: &CompiledTemplate<'a>,
+    names_values: bool,
 ) -> Result<String, Error> {
-    let instructions = instrument::checked(&template.instructions);
+    let instructions = instrument::checked(&template.instructions, names_values);
     let blocks = template.blocks.iter();
-    let blocks = blocks.map(|(name, block)| (*name, instrument::checked(block)));
+    let blocks = blocks.map(|(name, block)| (*name, instrument::checked(block, names_values)));
     let (blocks, mut text) = (blocks.collect(), String::new());
     Vm::new(environment).eval(
         &instructions,
@@ -262,6 +275,23 @@ fn environment<'a>(inputs: &SharedInputs) -> Environment<'a> {
     environment
 }
 
+fn instance(target: &Target) -> Value {
+    let text = |text: &String| Value::from(foreign::marked(text));
+    let metadata = target.metadata.iter();
+    let metadata = metadata.map(|(name, value)| (text(name), text(value)));
+    let fields = [
+        ("id", text(&target.id)),
+        ("address", text(&target.address)),
+        ("host", text(&target.host)),
+        ("weight", target.weight.into()),
+        ("priority", target.priority.into()),
+        ("tags", target.tags.iter().map(text).collect()),
+        ("metadata", metadata.collect()),
+    ];
+    let port = target.port.map(|port| ("port", port.into()));
+    fields.into_iter().chain(port).collect()
+}
+
 impl Inputs {
     fn add(&mut self, query: Query, answer: Answer, foreign: &[String]) {
         let text_of = |key: &str, text: &str| {
@@ -276,14 +306,13 @@ impl Inputs {
             Query::Key(name) | Query::Keys(name) => name.as_str(),
             Query::Service { .. } | Query::Services => "",
         };
-        let marked = |value: Value| foreign::with_texts(&value, &foreign::marked);
         let value = match answer {
-            Answer::Instances(instances) => Ok(marked(Value::from_serialize(instances))),
+            Answer::Instances(instances) => Ok(instances.iter().map(instance).collect()),
             Answer::Absent { similar } => {
                 self.absent.insert(query.clone(), similar);
                 Ok(Vec::<Value>::new().into())
             }
-            Answer::Names(names) => Ok(marked(names.into())),
+            Answer::Names(names) => Ok(names.iter().map(|name| foreign::marked(name)).collect()),
             Answer::Value(value) => Ok(value.map(|value| text_of(name, &value)).into()),
             Answer::Values(values) => Ok(Value::from_iter(values.iter().map(|(rest, value)| {
                 let key = format!("{name}{rest}");

@@ -39,7 +39,7 @@ pub(crate) fn encode(answers: &Answers, content: &[u8]) -> Option<Vec<u8>> {
                 record.services.push(Service {
                     name: name.clone(),
                     tag: tag.clone(),
-                    instances,
+                    instances: &instances[..],
                 });
             }
             (_, Answer::Names(names)) => record.names = Some(names.clone()),
@@ -59,7 +59,10 @@ pub(crate) fn decode(record: &[u8], content: &[u8]) -> Option<Answers> {
             tag,
             instances,
         } = service;
-        (Query::Service { name, tag }, Answer::Instances(instances))
+        (
+            Query::Service { name, tag },
+            Answer::Instances(instances.into()),
+        )
     });
     let names = (record.names).map(|names| (Query::Services, Answer::Names(names)));
     let is_current = record.format == FORMAT && record.checksum == crc32c::crc32c(content);

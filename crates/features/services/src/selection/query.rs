@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +63,7 @@ impl fmt::Display for Query {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// One for each address, sorted by it.
-    Instances(Vec<Target>),
+    Instances(#[serde(with = "shared")] Arc<[Target]>),
     /// No instance of any health has this name and tag.
     Absent {
         /// What may have been meant, such as `service "web"`.
@@ -81,6 +82,24 @@ pub enum Answer {
     Unknown(String),
     /// This key, in quotes, or its value is not UTF-8.
     NotText(String),
+}
+
+/// An update copies each answer several times, so its instances are shared.
+mod shared {
+    use super::{Arc, Deserialize, Serialize, Target};
+
+    pub(super) fn serialize<S: serde::Serializer>(
+        all: &[Target],
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        all.serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: serde::Deserializer<'de>>(
+        from: D,
+    ) -> Result<Arc<[Target]>, D::Error> {
+        Vec::deserialize(from).map(Arc::from)
+    }
 }
 
 impl Answer {

@@ -94,7 +94,10 @@ pub(super) fn has_marks(text: &str) -> bool {
 
 pub(super) fn marked(text: &str) -> String {
     // The brackets of an IPv6 address are ordinary.
-    if text.starts_with('[') && text.parse::<std::net::SocketAddr>().is_ok() {
+    let is_word = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b':'));
+    if is_word || text.starts_with('[') && text.parse::<std::net::SocketAddr>().is_ok() {
         return text.to_owned();
     }
     // A host could store a quoted mark, too.

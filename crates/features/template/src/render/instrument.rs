@@ -9,13 +9,14 @@ use super::strict::{self, CONDITION, ITEM, NOTE, NUMBER, PRESENT, PRINTABLE};
 /// Variables that hold the operands above the one that is checked.
 const SPARE: [&str; 3] = ["<1>", "<2>", "<3>"];
 
-pub(super) fn checked<'a>(old: &Instructions<'a>) -> Instructions<'a> {
+/// With `names_values`, it also notes which expression was undefined or null, which is slower.
+pub(super) fn checked<'a>(old: &Instructions<'a>, names_values: bool) -> Instructions<'a> {
     let mut new = Instructions::new(old.name(), old.source());
     let (mut starts, mut path) = (Vec::new(), Path::default());
     for (index, instruction) in (0..).map_while(|index| Some((index, old.get(index)?))) {
         starts.push(new.len() as u32);
         let mut all = expansion(instruction);
-        if let Some(name) = path.after(instruction) {
+        if let Some(name) = names_values.then(|| path.after(instruction)).flatten() {
             all.extend([Instruction::LoadConst(name.into()), filter(NOTE, 2)]);
         }
         let line = old.get_line(index).unwrap_or(1) as u16;
@@ -75,7 +76,6 @@ fn expansion<'a>(instruction: &Instruction<'a>) -> Vec<Instruction<'a>> {
         Add => both(PRESENT, own),
         Sub | Mul | Div | IntDiv | Rem | Pow => both(NUMBER, own),
         Neg => vec![filter(NUMBER, 1), own],
-        Emit => vec![filter(PRINTABLE, 1), own],
         PushLoop(_) | UnpackList(_) => vec![filter(PRESENT, 1), own],
         Not | JumpIfFalse(_) | JumpIfFalseOrPop(_) => vec![filter(CONDITION, 1), own],
         Slice => {

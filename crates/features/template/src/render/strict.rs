@@ -17,6 +17,9 @@ pub(super) const NUMBER: &str = "<number>";
 pub(super) const PRESENT: &str = "<present>";
 pub(super) const PRINTABLE: &str = "<printable>";
 
+/// The beginning of the error for a null.
+pub(super) const NULL: &str = "a null value cannot be used";
+
 pub(super) type Rule = fn(&State<'_, '_>, &Value) -> Result<(), Error>;
 
 thread_local! {
@@ -37,6 +40,10 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
             rule(state, value).map(|()| value.clone())
         });
     }
+    environment.set_formatter(|output, state, value| {
+        printable(state, value)?;
+        minijinja::escape_formatter(output, state, value)
+    });
     environment.add_filter(NOTE, |value: &Value, name: &Value| {
         if value.is_undefined() || value.is_none() {
             LAST.with_borrow_mut(|last| last[usize::from(value.is_none())] = Some(name.clone()));
@@ -112,7 +119,7 @@ pub(super) fn present(state: &State<'_, '_>, value: &Value) -> Result<(), Error>
     }
     let name = LAST.with_borrow(|[_, name]| name.as_ref().map(|name| format!(": {name}")));
     Err(invalid(format!(
-        "a null value cannot be used{}; test it with `is none`",
+        "{NULL}{}; test it with `is none`",
         name.unwrap_or_default()
     )))
 }

@@ -39,7 +39,7 @@ fn with_value(source: &str, value: &str) -> String {
         (service("idle"), Answer::Absent { similar: None }),
         (
             service("web"),
-            Answer::Instances(vec![serde_json::from_value(target).unwrap()]),
+            Answer::Instances([serde_json::from_value(target).unwrap()].into()),
         ),
         (key("services/v"), Answer::Value(Some(value.to_owned()))),
     ];

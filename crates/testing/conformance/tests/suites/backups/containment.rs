@@ -36,7 +36,7 @@ fn mock(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> SocketAddr {
 }
 
 #[test]
-fn credentials_that_the_library_rejects_or_panics_on_only_fail_the_backups() {
+fn credentials_that_make_no_valid_request_only_fail_the_backups() {
     let address = mock(|_| {
         let credentials = "<SessionToken>\n  first\n  second\n</SessionToken><SecretAccessKey>s</SecretAccessKey>\
             <AccessKeyId>k</AccessKeyId><Expiration>2999-01-01T00:00:00Z</Expiration>";
@@ -67,14 +67,11 @@ fn credentials_that_the_library_rejects_or_panics_on_only_fail_the_backups() {
     google.url = "gs://backups/prod".to_owned();
     (google.variables).push(("GOOGLE_SERVICE_ACCOUNT", google.path("key.json")));
 
-    for (repo, panics, advice) in [
-        (amazon, 0, "failed to parse header value"),
-        (google, 2, "check the endpoint and the credentials"),
+    for (repo, advice) in [
+        (amazon, "failed to parse header value"),
+        (google, "invalid format"),
     ] {
         let mut server = repo.launch().start();
-        wait::until(LIMIT, "a second attempt after a panic", || {
-            panics == 0 || metric(server.socket(), PANICS) >= panics
-        });
         until_logged(&server, "backups are failing");
         ok(repo.ctl(&server).run(&["put", "a", "1"]));
         assert!(server.is_running());

@@ -16,7 +16,7 @@ const DROP_INS: [&str; 2] = [
 ];
 
 /// Settings that 219 knows.
-const KNOWN: &str = "After CapabilityBoundingSet Description Environment EnvironmentFile ExecStart Group \
+const KNOWN: &str = "After CapabilityBoundingSet Description Environment EnvironmentFile ExecReload ExecStart Group \
     InaccessibleDirectories LimitNOFILE NoNewPrivileges PermissionsStartOnly PrivateDevices PrivateTmp ProtectHome ProtectSystem \
     Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies RuntimeDirectory SystemCallArchitectures \
     SystemCallErrorNumber SystemCallFilter TimeoutStartSec Type UMask User WantedBy Wants WorkingDirectory";
@@ -93,6 +93,13 @@ fn a_template_is_rendered_with_the_settings_of_the_agent(machine: &Machine) {
 
     machine.insist("systemctl start quorate-template");
     machine.wait_for("grep -x '127.0.0.1:2379 yes' /loaded");
+
+    machine.insist("echo '{{ typo(' >>/etc/etcd/templates.d/web.j2");
+    machine.refuse("systemctl reload quorate-template");
+    machine.wait_for("quorate status | grep 'a template is not rendered'");
+    machine.write("/etc/etcd/templates.d/web.j2", b"{{ services() | join }}");
+    machine.insist("systemctl reload quorate-template");
+    machine.wait_for("grep -x web /loaded");
 }
 
 /// Only a machine of its own can have a file in `/etc`.
