@@ -288,3 +288,32 @@ impl Backend for Bucket {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_in_the_library_only_fails_its_request() {
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "very-secret"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+        ];
+        let access = Access {
+            variables: variables.map(|(a, b)| (a.into(), b.into())).into(),
+            ..Access::default()
+        };
+        let (boundary, strictness) = (Boundary::new("backups"), Strictness::Strict);
+        let bucket = Bucket::open(Cloud::S3, "a", "", &access, &boundary, false, strictness);
+        let bucket = bucket.unwrap();
+
+        let failure = bucket.attempt::<()>(&async |_| panic!("invalid very-secret"));
+        let text = failure.err().unwrap().message;
+        assert!(
+            text.contains("check the endpoint") && !text.contains("very-secret"),
+            "{text}"
+        );
+        assert!(boundary.panics() == 1 && bucket.attempt(&async |_| Ok(())).is_ok());
+    }
+}

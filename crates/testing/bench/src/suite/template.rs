@@ -86,7 +86,11 @@ pub(crate) fn run(trial: &mut Trial) -> Result<()> {
             100.0,
         ),
         ("renderings for other services", renderings.into(), 0.0),
-        ("peak memory with the worker, MiB", peak, 32.0),
+        (
+            "peak memory with the catalog and the worker, MiB",
+            peak,
+            128.0,
+        ),
     ] {
         trial.record(&title, metric, value).target(Value(limit));
     }

@@ -96,7 +96,7 @@ fn a_template_is_rendered_with_the_settings_of_the_agent(machine: &Machine) {
 
     machine.insist("echo '{{ typo(' >>/etc/etcd/templates.d/web.j2");
     machine.refuse("systemctl reload quorate-template");
-    machine.wait_for("quorate status | grep 'a template is not rendered'");
+    machine.wait_for("quorate host list --problems | grep 'a template is not rendered'");
     machine.write("/etc/etcd/templates.d/web.j2", b"{{ services() | join }}");
     machine.insist("systemctl reload quorate-template");
     machine.wait_for("grep -x web /loaded");
