@@ -40,7 +40,10 @@ pub(crate) async fn check(
     let command = definition.check.as_deref().unwrap_or_default();
     let (staged_path, live_path) = (staged.path(), destination.path());
     let run = async || {
-        let opened = [&staged_path, &live_path].map(|path| Opened::watch(path));
+        let opened = [&staged_path, &live_path].map(|path| match command.contains(VARIABLE) {
+            true => Opened(None),
+            false => Opened::watch(path),
+        });
         let variables = [(VARIABLE, staged_path.as_os_str())];
         let result = process::shell(command, &variables, definition.timeout).await;
         (result.map_err(Failure::Check), opened.map(Opened::has_been))
@@ -79,7 +82,7 @@ pub(crate) async fn reload(command: &str, limit: std::time::Duration) -> Result<
     process::shell(command, &[], limit).await
 }
 
-/// Notices whether any process opens a file. Only Linux can tell.
+/// Notices whether any process opens a file, on Linux only.
 struct Opened(Option<std::os::fd::OwnedFd>);
 
 impl Opened {

@@ -14,6 +14,12 @@ pub enum Failure {
     Cluster(#[from] Unavailable),
     #[error("{0}")]
     Rendering(String),
+    /// Near matches of the keys that a template has missed, with its failure if it has one.
+    #[error("{}{hint}", cause.as_ref().map_or_else(String::new, |why| format!("{why}. Note that ")))]
+    Hinted {
+        cause: Option<Box<Failure>>,
+        hint: String,
+    },
     #[error("cannot {action} {}: {error}", path.display())]
     File {
         action: &'static str,
@@ -39,12 +45,33 @@ impl Failure {
         }
     }
 
-    /// Its text without the output of a command.
+    /// Its text without the output of a command, and without the names of keys that the template
+    /// does not have. Any local user can read it.
     pub(crate) fn summary(&self) -> String {
+        if let Failure::Hinted { cause, .. } = self {
+            let other = || "a key or a prefix resembles another one".to_owned();
+            return cause.as_ref().map_or_else(other, |why| why.summary());
+        }
         let mut bare = self.clone();
         if let Failure::Check(failed) | Failure::Reload(failed) = &mut bare {
             failed.output.clear();
         }
         bare.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_log_has_a_hint() {
+        let cause = Box::new(Failure::Rendering("line 1 fails".to_owned()));
+        for cause in [None, Some(cause)] {
+            let hint = "see /secret".to_owned();
+            let failure = Failure::Hinted { cause, hint };
+            assert!(failure.to_string().ends_with("see /secret"));
+            assert!(!failure.summary().contains("secret"));
+        }
     }
 }

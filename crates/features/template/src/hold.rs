@@ -21,7 +21,7 @@ pub(crate) const ATTEMPTS_MAX: usize = 128;
 /// New services that are each tried as the only one of a list.
 const SAMPLES_MAX: usize = 8;
 
-/// How much of a service's changes a candidate has.
+/// The part of a service's changes that a candidate has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Old,

@@ -49,7 +49,7 @@ struct Pending<'a> {
 /// The result for one file.
 pub struct Outcome<'a> {
     pub dest: &'a Path,
-    /// Why the file, or a service in it, is not current or not loaded.
+    /// The reasons why the file, or a service in it, is not current or not loaded.
     pub errors: Vec<String>,
     /// After a dry run, the present content if there is one, and the new one.
     pub preview: Option<(Option<Vec<u8>>, Vec<u8>)>,
@@ -189,6 +189,14 @@ impl Group {
     async fn plan(&self, all: &mut [Pending<'_>], is_thorough: bool) -> Result<i64, Failure> {
         for round in 1.. {
             let snapshot = self.selection.snapshot(self.patience).await?;
+            // Another program may have replaced a file during the wait.
+            for pending in all.iter_mut().filter(|pending| pending.plan.is_none()) {
+                if let Ok(update) = &mut pending.update
+                    && let Err(why) = update.reopen()
+                {
+                    pending.update = Err(why);
+                }
+            }
             let plans = all.iter_mut().zip(snapshot.answers).enumerate();
             let plans = plans.map(|(index, (pending, answers))| {
                 self.plan_one(index, pending, answers, is_thorough, round == ROUNDS_MAX)
@@ -307,7 +315,10 @@ impl Group {
         match written {
             Err(why) => {
                 let why = match outcome.has_hint {
-                    true => Failure::Rendering(format!("{why}. Note that {hint}")),
+                    true => Failure::Hinted {
+                        cause: Some(why.into()),
+                        hint,
+                    },
                     false => why,
                 };
                 notices.hint.clear();
@@ -319,7 +330,8 @@ impl Group {
                     tracing::info!(file = %outcome.dest.display(), "the file is current again");
                 }
                 if outcome.has_hint {
-                    (notices.hint).report("a lookup may miss its keys", &Failure::Rendering(hint));
+                    let hint = Failure::Hinted { cause: None, hint };
+                    notices.hint.report("a lookup may miss its keys", &hint);
                 } else {
                     notices.hint.clear();
                 }

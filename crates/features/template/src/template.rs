@@ -17,7 +17,7 @@ use crate::update::{Attempts, Candidate, Incomplete, Update};
 use crate::worker::{self, Launcher};
 use crate::{Definition, Failure, written};
 
-/// What all templates of a process share.
+/// The state that all templates of a process share.
 pub struct Context {
     pub launcher: Launcher,
     pub problems: Problems,

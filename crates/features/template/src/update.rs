@@ -66,6 +66,13 @@ impl<'a> Update<'a> {
         })
     }
 
+    /// Reads the destination again.
+    pub(crate) fn reopen(&mut self) -> Result<(), Failure> {
+        self.staged = None;
+        *self = Update::begin(self.template, self.purpose)?;
+        Ok(())
+    }
+
     /// Stages a text, unless that is done.
     pub(crate) fn stage(&mut self, text: &[u8]) -> Result<Staged, Failure> {
         let hash = self.hasher.hash_one(text);

@@ -1,4 +1,4 @@
-//! A mistake in a template, a definition or a destination is named, and harms nobody.
+//! A mistake in a template, a definition or a destination is named, and does no harm.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 
