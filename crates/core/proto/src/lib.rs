@@ -66,6 +66,8 @@ generated! {
     v3lockpb = "v3lockpb";
     /// The election service.
     v3electionpb = "v3electionpb";
+    /// The calls of agents, which etcd does not have.
+    quoratepb = "quoratepb";
 }
 
 /// The standard gRPC services.

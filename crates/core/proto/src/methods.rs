@@ -223,6 +223,10 @@ table! {
     "grpc.reflection.v1alpha.ServerReflection" {
         ReflectAlpha (ServerReflectionInfo) BidiStream Serves Anyone [Streams]                 [],
     }
+    "quoratepb.Fleet" {
+        Stranded             Unary        Rejects     User   []                        [],
+        LoadTurn             BidiStream   Rejects     User   [Streams]                 [],
+    }
 }
 
 #[cfg(test)]
@@ -241,8 +245,8 @@ mod tests {
         assert_eq!(count("v3lockpb.Lock"), 2);
         assert_eq!(count("v3electionpb.Election"), 5);
         assert_eq!(count("grpc.health.v1.Health"), 3);
-        // And two that etcd does not have.
-        assert_eq!(ALL.len(), 52 + 2);
+        // And four that etcd does not have.
+        assert_eq!(ALL.len(), 52 + 4);
     }
 
     #[test]

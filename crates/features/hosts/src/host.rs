@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::id::{HostId, Part};
 use crate::record::{Absence, Activity, Agent, Drain, Enrollment, Record};
 
+/// The instances about which one call may ask for [`Host::has_stranded`].
+pub const STRANDED_MAX: usize = 64;
+
 /// The keys of one host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
@@ -93,6 +96,20 @@ impl Host {
             Some(Activity::Running) if self.is_alive => State::Alive,
             Some(Activity::Running) => State::Failed,
         }
+    }
+
+    /// Whether only the expiry of its lease has withdrawn this instance. `id` is that in its key,
+    /// which may have a suffix after `@`.
+    pub fn has_stranded(&self, service: &str, id: &str) -> bool {
+        let is_same = |(own_service, own_id): (&str, &str)| {
+            let suffix = id.strip_prefix(own_id);
+            own_service.eq_ignore_ascii_case(service)
+                && suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('@'))
+        };
+        let mut names = self.agent.iter().flat_map(|agent| &agent.instances);
+        self.state() == State::Failed
+            && self.drain.is_none()
+            && names.any(|name| name.split_once('/').is_some_and(is_same))
     }
 
     /// The start of its state, if that is known.

@@ -12,7 +12,7 @@ mod record;
 mod removal;
 mod sweep;
 
-pub use host::{Host, State};
+pub use host::{Host, STRANDED_MAX, State};
 pub use id::{HostId, METADATA_NAME, PREFIX, Part};
 pub use owner::Owner;
 pub use read::{find, list};

@@ -17,6 +17,7 @@ use std::time::Duration;
 use backoff::Backoff;
 use bytes::Bytes;
 use http::HeaderValue;
+use http::request::Builder;
 use prost::Message;
 use proto::error::{self, Code};
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -27,6 +28,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use transport::BoxFuture;
 use transport::dial::DialError;
 use transport::grpc::frame;
+use transport::grpc::metadata::MERGE_EVENTS;
 use transport::grpc::status::Status;
 use transport::tls::ToolOptions;
 
@@ -56,6 +58,8 @@ const REPEATS_MAX: u32 = 100;
 /// Time limit for a [lasting](Channel::lasting) channel to log in, or to identify a server. Giving up
 /// would cost a slow cluster more.
 const LASTING_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The stream window of a lasting channel. On a full link, a renewal waits for no more events than these.
+const LASTING_WINDOW: u32 = 128 << 10;
 
 /// How to reach the servers.
 #[derive(Clone, Debug)]
@@ -76,6 +80,8 @@ pub struct Options {
     pub keepalive: (Duration, Duration),
     /// Largest request and answer.
     pub message_bytes_max: (usize, usize),
+    /// The bytes of one stream that may be on their way. Other responses queue behind them.
+    pub stream_window: u32,
 }
 
 /// Who calls.
@@ -112,6 +118,7 @@ impl Options {
             dial_timeout: Duration::from_secs(2),
             keepalive: (Duration::from_secs(2), Duration::from_secs(6)),
             message_bytes_max: (2 << 20, i32::MAX as usize),
+            stream_window: 4 << 20,
         }
     }
 
@@ -242,6 +249,7 @@ impl Channel {
     pub fn lasting(options: Options) -> Result<Self, String> {
         let mut channel = Channel::new(options)?;
         channel.is_lasting = true;
+        channel.options.stream_window = LASTING_WINDOW;
         lock(&channel.monitor.members.endpoints).clear();
 
         // A new attempt finds a restored network sooner than the kernel's retransmissions do.
@@ -456,7 +464,8 @@ impl Channel {
             let connected = self.try_connect().await;
             let (connected, _) =
                 connected.map_err(|why| Status::new(Code::Unavailable, why.text))?;
-            let mut call = self.send(&connected, path, framed, false, deadline).await?;
+            let head = connected.request(path);
+            let mut call = self.send(&connected, head, framed, false, deadline).await?;
             call.only_message().await
         };
         Ok(frame::decode(self.limited(deadline, answer).await?)?)
@@ -526,7 +535,11 @@ impl Channel {
             let first = frame::encode(&WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(create)),
             });
-            let stream = self.open_at(&connected, &link, Method::Watch, first);
+            let mut head = connected.request(Method::Watch.info().path);
+            if plan.is_merged {
+                head = head.header(MERGE_EVENTS, "true");
+            }
+            let stream = self.open_at((&connected, &link), Method::Watch, head, first);
             Ok((stream.await?, server))
         })
     }
@@ -551,23 +564,23 @@ impl Channel {
     ) -> BoxFuture<'_, Result<Stream, (Error, Arc<Link>)>> {
         Box::pin(async move {
             let (connected, link) = self.connected(None).await;
-            let opened = self.open_at(&connected, &link, method, first).await;
+            let head = connected.request(method.info().path);
+            let opened = self.open_at((&connected, &link), method, head, first).await;
             opened.map_err(|why| (why, link))
         })
     }
 
     async fn open_at(
         &self,
-        connected: &Connected,
-        link: &Arc<Link>,
+        (connected, link): (&Connected, &Arc<Link>),
         method: Method,
+        head: Builder,
         first: Bytes,
     ) -> Result<Stream, Error> {
-        let info = method.info();
         let may_move = link::may_move(method);
-        let stays_open = info.kind.client_streams();
+        let stays_open = method.info().kind.client_streams();
 
-        let call = self.send(connected, info.path, first, stays_open, None);
+        let call = self.send(connected, head, first, stays_open, None);
         let mut stream = link.call(may_move, call).await?;
         stream.link = may_move.then(|| link.clone());
         Ok(stream)
@@ -652,8 +665,8 @@ impl Channel {
         loop {
             let (connected, link) = self.connected(deadline).await;
             let call = pin!(async {
-                let path = method.info().path;
-                let call = self.send(&connected, path, framed.clone(), false, deadline);
+                let head = connected.request(method.info().path);
+                let call = self.send(&connected, head, framed.clone(), false, deadline);
                 call.await?.only_message().await
             });
             let answer = link.call(may_move, call).await;
@@ -687,14 +700,16 @@ impl Channel {
     fn send<'a>(
         &'a self,
         connected: &'a Connected,
-        path: &'a str,
+        mut request: Builder,
         first: Bytes,
         stays_open: bool,
         deadline: Option<Instant>,
     ) -> BoxFuture<'a, Result<Stream, Error>> {
         Box::pin(async move {
-            let mut request = connected.request(path);
-            if path == Method::Watch.info().path {
+            let path = request.uri_ref().map(http::Uri::path);
+            let [is_watch, is_login] =
+                [Method::Watch, Method::Authenticate].map(|it| path == Some(it.info().path));
+            if is_watch {
                 // A member without a leader would be silent for ever.
                 request = request.header("hasleader", "true");
             }
@@ -702,9 +717,7 @@ impl Channel {
                 let left = until.saturating_duration_since(Instant::now());
                 request = request.header("grpc-timeout", timeout_of(left));
             }
-            if path != Method::Authenticate.info().path
-                && let Some(token) = self.token()
-            {
+            if !is_login && let Some(token) = self.token() {
                 request = request.header("token", token);
             }
             let call = connected.send(request, first, stays_open).await;

@@ -129,7 +129,8 @@ pub(crate) fn dial(
 ) -> Pin<Box<dyn Future<Output = Result<Connected, DialError>> + Send>> {
     let (keepalive, bytes_max) = (options.keepalive, options.message_bytes_max.1);
     let connections = connections.clone();
-    let open = open(connections, endpoint, keepalive, bytes_max, pings_when_idle);
+    let sizes = (bytes_max, options.stream_window);
+    let open = open(connections, endpoint, keepalive, sizes, pings_when_idle);
     Box::pin(open)
 }
 
@@ -141,7 +142,7 @@ async fn open(
     connections: Connections,
     endpoint: Endpoint,
     (every, timeout): (Duration, Duration),
-    response_bytes_max: usize,
+    (response_bytes_max, stream_window): (usize, u32),
     pings_when_idle: bool,
 ) -> Result<Connected, DialError> {
     let stream = connections.connect(&endpoint).await;
@@ -158,7 +159,7 @@ async fn open(
         .keep_alive_while_idle(pings_when_idle)
         // Answers that are on their way when a call is cancelled would count as errors.
         .max_local_error_reset_streams(None)
-        .initial_stream_window_size(4 << 20)
+        .initial_stream_window_size(stream_window)
         .initial_connection_window_size(16 << 20);
     let (stream, greeting) = PrefaceStream::new(stream);
     let opened = settings.handshake(TokioIo::new(stream)).await;

@@ -145,6 +145,14 @@ pub fn written_since(server: Server, revision: i64, range: RangeRequest) -> Opti
     })
 }
 
+/// Like [`written_since`], for the keys that were last written at or before `revision`.
+pub fn written_until(server: Server, revision: i64, range: RangeRequest) -> Option<RangeRequest> {
+    (server == Server::Quorate).then_some(RangeRequest {
+        max_mod_revision: revision,
+        ..range
+    })
+}
+
 /// A watch whose request depends on the server. [`crate::Channel::watch`] opens it.
 #[derive(Clone, Debug)]
 pub struct WatchPlan {
@@ -153,6 +161,7 @@ pub struct WatchPlan {
     allowance: Allowance,
     /// Whether etcd can afford `prev_kv`.
     keeps_previous: bool,
+    pub(crate) is_merged: bool,
 }
 
 impl WatchPlan {
@@ -176,6 +185,7 @@ impl WatchPlan {
             },
             allowance,
             keeps_previous: false,
+            is_merged: false,
         }
     }
 
@@ -188,11 +198,18 @@ impl WatchPlan {
         self
     }
 
+    /// Lets Quorate delay the events of the whole stream by up to 250 ms, to send them together.
+    #[must_use]
+    pub fn merged(self, is_merged: bool) -> WatchPlan {
+        WatchPlan { is_merged, ..self }
+    }
+
     /// A watch that the console's page has built. It may stay open for a later deletion of any
     /// size, so etcd sends previous values only for a single key.
     pub fn of_console(request: WatchCreateRequest, allowance: Allowance) -> WatchPlan {
         WatchPlan {
             keeps_previous: request.range_end.is_empty(),
+            is_merged: false,
             request,
             allowance,
         }

@@ -189,6 +189,7 @@ pub(crate) fn may_move(method: Method) -> bool {
         method,
         Range
             | Watch
+            | LoadTurn
             | LeaseKeepAlive
             | LeaseTimeToLive
             | LeaseLeases

@@ -215,6 +215,8 @@ mod tests {
             &Method::HealthWatch,
             &Method::Reflect,
             &Method::ReflectAlpha,
+            &Method::Stranded,
+            &Method::LoadTurn,
         ];
         assert_eq!(without, expected);
     }

@@ -148,12 +148,19 @@ pub fn sender<'a, B>(
     request: &'a Request<B>,
     is_tls: bool,
 ) -> Sender<'a, impl Fn(&str) -> Option<&'a [u8]> + use<'a, B>> {
-    let headers = request.headers();
+    sender_of((request.method(), request.uri(), request.headers()), is_tls)
+}
+
+/// Like [`sender`], from the parts of a request.
+pub fn sender_of<'a>(
+    (method, uri, headers): (&'a http::Method, &'a http::Uri, &'a HeaderMap),
+    is_tls: bool,
+) -> Sender<'a, impl Fn(&str) -> Option<&'a [u8]> + use<'a>> {
     let header = move |name: &str| headers.get(name).map(HeaderValue::as_bytes);
-    let authority = request.uri().authority();
+    let authority = uri.authority();
     let authority = authority.map(|authority| authority.as_str().as_bytes());
     Sender {
-        method: request.method().as_str(),
+        method: method.as_str(),
         host: header("host").or(authority).unwrap_or_default(),
         is_tls,
         header,

@@ -151,7 +151,11 @@ async fn await_election(member: &Member) {
 fn waits_for_the_client(method: Method) -> bool {
     matches!(
         method,
-        Method::LeaseKeepAlive | Method::HealthWatch | Method::Reflect | Method::ReflectAlpha
+        Method::LeaseKeepAlive
+            | Method::LoadTurn
+            | Method::HealthWatch
+            | Method::Reflect
+            | Method::ReflectAlpha
     )
 }
 

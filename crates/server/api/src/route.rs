@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::grpc::{health, reflection};
 use crate::message::{self, Encoded, Requests, Response, Responses};
 use crate::services::{
-    auth, cluster, keepalive, kv, lease, lock, maintenance, range_stream, watch,
+    auth, cluster, fleet, keepalive, kv, lease, lock, maintenance, range_stream, watch,
 };
 use crate::services::{range, read_only_txn};
 
@@ -89,6 +89,7 @@ pub(crate) fn unary<'a>(call: &'a Call, message: Bytes) -> ResponseFuture<'a> {
         Method::Proclaim => decoded(call, message, lock::proclaim),
         Method::Leader => decoded(call, message, lock::leader),
         Method::Resign => decoded(call, message, lock::resign),
+        Method::Stranded => decoded(call, message, fleet::stranded),
         Method::HealthCheck => decoded(call, message, health::check),
         Method::HealthList => decoded(call, message, health::list),
         other => Box::pin(std::future::ready(Err(not_yet(other)))),
@@ -103,6 +104,7 @@ pub(crate) async fn stream(call: Rc<Call>, requests: Requests) -> Result<Respons
         Method::RangeStream => range_stream::range_stream(call, requests).await,
         Method::Snapshot => maintenance::snapshot(call, requests).await,
         Method::Observe => lock::observe(call, requests).await,
+        Method::LoadTurn => fleet::load_turn(call, requests),
         Method::HealthWatch => health::watch(call, requests).await,
         Method::Reflect | Method::ReflectAlpha => Ok(reflection::reflect(call, requests)),
         other => Err(not_yet(other)),

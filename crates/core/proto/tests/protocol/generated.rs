@@ -21,7 +21,7 @@ use protox::prost_reflect::prost_types::{
 };
 
 /// The other files are imported by these.
-const ROOTS: [&str; 8] = [
+const ROOTS: [&str; 9] = [
     "raft_internal.proto",
     "leasepb.proto",
     "walpb.proto",
@@ -30,6 +30,7 @@ const ROOTS: [&str; 8] = [
     "v3electionpb.proto",
     "health.proto",
     "reflection_v1alpha.proto",
+    "quoratepb.proto",
 ];
 
 /// Messages that carry passwords, their hashes, or tokens.

@@ -15,6 +15,7 @@ use super::api::{AccessCheck, Effect, Input, Limits, Message, Stats, StreamId};
 use super::encode::Batch;
 use super::history::{Event, History};
 use super::index::{End, Span};
+use super::merge::Merger;
 use super::registry::{InterestKey, Registry, State, Stream, Watcher};
 use super::slots::Slot;
 use crate::Now;
@@ -28,6 +29,8 @@ pub struct Hub<V> {
     /// The state at `registry.revision`; also the source of history and previous versions.
     pub(super) view: V,
     pub(super) registry: Registry,
+    /// `None`: each batch is delivered at once.
+    merger: Option<Merger<V>>,
 }
 
 impl<V: History> Hub<V> {
@@ -38,6 +41,15 @@ impl<V: History> Hub<V> {
         Hub {
             view,
             registry: Registry::new(limits, revision),
+            merger: None,
+        }
+    }
+
+    /// Like [`Hub::new`], but it sends a stream events at most about four times a second.
+    pub fn merging(limits: Limits, view: V) -> Hub<V> {
+        Hub {
+            merger: Some(Merger::new()),
+            ..Hub::new(limits, view)
         }
     }
 
@@ -52,7 +64,12 @@ impl<V: History> Hub<V> {
     ) -> Result<(), Fault> {
         self.registry.now_us = now.monotonic_us;
         match input {
-            Input::Published { view, events } => self.publish(*view, &events, effects)?,
+            Input::Published { view, events } => match &mut self.merger {
+                Some(merger) if merger.is_paused(now.monotonic_us) || merger.due_us().is_some() => {
+                    merger.add(*view, &events);
+                }
+                _ => self.publish(*view, &events, effects)?,
+            },
             Input::Open { stream, jitter } => self.open(now, stream, jitter),
             Input::Create {
                 stream,
@@ -103,6 +120,10 @@ impl<V: History> Hub<V> {
                 self.catch_up(effects)?;
             }
         }
+        let merger = self.merger.as_mut();
+        if let Some((view, events)) = merger.and_then(|it| it.take_due(now.monotonic_us)) {
+            self.publish(view, &events, effects)?;
+        }
         self.registry.feed_starved(effects);
         if !self.registry.behind.is_empty() {
             effects.push(Effect::WantsTurn);
@@ -110,11 +131,13 @@ impl<V: History> Hub<V> {
         Ok(())
     }
 
-    /// Time at which the next [`Input::Tick`] is due, for progress notifications or stalled streams.
+    /// Time at which the next [`Input::Tick`] is due, for progress notifications, stalled streams or
+    /// merged batches.
     pub fn next_deadline(&self) -> Option<Now> {
         let progress = self.registry.deadlines.first().map(|(due_us, _)| *due_us);
         let due_us = progress.into_iter().chain(self.registry.search_due_us());
-        due_us.min().map(Now::at)
+        let merged = self.merger.as_ref().and_then(Merger::due_us);
+        due_us.chain(merged).min().map(Now::at)
     }
 
     /// Changes [`Limits::hard_bytes`]. Streams that starve notice it at the next step.
@@ -165,6 +188,7 @@ impl<V: History> Hub<V> {
             "the published compaction went back"
         );
         self.view = view;
+        let earlier = effects.len();
         if continues(seen, now, events) {
             let mut batch = self.registry.batch(events, &self.view);
             self.registry.fan_out(&mut batch, effects)?;
@@ -173,8 +197,28 @@ impl<V: History> Hub<V> {
             self.registry.skip_to(now);
         }
         self.registry.wake_waiting();
+        self.pause_after(&effects[earlier..]);
         self.registry.answer_all_progress(effects);
         Ok(())
+    }
+
+    /// Starts the pause of a merging hub. The progress messages show each stream that its other
+    /// watchers are complete too, and share a packet with its events.
+    fn pause_after(&mut self, deliveries: &[Effect]) {
+        let Some(merger) = &mut self.merger else {
+            return;
+        };
+        let registry = &mut self.registry;
+        let mut streams = 0;
+        for effect in deliveries {
+            if let Effect::Deliver(id, _) = effect
+                && let Some(&slot) = registry.stream_slots.get(id)
+            {
+                streams += 1;
+                registry.want_progress(slot, registry.revision);
+            }
+        }
+        merger.pause(streams, registry.now_us);
     }
 
     // Requests.

@@ -20,6 +20,9 @@
 //! next. Watchers that are *behind* read history from the published view, a bounded slice per turn,
 //! and share what they read. Synced watchers never wait for them.
 //!
+//! **Merging.** [`Hub::merging`] makes a hub for thousands of streams that watch the same keys. It
+//! joins consecutive batches, and follows each stream's events with a progress message.
+//!
 //! **Large revisions.** The hub never holds more than a slice of history, or a batch with a bounded
 //! part of its previous versions. It only *measures* events beyond that, and delivers a message
 //! with a [`DeferredEvents`] part. The server reads that part in chunks while the client reads.
@@ -52,6 +55,7 @@ mod history;
 mod hub;
 mod index;
 mod measure;
+mod merge;
 mod progress;
 mod registry;
 mod slots;

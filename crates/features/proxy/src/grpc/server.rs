@@ -66,8 +66,8 @@ async fn grpc(
     let path = head.uri.path();
     let method = methods::find(path).ok_or_else(|| unknown(path))?;
     let info = method.info();
-    // Health and reflection, which etcd's proxy does not have either.
-    if info.service.starts_with("grpc.") {
+    // Health, reflection and the calls of agents, which etcd's proxy does not have either.
+    if info.service.starts_with("grpc.") || info.service.starts_with("quoratepb.") {
         return Err(Status::unimplemented(format!(
             "unknown service {}",
             info.service

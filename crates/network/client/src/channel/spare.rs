@@ -158,7 +158,13 @@ impl Channel {
         let info = method.info();
         let response = async {
             let stays_open = info.kind.client_streams();
-            let call = self.send(&connected, info.path, framed, stays_open, None);
+            let call = self.send(
+                &connected,
+                connected.request(info.path),
+                framed,
+                stays_open,
+                None,
+            );
             let mut stream = call.await?;
             let message = stream.next_bytes().await?.ok_or_else(Error::closed)?;
             Ok((stream, message))

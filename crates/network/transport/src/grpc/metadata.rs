@@ -9,6 +9,9 @@ use proto::error;
 use super::compression::Encoding;
 use super::status::Status;
 
+/// With the value `true`, a watch stream gets its events in few messages.
+pub const MERGE_EVENTS: &str = "quorate-merge-events";
+
 /// The headers that affect a call. Texts share the memory of the headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
@@ -18,6 +21,8 @@ pub struct Metadata {
     pub encoding: Encoding,
     /// Whether the client wants an error if this member has no leader.
     pub wants_leader: bool,
+    /// See [`MERGE_EVENTS`].
+    pub merges_events: bool,
     /// Token of the user that makes the call.
     pub token: Option<HeaderValue>,
     client_version: Option<HeaderValue>,
@@ -51,7 +56,8 @@ impl Metadata {
             mut authorization,
             mut has_leader,
             mut version,
-        ] = [None; 6];
+            mut merges,
+        ] = [None; 7];
         // One pass over a few headers is cheaper than a hash for each name. Source of the names:
         // upstream `api/v3rpc/rpctypes/metadatafields.go`.
         for (name, value) in headers {
@@ -62,6 +68,7 @@ impl Metadata {
                 "authorization" => &mut authorization,
                 "hasleader" => &mut has_leader,
                 "client-api-version" => &mut version,
+                MERGE_EVENTS => &mut merges,
                 _ => continue,
             };
             known.get_or_insert(value);
@@ -87,6 +94,7 @@ impl Metadata {
             timeout,
             encoding,
             wants_leader: has_leader.is_some_and(|value| value == "true"),
+            merges_events: merges.is_some_and(|value| value == "true"),
             token: token.or(authorization).cloned(),
             client_version: version.cloned(),
         })

@@ -176,6 +176,7 @@ impl Session {
                 given.duration("keepalive-time"),
                 given.duration("keepalive-timeout"),
             ),
+            stream_window: defaults.stream_window,
             message_bytes_max: (
                 bytes_max("max-request-bytes", defaults.message_bytes_max.0),
                 bytes_max("max-recv-bytes", defaults.message_bytes_max.1),

@@ -4,8 +4,8 @@
 //! The rate is what would take a day to use up the member's free room. It falls as that room does,
 //! so a loop on one host never reaches the end.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use hosts::Owner;
@@ -155,6 +155,32 @@ impl Drop for Reservation<'_> {
             account.in_flight.leases -= self.added.leases;
             account.in_flight.keys -= self.added.keys;
         }
+    }
+}
+
+/// The hosts that have a turn to load the catalog, or wait for one. None can occupy all turns.
+#[derive(Clone, Default)]
+pub(crate) struct LoadingHosts(Arc<Mutex<BTreeSet<Owner>>>);
+
+/// The place of one host in [`LoadingHosts`].
+pub(crate) struct Loading(LoadingHosts, Owner);
+
+impl LoadingHosts {
+    /// `None`: the host has a place already.
+    pub(crate) fn enter(&self, owner: Owner) -> Option<Loading> {
+        let is_new = self.owners().insert(owner);
+        is_new.then(|| Loading(self.clone(), owner))
+    }
+
+    fn owners(&self) -> MutexGuard<'_, BTreeSet<Owner>> {
+        let owners = self.0.lock();
+        owners.expect("no thread panics while it holds the owners")
+    }
+}
+
+impl Drop for Loading {
+    fn drop(&mut self) {
+        self.0.owners().remove(&self.1);
     }
 }
 

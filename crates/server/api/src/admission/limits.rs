@@ -13,7 +13,7 @@ use member::{Member, Overload};
 use transport::unfinished;
 
 use super::gate::{Gate, MemberGate};
-use super::host_limits::HostLimits;
+use super::host_limits::{HostLimits, LoadingHosts};
 use super::refusals::Refusals;
 use super::{Cost, WRITE_BYTES, watcher_bytes};
 
@@ -22,6 +22,8 @@ use super::{Cost, WRITE_BYTES, watcher_bytes};
 const WRITES_WEIGHT_MAX: usize = 2_048;
 /// Maximum weight of the changes in flight to the small tables. Each change copies the tables.
 const TABLES_WEIGHT_MAX: usize = 32;
+/// Agents that load the catalog at once. So many fill a link of 1 Gbit/s.
+const LOADS_MAX: usize = 8;
 /// A thread reports received bytes in steps of this size, so that small requests do not contend for
 /// a shared counter.
 const UNREPORTED_BYTES_MAX: u64 = 16 << 10;
@@ -36,6 +38,7 @@ pub(crate) struct Budgets {
     /// For the watchers that are created while memory is short.
     pub(super) watchers: Arc<FairBudget>,
     pub(crate) hosts: HostLimits,
+    pub(crate) loading: LoadingHosts,
     response_max: AtomicUsize,
     /// Bytes of a write that add one to its weight.
     write_bytes: AtomicU64,
@@ -43,6 +46,7 @@ pub(crate) struct Budgets {
     tables: Arc<MemberGate>,
     long_ranges: Arc<MemberGate>,
     disk_reads: Arc<MemberGate>,
+    loads: Arc<MemberGate>,
     /// Bytes of requests since a connection thread last measured the memory.
     unmeasured: AtomicU64,
 }
@@ -55,6 +59,7 @@ impl Budgets {
             waiting: FairBudget::new(0),
             watchers: FairBudget::new(0),
             hosts: HostLimits::default(),
+            loading: LoadingHosts::default(),
             response_max: AtomicUsize::new(0),
             write_bytes: AtomicU64::new(1),
             writes: MemberGate::new(WRITES_WEIGHT_MAX),
@@ -62,6 +67,7 @@ impl Budgets {
             // `limits::long_calls` limits how many of them run.
             long_ranges: MemberGate::new(usize::MAX),
             disk_reads: MemberGate::new(usize::MAX),
+            loads: MemberGate::new(LOADS_MAX),
             unmeasured: AtomicU64::new(0),
         };
         budgets.resize(member);
@@ -115,6 +121,7 @@ pub(crate) struct Limits {
     tables: Gate,
     long_ranges: Gate,
     disk_reads: Gate,
+    loads: Gate,
     pub(super) refusals: Refusals,
     /// Bytes of requests that `Budgets::unmeasured` does not include yet.
     unreported: Cell<u64>,
@@ -130,6 +137,7 @@ impl Limits {
             tables: Gate::new(&budgets.tables, TABLES_WEIGHT_MAX / 2),
             long_ranges: Gate::new(&budgets.long_ranges, 1),
             disk_reads: Gate::new(&budgets.disk_reads, DISK_READS_AT_ONCE),
+            loads: Gate::new(&budgets.loads, LOADS_MAX),
             budgets,
             refusals: Refusals::default(),
             unreported: Cell::new(0),
@@ -153,6 +161,7 @@ impl Limits {
             }
             Cost::Tables(bytes) => (&self.tables, 1 + (bytes / WRITE_BYTES) as usize),
             Cost::DiskRead => (&self.disk_reads, 1),
+            Cost::Load => (&self.loads, 1),
             _ => (&self.long_ranges, 1),
         }
     }
@@ -207,6 +216,7 @@ impl Limits {
             | Cost::LongCall
             | Cost::LongRange
             | Cost::DiskRead
+            | Cost::Load
             | Cost::Response { .. } => Demand::Nothing,
         }
     }

@@ -16,6 +16,7 @@
 //! | [`Cost::Watcher`] | while memory is short, a fair share of what is set aside for watchers | refused |
 //! | [`Cost::LongRange`] | one on each thread | waits for its turn |
 //! | [`Cost::DiskRead`] | eight on each thread | waits for its turn |
+//! | [`Cost::Load`] | eight in the member, and one for each host | waits for its turn; refused |
 //! | [`Cost::Response`] | a fair share of the memory for responses | waits; refused after 30 s |
 //! | [`host_limits`] | the leases, keys and rate of writing of a host with an agent's certificate | refused |
 //!
@@ -84,6 +85,8 @@ pub(crate) enum Cost {
     LongRange,
     /// A read that waits for the disk, on another thread.
     DiskRead,
+    /// The turn of an agent that reads the whole catalog.
+    Load,
     /// Memory for a response until it is sent. The call keeps `kept` bytes while it waits, besides its
     /// request.
     Response {
@@ -182,7 +185,12 @@ fn try_admit(client: &impl Client, cost: Cost) -> Result<Option<Permit>, Overloa
         {
             None
         }
-        Cost::Write(_) | Cost::V2Write(_) | Cost::Tables(_) | Cost::LongRange | Cost::DiskRead => {
+        Cost::Write(_)
+        | Cost::V2Write(_)
+        | Cost::Tables(_)
+        | Cost::LongRange
+        | Cost::DiskRead
+        | Cost::Load => {
             let (queue, weight) = limits.queue_for(cost);
             queue.pass(weight).map(Held::QueuePermit)
         }

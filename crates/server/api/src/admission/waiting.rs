@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn overload(cost: Cost) -> Overload {
     match cost {
         Cost::Response { .. } => Overload::Responses,
-        Cost::LongRange | Cost::DiskRead => Overload::LongRanges,
+        Cost::LongRange | Cost::DiskRead | Cost::Load => Overload::LongRanges,
         _ => Overload::Writes,
     }
 }

@@ -31,6 +31,7 @@ fn is_audited(method: Method) -> bool {
     !matches!(
         method,
         Method::LeaseKeepAlive
+            | Method::LoadTurn
             | Method::HealthCheck
             | Method::HealthList
             | Method::HealthWatch

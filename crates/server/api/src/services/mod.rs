@@ -4,6 +4,7 @@
 pub(crate) mod auth;
 pub(crate) mod cluster;
 mod disk_read;
+pub(crate) mod fleet;
 pub(crate) mod keepalive;
 pub(crate) mod kv;
 mod large_events;

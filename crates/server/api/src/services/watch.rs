@@ -49,7 +49,7 @@ const AUTH_WAS_ENABLED: &str = "quorate: authentication was enabled; watch again
 
 /// Serves a watch stream.
 pub(crate) fn watch(call: Rc<Call>, requests: Requests) -> Responses {
-    let stream = call.shard.watches.open(call.caller.clone());
+    let stream = (call.shard.watches).open(call.caller.clone(), call.metadata.merges_events);
     Box::pin(Watch {
         call,
         requests: Some(requests),
@@ -386,7 +386,7 @@ mod tests {
         let call = Rc::new(call(Method::Watch, &[]));
         call.member().view.store(with_authentication(&[]).0);
         let mut watch = Watch {
-            stream: call.shard.watches.open(call.caller.clone()),
+            stream: call.shard.watches.open(call.caller.clone(), false),
             call: call.clone(),
             requests: None,
             held_up: None,

@@ -1,6 +1,7 @@
 //! Assigns watch streams to hubs, and passes their requests on.
 //!
-//! Every write wakes every hub that has a stream, so one hub is filled before the next is used.
+//! Every write wakes every hub that has a stream, so one hub is filled before the next is used. The last
+//! hub merges events, and has only the streams that ask for that.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -44,6 +45,7 @@ pub(crate) trait RunningHub: Send + Sync {
 }
 
 impl Hubs {
+    /// `count` does not include the merging hub.
     pub(crate) fn new(count: usize, inbox_max: usize) -> Arc<Hubs> {
         let hub = |_| HubHandle {
             inbox: Arc::new(Inbox::new(inbox_max)),
@@ -51,7 +53,7 @@ impl Hubs {
             streams: AtomicUsize::new(0),
             watchers: AtomicUsize::new(0),
         };
-        Arc::new(Hubs((0..count.max(1)).map(hub).collect()))
+        Arc::new(Hubs((0..=count.max(1)).map(hub).collect()))
     }
 
     pub(crate) fn get(&self, number: usize) -> &HubHandle {
@@ -67,13 +69,21 @@ impl Hubs {
         self.0.iter().filter(|hub| hub.streams() > 0).count()
     }
 
+    /// Number of the hub that merges events.
+    pub(crate) fn merging(&self) -> usize {
+        self.0.len() - 1
+    }
+
     /// Chooses the hub for a new stream, which counts there until [`Hubs::release`].
-    pub(crate) fn assign(&self) -> usize {
+    pub(crate) fn assign(&self, merges: bool) -> usize {
+        let numbers = match merges {
+            true => self.merging()..self.0.len(),
+            false => 0..self.merging(),
+        };
         // Hubs that are not full count as equal, and the first of them wins.
-        let hubs = self.0.iter().enumerate();
-        let chosen = hubs.min_by_key(|(_, hub)| hub.load().max(FULL_WATCHERS - 1));
-        let (number, hub) = chosen.expect("a member has at least one hub");
-        hub.streams.fetch_add(1, Ordering::Relaxed);
+        let chosen = numbers.min_by_key(|number| self.0[*number].load().max(FULL_WATCHERS - 1));
+        let number = chosen.expect("a member has a hub of each kind");
+        self.0[number].streams.fetch_add(1, Ordering::Relaxed);
         number
     }
 
@@ -125,18 +135,18 @@ mod tests {
         let hubs = Hubs::new(2, 1);
         for number in 0..2 {
             assert_eq!(hubs.in_use(), number);
-            assert!((0..FULL_STREAMS).all(|_| hubs.assign() == number));
+            assert!((0..FULL_STREAMS).all(|_| hubs.assign(false) == number));
         }
-        assert_eq!([(); 4].map(|()| hubs.assign()), [0, 1, 0, 1]);
+        assert_eq!([(); 4].map(|()| hubs.assign(false)), [0, 1, 0, 1]);
 
         hubs.release(1);
-        assert_eq!(hubs.assign(), 1);
+        assert_eq!([false, true].map(|merges| hubs.assign(merges)), [1, 2]);
     }
 
     #[test]
     fn one_stream_with_many_watchers_fills_a_hub() {
         let hubs = Hubs::new(3, 1);
-        hubs.get(hubs.assign()).set_watchers(FULL_WATCHERS);
-        assert_eq!(hubs.assign(), 1);
+        hubs.get(hubs.assign(false)).set_watchers(FULL_WATCHERS);
+        assert_eq!(hubs.assign(false), 1);
     }
 }

@@ -172,13 +172,13 @@ impl Streams {
         })
     }
 
-    /// Opens a stream.
-    pub fn open(self: &Rc<Self>, caller: Rc<Caller>) -> Stream {
+    /// Opens a stream. `merges`: its client prefers few messages to prompt ones.
+    pub fn open(self: &Rc<Self>, caller: Rc<Caller>, merges: bool) -> Stream {
         let (id, hub) = {
             let state = &mut *self.state.borrow_mut();
             state.count += 1;
             let id = StreamId(self.shard << SHARD_SHIFT | state.count);
-            let hub = self.hubs.assign();
+            let hub = self.hubs.assign(merges);
             let queue = Queue {
                 caller,
                 messages: VecDeque::new(),
@@ -568,7 +568,7 @@ mod tests {
     #[test]
     fn messages_are_taken_in_order_and_their_credit_goes_back_together() {
         let (streams, hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         assert_eq!(shard_of(stream.id), 5);
         stream.cancel(0);
         assert!(matches!(
@@ -589,7 +589,7 @@ mod tests {
     #[test]
     fn an_immediate_response_is_taken_without_another_turn_of_the_thread() {
         let (streams, _hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         stream.cancel(1);
         streams
             .mailbox
@@ -600,7 +600,7 @@ mod tests {
     #[test]
     fn much_credit_goes_back_at_once() {
         let (streams, hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         let deliver = |n| (stream.id, Delivery::Message(message(n)));
         streams.deliver((0..OWED_MESSAGES_MAX as i64).map(deliver).collect());
         assert!(take(&stream, usize::MAX).is_ready());
@@ -610,7 +610,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_message_earns_credit_only_when_it_has_left() {
         let (streams, hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         let large = Message {
             events: vec![0; GUARDED_BYTES_MIN].into(),
             ..message(1)
@@ -629,7 +629,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_wait_until_the_answers_to_earlier_ones_have_left() {
         let (streams, _hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         let deliver = |n| (stream.id, Delivery::Message(message(n)));
         streams.deliver((0..=LENT_MAX as i64).map(deliver).collect());
         assert!(stream.is_behind());
@@ -671,7 +671,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_waits_for_a_busy_hub_and_nobody_else_does() {
         let (streams, hub) = streams();
-        let mut stream = streams.open(caller());
+        let mut stream = streams.open(caller(), false);
         while hub.has_capacity() {
             stream.cancel(0);
         }
@@ -681,7 +681,7 @@ mod tests {
             () = tokio::time::sleep(2 * OWED_FOR) => {}
         }
         // Whatever is not a request passes.
-        drop(streams.open(caller()));
+        drop(streams.open(caller(), false));
         let hub_goes_on = async {
             tokio::time::sleep(OWED_FOR / 2).await;
             reported(&hub);
@@ -696,7 +696,7 @@ mod tests {
     #[test]
     fn an_overrun_ends_the_stream_after_what_came_before_it() {
         let (streams, _hub) = streams();
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         streams.deliver(vec![
             (stream.id, Delivery::Message(message(1))),
             (stream.id, Delivery::Overrun),
@@ -711,9 +711,9 @@ mod tests {
     #[test]
     fn a_dropped_stream_is_closed_at_its_hub_and_late_messages_find_nobody() {
         let (streams, hub) = streams();
-        drop(streams.open(caller()));
+        drop(streams.open(caller(), false));
         assert!(hub.is_empty(), "the hub never knew it");
-        let stream = streams.open(caller());
+        let stream = streams.open(caller(), false);
         let id = stream.id;
         stream.cancel(0);
         drop(stream);

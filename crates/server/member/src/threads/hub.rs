@@ -37,8 +37,12 @@ impl HubDriver {
         context: &ThreadContext,
         alarm: Alarm,
     ) -> Arc<HubDriver> {
+        let limits = context.watch_limits.clone();
         let driver = Arc::new(HubDriver {
-            hub: Mutex::new(Hub::new(context.watch_limits.clone(), view)),
+            hub: Mutex::new(match number == hubs.merging() {
+                true => Hub::merging(limits, view),
+                false => Hub::new(limits, view),
+            }),
             hubs: hubs.clone(),
             number,
             sink: context.watch_sink.clone(),

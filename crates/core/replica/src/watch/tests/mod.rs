@@ -4,6 +4,7 @@
 mod claims;
 mod large;
 mod limits;
+mod merging;
 mod model;
 
 use std::cell::{Cell, RefCell};
@@ -204,6 +205,8 @@ impl History for View {
 struct Bed {
     store: Store,
     hub: Hub<View>,
+    /// The revision of the last batch. A merging hub may not have handled it yet.
+    published: i64,
     now: Now,
     /// Messages delivered that the test has neither read nor returned as credit.
     queues: BTreeMap<StreamId, Vec<Message>>,
@@ -228,6 +231,7 @@ impl Bed {
     fn over(store: Store, limits: Limits) -> Bed {
         let hub = Hub::new(limits, store.view());
         Bed {
+            published: store.revision,
             store,
             hub,
             now: Now::default(),
@@ -238,6 +242,18 @@ impl Bed {
             unread_count: 0,
             wants_turn: false,
         }
+    }
+
+    fn merging(limits: Limits) -> Bed {
+        let mut bed = Bed::new();
+        bed.hub = Hub::merging(limits, bed.store.view());
+        bed
+    }
+
+    /// Lets time pass, and ticks.
+    fn wait(&mut self, micros: u64) {
+        self.now.monotonic_us += micros;
+        self.step(Input::Tick);
     }
 
     /// A bed with these transactions done and stream 1 open.
@@ -313,7 +329,7 @@ impl Bed {
 
     /// Publishes what was applied since the last time, as one batch.
     fn publish(&mut self) {
-        let seen = self.hub.revision();
+        let seen = std::mem::replace(&mut self.published, self.store.revision);
         let events = self.store.events(seen + 1..self.store.revision + 1);
         self.step(Input::Published {
             view: self.store.view().into(),
@@ -324,6 +340,7 @@ impl Bed {
     /// Publishes the state without the events that led to it, as after the installation of a
     /// snapshot.
     fn publish_jump(&mut self) {
+        self.published = self.store.revision;
         self.step(Input::Published {
             view: self.store.view().into(),
             events: Arc::new([]),

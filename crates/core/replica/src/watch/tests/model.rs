@@ -81,7 +81,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(seed: u64) -> Model {
+    fn new(seed: u64, merges: bool) -> Model {
         let mut rng = SeededRng(seed);
         let limits = Limits {
             stream_messages: 1 + rng.roll(6) as usize,
@@ -98,7 +98,11 @@ impl Model {
             ..Limits::default()
         };
         Model {
-            bed: Bed::with(limits),
+            bed: if merges {
+                Bed::merging(limits)
+            } else {
+                Bed::with(limits)
+            },
             rng,
             asked: BTreeMap::new(),
             watches: BTreeMap::new(),
@@ -349,6 +353,7 @@ impl Model {
     /// Lets all clients read until nothing more arrives. Then nothing may be missing.
     fn finish(&mut self) {
         self.bed.publish();
+        self.bed.wait(250_000);
         loop {
             self.bed.settle();
             let streams: Vec<u64> = self.asked.keys().copied().collect();
@@ -379,7 +384,7 @@ impl Model {
 fn every_watch_gets_exactly_its_events_whatever_happens() {
     let (mut messages, mut unread, mut broken) = (0, 0, 0);
     for seed in 0..64 {
-        let mut model = Model::new(seed);
+        let mut model = Model::new(seed, false);
         for _ in 0..1500 {
             model.act();
         }
@@ -396,4 +401,18 @@ fn every_watch_gets_exactly_its_events_whatever_happens() {
         messages > 15_000,
         "only {messages} messages: the dice are loaded"
     );
+}
+
+#[test]
+fn a_merging_hub_keeps_the_same_promises() {
+    let mut messages = 0;
+    for seed in 0..64 {
+        let mut model = Model::new(seed, true);
+        for _ in 0..1500 {
+            model.act();
+        }
+        model.finish();
+        messages += model.messages_checked;
+    }
+    assert!(messages > 5_000, "only {messages} messages");
 }
