@@ -151,6 +151,7 @@ impl DrainRequest {
         };
         let (targets, others): (Vec<&Entry>, Vec<&Entry>) = directory
             .entries()
+            .map(|entry| &**entry)
             .filter(|entry| entry.original.is_none())
             .partition(|entry| *entry.id == *self.id || is_named(&entry.marker_keys().by_address));
         let markers: Vec<_> = directory.drain_keys().filter(|key| is_named(key)).collect();

@@ -181,7 +181,7 @@ impl Default for Prefixes {
 }
 
 /// The keys from `start` to before `end`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Span {
     pub start: Bytes,
     pub end: Bytes,

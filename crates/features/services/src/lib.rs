@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A service is keys, and this crate is a client that reads and writes them. It names no member, so it
-//! works within one, in `quorate agent`, and in front of etcd. It connects to no address that it has
-//! read from a key. `mirror`, `directory`, the answers of `dns`, and the decisions of `register` and
+//! works within one, in `quorate agent`, and in front of etcd. Only an agent's probes connect to an
+//! address from a key. `mirror`, `directory`, the answers of `dns`, and the decisions of `register` and
 //! `cache` are pure: time is an argument. `sim` runs them for several hosts.
 //!
 //! The modules are layered. The repository test `layers` has their order, with its reasons.

@@ -38,7 +38,7 @@ impl Limits {
     }
 }
 
-/// Bounds on connections. A quarter of the open files remains for checks, recursors, the cache and
+/// Bounds on connections. Three sixteenths of the open files remain for checks, recursors, the cache and
 /// the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
@@ -46,6 +46,7 @@ pub struct ConnectionLimits {
     /// Less than `catalog`, so that other requests always find a connection that is idle or free.
     pub(crate) blocking_queries: usize,
     pub(crate) dns: usize,
+    pub(crate) probes: usize,
     /// Of an agent's gateway. Each takes two files.
     pub gateway: usize,
 }
@@ -54,6 +55,7 @@ impl ConnectionLimits {
     /// Bounds the memory of the catalog's connections.
     pub(crate) const CATALOG_MAX: usize = 4_096;
     const DNS_MAX: usize = 256;
+    const PROBES_MAX: usize = 1_024;
 
     #[must_use]
     pub fn of_process() -> ConnectionLimits {
@@ -64,6 +66,7 @@ impl ConnectionLimits {
             catalog,
             blocking_queries: catalog * 7 / 8,
             dns: share.min(Self::DNS_MAX),
+            probes: share.min(Self::PROBES_MAX),
             gateway: share * 3,
         }
     }

@@ -202,10 +202,21 @@ impl Listing {
             name: entries[0].service.to_string(),
             instances: entries
                 .iter()
-                .map(|entry| listed(directory, entry))
+                .map(|entry| listed(entry, directory.is_unconfirmed(&entry.key)))
                 .collect(),
         });
+        Listing {
+            services: services.collect(),
+            ..Listing::without_services(directory, name, stale)
+        }
+    }
 
+    /// The other fields of [`Listing::of`]. `name` is in lowercase.
+    pub(crate) fn without_services(
+        directory: &Directory,
+        name: Option<&str>,
+        stale: Option<Staleness>,
+    ) -> Listing {
         let incomplete = directory.doubt(name);
         let no_room =
             (directory.no_room()).filter(|_| name.is_none() || incomplete == Some(Unknown::Full));
@@ -229,7 +240,7 @@ impl Listing {
         let mut absent = directory.absent();
         absent.retain(|instance| name.is_none_or(|name| instance.service == name));
         Listing {
-            services: services.collect(),
+            services: Vec::new(),
             left_out: evicted.into_iter().chain(left_out).collect(),
             absent,
             vanished: Vec::new(),
@@ -328,7 +339,7 @@ async fn staleness(calls: &impl Client, readable: &Span) -> Option<Staleness> {
     is_stale.then_some(Staleness { age_ms: None })
 }
 
-pub(crate) fn listed(directory: &Directory, entry: &Entry) -> ListedInstance {
+pub(crate) fn listed(entry: &Entry, is_unconfirmed: bool) -> ListedInstance {
     let instance = &entry.instance;
     ListedInstance {
         id: entry.id.to_string(),
@@ -342,7 +353,7 @@ pub(crate) fn listed(directory: &Directory, entry: &Entry) -> ListedInstance {
         key: String::from_utf8_lossy(&entry.key.bytes).into_owned(),
         api: entry.key.api,
         expires: entry.lease != 0 || entry.expiry.is_some(),
-        unconfirmed: directory.is_unconfirmed(&entry.key),
+        unconfirmed: is_unconfirmed,
         host: instance.host.as_ref().map(ToString::to_string),
         host_drain: None,
     }

@@ -1,7 +1,7 @@
 //! The names that DNS can carry, and addresses as people write them.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const LABEL_BYTES_MAX: usize = 63;
 const NAME_BYTES_MAX: usize = 253;
@@ -89,7 +89,7 @@ impl fmt::Display for Host {
 }
 
 /// The address of an instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Address {
     pub host: Host,
     pub port: Option<u16>,
@@ -152,6 +152,31 @@ impl fmt::Display for Address {
     }
 }
 
+/// The metadata services of Alibaba Cloud, Azure, AWS and Google that are not link-local.
+const METADATA: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Whether `address` may be a cloud's metadata service, which serves a host's credentials.
+pub(crate) fn is_metadata(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    is_link_local || METADATA.contains(&address)
+}
+
+/// Whether `address` can be that of another host.
+pub(crate) fn is_remote(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_special = address.is_loopback() || address.is_unspecified() || address.is_multicast();
+    !is_special && !is_metadata(address) && address != Ipv4Addr::BROADCAST
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,6 +216,30 @@ mod tests {
             "http://user@a:80",
         ] {
             assert!(Address::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn neither_a_redirect_nor_a_probe_goes_to_a_metadata_address() {
+        for (text, expected) in [
+            ("169.254.169.254", (true, false)),
+            ("::ffff:169.254.170.2", (true, false)),
+            ("fe80::1", (true, false)),
+            ("fd00:ec2::254", (true, false)),
+            ("100.100.100.200", (true, false)),
+            ("127.0.0.1", (false, false)),
+            ("::ffff:127.0.0.1", (false, false)),
+            ("224.0.0.1", (false, false)),
+            ("10.0.0.7", (false, true)),
+            ("fd00::7", (false, true)),
+            ("192.0.2.1", (false, true)),
+        ] {
+            let address = text.parse().expect(text);
+            assert_eq!(
+                (is_metadata(address), is_remote(address)),
+                expected,
+                "{text}"
+            );
         }
     }
 

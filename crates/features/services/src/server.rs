@@ -19,12 +19,10 @@ use crate::dns::sockets::{Dns, Port};
 use crate::environment::Environment;
 use crate::follow::Source;
 use crate::limits::ConnectionLimits;
-use crate::mirror::Input;
 use crate::register::{AgentLink, Instances, Publisher};
 use crate::selection::TemplateSocket;
 use crate::settings::Settings;
 use crate::shared_mirror::SharedMirror;
-use crate::update::Update;
 use connections::Connections;
 
 /// The bound sockets. Queries wait in them until the server starts.
@@ -127,29 +125,30 @@ impl Server {
             environment.boundary.adopt_thread();
             let source = Rc::new(source.within(environment.limits));
             let zones = settings.zones;
-            let mirror = Rc::new(SharedMirror::new(
-                settings.prefixes,
-                !zones.skydns.is_empty(),
-                environment,
-            ));
+            let mirror =
+                SharedMirror::new(settings.prefixes, !zones.skydns.is_empty(), environment);
+            let mirror = Rc::new(if agent.is_some() {
+                mirror.with_probes()
+            } else {
+                mirror
+            });
             agent.iter().for_each(|agent| agent.cache.restore(&mirror));
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());
             let local = agent.as_ref().and_then(|agent| agent.local.clone());
+            let responder = Responder::new(zones, mirror.environment.limits.memo_bytes);
+            let server = Dns::new(mirror.clone(), counters.clone(), responder);
+            let urgent = server.clone();
             let catalog = Catalog::new(
                 mirror.clone(),
                 source.clone(),
-                counters.clone(),
+                counters,
                 datacenter,
                 local,
+                Box::new(move || urgent.answer_waiting()),
             );
             (Rc::new(Connections(catalog.into())), async move {
-                let server = Dns::new(
-                    mirror.clone(),
-                    counters,
-                    Responder::new(zones, mirror.environment.limits.memo_bytes),
-                );
                 dns.into_iter().for_each(|port| server.serve(port));
                 run(&mirror, &source, agent.as_ref()).await;
             })
@@ -198,7 +197,7 @@ async fn run(mirror: &SharedMirror, source: &Source, agent: Option<&AgentParts>)
 
             // It ends only with a panic, which may have left the directory half changed.
             let _ = environment.boundary.run_async(both).await;
-            mirror.apply(Input::V3(Update::Untrusted));
+            mirror.discard();
             tokio::time::sleep(environment.boundary.backoff()).await;
         }
     };

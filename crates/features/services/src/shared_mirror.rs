@@ -3,6 +3,8 @@
 //!
 //! Start with [`SharedMirror::follow`].
 
+mod prober;
+
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,11 +19,12 @@ use crate::follow::alignment::Extent;
 use crate::follow::{Follower, Position, Source, Subscriber, v2};
 use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::limits::Limits;
-use crate::mirror::{Effect, Input, Mirror, Notice, Staleness};
+use crate::mirror::{Effect, Input, Mirror, Notice, Saved, Staleness};
 use crate::names::quoted;
 use crate::problems::{Kind, Reporter};
 use crate::throttle::Throttle;
 use crate::update::{Update, V2Update};
+use prober::Prober;
 
 /// Time for changes to gather before all instances are listed again.
 const GATHER: Duration = Duration::from_millis(20);
@@ -44,6 +47,7 @@ pub(crate) struct SharedMirror {
     /// Never borrowed across an await.
     state: RefCell<Mirror>,
     position: Rc<RefCell<Option<Position>>>,
+    prober: Prober,
     pub changed: Notify,
     /// See [`Effect::DeleteCache`].
     pub cache_outdated: Notify,
@@ -80,6 +84,7 @@ impl SharedMirror {
             spans,
             state: state.into(),
             position: Rc::default(),
+            prober: Prober::default(),
             changed: Notify::new(),
             cache_outdated: Notify::new(),
             v2_outdated: Notify::new(),
@@ -95,18 +100,36 @@ impl SharedMirror {
         }
     }
 
+    /// For the mirror of an application host, whose clients connect to the instances anyway.
+    pub(crate) fn with_probes(mut self) -> Self {
+        self.state.get_mut().enable_probes();
+        self
+    }
+
+    /// Takes the cache of an earlier process. The first watch resumes at `position`.
+    pub(crate) fn restore(&self, saved: Saved, position: Option<Position>) {
+        self.apply(Input::Restored(saved));
+        self.position.replace(position);
+    }
+
+    /// Discards all keys, after a panic in [`SharedMirror::follow`].
+    pub(crate) fn discard(&self) {
+        self.position.take();
+        self.apply(Input::V3(Update::Untrusted));
+    }
+
     /// Follows the cluster. `also` shares the watch of v3.
     pub(crate) async fn follow(&self, source: &Source, also: Option<&dyn Subscriber>) -> ! {
         let mut subscribers: Vec<&dyn Subscriber> = vec![self];
         subscribers.extend(also);
-        self.position.take();
         let follower = Follower::new(source, self.spans.clone(), &subscribers);
-        let follower = follower.sharing(self.position.clone());
+        let follower = follower.in_fleet().sharing(self.position.clone());
         tokio::select! {
             never = follower.run() => never,
             never = self.follow_v2(source) => never,
             never = self.tick(source) => never,
             never = self.follow_limits() => never,
+            never = self.prober.run(self, source) => never,
         }
     }
 
@@ -181,6 +204,9 @@ impl SharedMirror {
                 Effect::RestartV2 => self.v2_outdated.notify_one(),
                 Effect::DeleteCache => self.cache_outdated.notify_one(),
                 Effect::Refused(is_refused) => (self.environment.on_refusal)(is_refused),
+                Effect::Ask(ticket, question) => self.prober.ask(ticket, question),
+                Effect::Probe(ticket, address) => self.prober.probe(ticket, address),
+                Effect::Rescheduled => self.prober.reschedule(),
                 Effect::Log(notice) => self.log(notice),
             }
         }
@@ -212,9 +238,9 @@ impl SharedMirror {
         self.state.borrow()
     }
 
-    /// Lends the state to the cache, which takes the list of changed keys from it.
-    pub(crate) fn record<T>(&self, record: impl FnOnce(&mut Mirror) -> T) -> T {
-        record(&mut self.state.borrow_mut())
+    /// Lends the state and its position to the cache, which takes the list of changed keys from it.
+    pub(crate) fn record<T>(&self, record: impl FnOnce(&mut Mirror, Option<Position>) -> T) -> T {
+        record(&mut self.state.borrow_mut(), self.position.borrow().clone())
     }
 
     /// The directory for clients. `None`: it is not known, or known to be wrong.

@@ -215,6 +215,14 @@ impl Instance {
         self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }
 
+    /// Its address for those who ask by a tag.
+    pub(crate) fn address_for(&self, tag: Option<&str>) -> Address {
+        Address {
+            host: self.address.host.clone(),
+            port: self.port_for(tag),
+        }
+    }
+
     pub(crate) fn port_for(&self, tag: Option<&str>) -> Option<u16> {
         let is_asked = |own: &str| tag.is_some_and(|tag| tag.eq_ignore_ascii_case(own));
         let special = self.ports.iter().find(|(own, _)| is_asked(own));

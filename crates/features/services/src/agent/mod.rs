@@ -31,14 +31,14 @@ use std::time::Duration;
 
 use hosts::Activity;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::cache::CacheFile;
 use crate::counters::Counters;
 use crate::environment::Environment;
 use crate::follow::Source;
 use crate::problems::{Kind, Problems, Reporter};
-use crate::register::{AgentLink, Instances, Progress, Publisher};
+use crate::register::{AgentLink, Instances, Publisher};
 use crate::selection::{self, TemplateSocket};
 use crate::server::{AgentParts, Ports, Server};
 use crate::settings::Settings;
@@ -152,12 +152,7 @@ impl Agent {
             Some(file) => (file.run.clone(), file.found.clone()),
             None => (format!("{:016x}", fastrand::u64(..)), Default::default()),
         };
-        let link = AgentLink {
-            host: host.filter(|_| registers),
-            run,
-            leases: watch::Sender::new(leases),
-            progress: watch::Sender::default(),
-        };
+        let link = AgentLink::new(host.filter(|_| registers), run, leases);
         let counters = Arc::<Counters>::default();
         let (mut local, mut socket) = (None, None);
         let registry = if settings.listens() || has_api {
@@ -292,7 +287,9 @@ impl Agent {
         if let Some(folder) = &self.services_dir {
             folder.check_last(&self.instances, &self.counters).await;
         }
-        self.announce(Activity::Stopped, STOP_MAX).await;
+        self.link
+            .announce(&self.instances, Activity::Stopped, STOP_MAX)
+            .await;
     }
 
     /// Withdraws all instances until the agent is restarted. Lookups continue, and so must
@@ -306,23 +303,16 @@ impl Agent {
             "`quorate host leave` has run",
             "restart the agent, unless the host is shutting down",
         );
-        if self.announce(Activity::Left, LEAVE_MAX).await {
+        if self
+            .link
+            .announce(&self.instances, Activity::Left, LEAVE_MAX)
+            .await
+        {
             return Ok(());
         }
         Err(format!(
             "the cluster has not confirmed the withdrawal within {} seconds",
             LEAVE_MAX.as_secs()
         ))
-    }
-
-    /// Returns whether the cluster has the instances as they are now.
-    async fn announce(&self, activity: Activity, limit: Duration) -> bool {
-        self.instances.send_modify(|all| all.activity = activity);
-        let mut progress = self.link.progress.subscribe();
-        let is_done = |done: &Progress| {
-            done.instances == activity && (done.record == activity || self.link.host.is_none())
-        };
-        let _ = timeout(limit, progress.wait_for(is_done)).await;
-        progress.borrow().instances == activity
     }
 }

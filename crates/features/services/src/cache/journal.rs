@@ -6,17 +6,28 @@ use go::{quote, unquote};
 
 use super::copy::{api_name, api_named, decode_key, encode_key};
 use crate::directory::Key;
+use crate::follow::Position;
 use crate::mirror::SavedKey;
 
-const HEADER: &str = "quorate-services-journal 1";
+const MAGIC: &str = "quorate-services-journal";
+const VERSION: u32 = 2;
+/// It has no positions and no invalid keys.
+const VERSION_1: u32 = 1;
 
-/// A key's new value, or its removal.
-pub(crate) type Change = Option<SavedKey>;
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Change {
+    Put(SavedKey),
+    /// The key is invalid, for this reason.
+    Ignored(String),
+    Deleted,
+}
 
 /// Changes that apply together.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Batch {
     pub changes: BTreeMap<Key, Change>,
+    /// The point at which the cluster had these keys, if a watch can resume there.
+    pub position: Option<Position>,
     pub revision: i64,
     /// The time at which a member with a quorum last confirmed the keys.
     pub confirmed_unix_ms: u64,
@@ -24,32 +35,54 @@ pub(crate) struct Batch {
 
 /// The first line of a journal, which ties it to one cache file.
 pub(super) fn header(cache_sum: u32) -> String {
-    format!("{HEADER} {cache_sum:08x}\n")
+    header_of(VERSION, cache_sum)
+}
+
+fn header_of(version: u32, cache_sum: u32) -> String {
+    format!("{MAGIC} {version} {cache_sum:08x}\n")
 }
 
 pub(super) fn encode(batch: &Batch) -> String {
     let mut text = String::new();
     for (key, change) in &batch.changes {
         text += &match change {
-            Some(saved) => {
+            Change::Put(saved) => {
                 let line = encode_key(key, &saved.value, saved.lifetime);
                 match saved.grace_end_ms {
                     None => format!("put {line}\n"),
                     Some(end_ms) => format!("put {line} {end_ms}\n"),
                 }
             }
-            None => format!("del {} {}\n", api_name(key.api), quote(&key.bytes)),
+            Change::Ignored(why) => format!("ignored {} {}\n", encode_name(key), quote(why)),
+            Change::Deleted => format!("del {}\n", encode_name(key)),
         };
+    }
+    if let Some(position) = &batch.position {
+        let json = serde_json::to_string(position).expect("it has no maps");
+        text += &format!("position {json}\n");
     }
     text += &format!("end {} {} ", batch.revision, batch.confirmed_unix_ms);
     let sum = crc32c::crc32c(text.as_bytes());
     text + &format!("{sum:08x}\n")
 }
 
+fn encode_name(key: &Key) -> String {
+    format!("{} {}", api_name(key.api), quote(&key.bytes))
+}
+
+/// Also returns the rest of the line.
+fn decode_name(line: &str) -> Option<(Key, &str)> {
+    let (name, rest) = line.split_once(' ')?;
+    let (api, (bytes, rest)) = (api_named(name)?, unquote(rest)?);
+    let bytes = bytes.into();
+    Some((Key { api, bytes }, rest))
+}
+
 /// All batches before the first incomplete or corrupt one, merged. `None`: there is none, or the
 /// journal belongs to another cache file.
 pub(super) fn decode(bytes: &[u8], cache_sum: u32) -> Option<Batch> {
-    let mut rest = bytes.strip_prefix(header(cache_sum).as_bytes())?;
+    let after_header = |version| bytes.strip_prefix(header_of(version, cache_sum).as_bytes());
+    let mut rest = after_header(VERSION).or_else(|| after_header(VERSION_1))?;
     let mut merged: Option<Batch> = None;
     while let Some((mut batch, after)) = decode_batch(rest) {
         let mut changes = merged.take().unwrap_or_default().changes;
@@ -75,14 +108,15 @@ fn decode_batch(bytes: &[u8]) -> Option<(Batch, &[u8])> {
                     lifetime,
                     grace_end_ms: rest.split(' ').nth(1).map(str::parse).transpose().ok()?,
                 };
-                batch.changes.insert(key, Some(saved));
+                batch.changes.insert(key, Change::Put(saved));
             }
-            ("del", rest) => {
-                let (name, key) = rest.split_once(' ')?;
-                let api = api_named(name)?;
-                let bytes = unquote(key)?.0.into();
-                batch.changes.insert(Key { api, bytes }, None);
+            ("ignored", rest) => {
+                let (key, rest) = decode_name(rest)?;
+                let why = String::from_utf8(unquote(rest.strip_prefix(' ')?)?.0).ok()?;
+                batch.changes.insert(key, Change::Ignored(why));
             }
+            ("del", rest) => _ = batch.changes.insert(decode_name(rest)?.0, Change::Deleted),
+            ("position", json) => batch.position = Some(serde_json::from_str(json).ok()?),
             ("end", rest) => {
                 let (numbers, sum) = rest.rsplit_once(' ')?;
                 let (revision, time) = numbers.split_once(' ')?;
@@ -102,9 +136,10 @@ pub(super) mod tests {
     use super::*;
     use crate::directory::{Api, Lifetime};
 
-    /// Both belong to `version-1.copy`.
+    /// All belong to `version-1.copy`.
     pub(in crate::cache) const FIXTURE: &[u8] = include_bytes!("../../fixtures/version-1.journal");
     const WITH_GRACE: &[u8] = include_bytes!("../../fixtures/version-1-grace.journal");
+    const CURRENT: &[u8] = include_bytes!("../../fixtures/version-2.journal");
     const CACHE_SUM: u32 = 0xecd1_371c;
 
     fn batches() -> [Batch; 2] {
@@ -112,18 +147,24 @@ pub(super) mod tests {
             api: Api::V2,
             bytes: "/services/web/2".into(),
         };
-        let added = Some(SavedKey::confirmed(
+        let added = Change::Put(SavedKey::confirmed(
             "10.0.0.3:80".into(),
             Lifetime::Lease(9),
         ));
         [
             Batch {
                 changes: BTreeMap::new(),
+                position: None,
                 revision: 42,
                 confirmed_unix_ms: 1_000,
             },
             Batch {
-                changes: [(Key::v3("services/web/3".into()), added), (removed, None)].into(),
+                changes: [
+                    (Key::v3("services/web/3".into()), added),
+                    (removed, Change::Deleted),
+                ]
+                .into(),
+                position: None,
                 revision: 43,
                 confirmed_unix_ms: 2_000,
             },
@@ -132,7 +173,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_journal_of_version_1_is_read_and_written_as_ever() {
-        let text = header(CACHE_SUM) + &batches().map(|batch| encode(&batch)).concat();
+        let text = header_of(1, CACHE_SUM) + &batches().map(|batch| encode(&batch)).concat();
         assert_eq!(text, String::from_utf8_lossy(FIXTURE));
         assert_eq!(decode(FIXTURE, CACHE_SUM).as_ref(), batches().last());
         assert_eq!(decode(FIXTURE, CACHE_SUM + 1), None);
@@ -140,17 +181,39 @@ pub(super) mod tests {
 
     fn in_grace() -> Batch {
         let [_, mut batch] = batches();
-        for saved in batch.changes.values_mut().flatten() {
-            saved.grace_end_ms = Some(17_000);
+        for change in batch.changes.values_mut() {
+            if let Change::Put(saved) = change {
+                saved.grace_end_ms = Some(17_000);
+            }
         }
         batch
     }
 
     #[test]
     fn a_journal_with_a_grace_period_is_read_and_written_as_ever() {
-        let text = header(CACHE_SUM) + &encode(&batches()[1]) + &encode(&in_grace());
+        let text = header_of(1, CACHE_SUM) + &encode(&batches()[1]) + &encode(&in_grace());
         assert_eq!(text, String::from_utf8_lossy(WITH_GRACE));
         assert_eq!(decode(WITH_GRACE, CACHE_SUM), Some(in_grace()));
+    }
+
+    #[test]
+    fn a_journal_of_version_2_is_read_and_written_as_ever() {
+        let batch = decode(CURRENT, CACHE_SUM).expect("a valid journal");
+        let invalid = &batch.changes[&Key::v3("services/web/4".into())];
+        assert_eq!(
+            *invalid,
+            Change::Ignored("the value is not UTF-8".to_owned())
+        );
+        assert!(batch.position.is_some());
+        let text = header(CACHE_SUM) + &encode(&batch);
+        assert_eq!(text, String::from_utf8_lossy(CURRENT));
+
+        // A position describes only the keys of its own batch.
+        let later = text + &encode(&batches()[1]);
+        assert_eq!(
+            decode(later.as_bytes(), CACHE_SUM).expect("valid").position,
+            None
+        );
     }
 
     #[test]
@@ -168,7 +231,8 @@ pub(super) mod tests {
 
     #[test]
     fn changed_journals_are_read_or_refused() {
-        let samples = [encode(&batches()[1]), encode(&in_grace())];
+        let current = decode(CURRENT, CACHE_SUM).expect("a valid journal");
+        let samples = [encode(&batches()[1]), encode(&in_grace()), encode(&current)];
         fuzz::target(
             "agent-journal",
             &samples

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use machine::atomic_file;
 
 use crate::clock::unix_ms;
-use crate::mirror::{Input, Version};
+use crate::mirror::Version;
 use crate::problems::{Kind, Reporter};
 use crate::shared_mirror::SharedMirror;
 use recorder::{Job, Recorder};
@@ -67,8 +67,8 @@ impl CacheFile {
 
         let path = path.display().to_string();
         match saved {
-            Ok(saved) => {
-                mirror.apply(Input::Restored(saved));
+            Ok((saved, position)) => {
+                mirror.restore(saved, position);
                 let keys = mirror.state().directory().stored().count();
                 let age = go::show_elapsed(Duration::from_secs(mirror.age_ms() / 1_000));
                 tracing::info!(path, keys, age, "serving from the disk cache");
@@ -150,9 +150,9 @@ impl<'a> Keeper<'a> {
     fn prepare(&mut self) -> Option<(Version, impl FnOnce() -> io::Result<usize> + use<>)> {
         let version = self.mirror.state().version()?;
         let now_ms = self.mirror.clock.now_ms();
-        let job = self
-            .mirror
-            .record(|state| (self.recorder).prepare(state, now_ms, unix_ms(SystemTime::now())))?;
+        let job = self.mirror.record(|state, position| {
+            (self.recorder).prepare(state, position, now_ms, unix_ms(SystemTime::now()))
+        })?;
 
         self.writes += 1;
         let (number, newest) = (self.writes, self.newest.clone());
@@ -253,6 +253,7 @@ mod tests {
     use crate::directory::{Api, Key, Lifetime, Unknown};
     use crate::environment::Environment;
     use crate::layout::Prefixes;
+    use crate::mirror::Input;
     use crate::update::Update;
     use crate::update::V2Update;
     use bytes::Bytes;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::copy::{self, Copy};
-use super::journal::{self, Batch};
+use super::journal::{self, Batch, Change};
 use crate::directory::Key;
+use crate::follow::Position;
 use crate::mirror::{Lacks, Mirror, Saved, SavedKey};
 
 /// The file is rewritten when the journal exceeds both its size and this.
@@ -45,30 +46,38 @@ impl Recorder {
         }
     }
 
-    /// Takes the keys as they are at `now_ms`, which the system's clock calls `unix_ms`. `None`:
-    /// they are not known.
+    /// Takes the keys as they are at `position` and at `now_ms`, which the system's clock calls
+    /// `unix_ms`. `None`: they are not known.
     pub(crate) fn prepare(
         &mut self,
         mirror: &mut Mirror,
+        position: Option<Position>,
         now_ms: u64,
         unix_ms: u64,
     ) -> Option<Job> {
         mirror.known()?;
         let changed = mirror.take_changes();
         let directory = mirror.directory();
+        // Only a load finds out whether an evicted service fits into the next process.
+        let position = position.filter(|it| it.is_whole() && directory.evicted().next().is_none());
         // The system's clock may have been set since the start.
         let to_unix = |ms: u64| (unix_ms + ms).saturating_sub(now_ms);
         let batch_of = |keys: BTreeSet<Key>| {
             let change_of = |key| {
-                let change = directory.get(&key).map(|(value, lifetime)| SavedKey {
-                    value: value.clone(),
-                    lifetime,
-                    grace_end_ms: directory.grace_end_ms(&key).map(to_unix),
-                });
+                let change = match (directory.get(&key), directory.why_ignored(&key)) {
+                    (Some((value, lifetime)), _) => Change::Put(SavedKey {
+                        value: value.clone(),
+                        lifetime,
+                        grace_end_ms: directory.grace_end_ms(&key).map(to_unix),
+                    }),
+                    (None, Some(why)) => Change::Ignored(why.to_owned()),
+                    (None, None) => Change::Deleted,
+                };
                 (key, change)
             };
             Batch {
                 changes: keys.into_iter().map(change_of).collect(),
+                position: position.clone(),
                 revision: mirror.revision(),
                 confirmed_unix_ms: unix_ms.saturating_sub(mirror.age_ms(now_ms)),
             }
@@ -89,6 +98,7 @@ impl Recorder {
         }
 
         self.rewrites += 1;
+        let ignored = directory.left_out().map(|(key, _)| key);
         Some(Job::Replace {
             copy: Copy {
                 user: self.user.clone(),
@@ -99,8 +109,8 @@ impl Recorder {
                     evicted: directory.evicted().map(str::to_owned).collect(),
                 }),
             },
-            // Only the journal has grace periods.
-            batch: batch_of(directory.unconfirmed().cloned().collect()),
+            // Only the journal has grace periods and invalid keys.
+            batch: batch_of(directory.unconfirmed().chain(ignored).cloned().collect()),
         })
     }
 
@@ -131,7 +141,7 @@ impl Job {
     }
 }
 
-/// The keys in the files of a cache. `modified_ms` is the Unix time at which `copy` was written.
+/// The keys in the files of a cache, and their position. `modified_ms` is the Unix time at which `copy` was written.
 ///
 /// # Errors
 /// The reason why `user` must not serve them.
@@ -140,7 +150,7 @@ pub(crate) fn read(
     journal: &[u8],
     user: &str,
     modified_ms: u64,
-) -> Result<Saved, String> {
+) -> Result<(Saved, Option<Position>), String> {
     let whole = copy::decode(copy)?;
     if whole.user != user {
         return Err("it belongs to another user".to_owned());
@@ -158,13 +168,20 @@ pub(crate) fn read(
             keys.push((key, SavedKey::confirmed(value, lifetime)));
         }
     }
+    let mut ignored = Vec::new();
     for (key, change) in later.changes {
-        keys.extend(change.map(|saved| (key, saved)));
+        match change {
+            Change::Put(saved) => keys.push((key, saved)),
+            Change::Ignored(why) => ignored.push((key, why)),
+            Change::Deleted => {}
+        }
     }
-    Ok(Saved {
+    let saved = Saved {
         keys,
+        ignored,
         lacks: whole.lacks,
         revision: later.revision,
         confirmed_ms: later.confirmed_unix_ms,
-    })
+    };
+    Ok((saved, later.position))
 }

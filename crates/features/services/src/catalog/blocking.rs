@@ -70,14 +70,26 @@ impl Blocking {
         (StatusCode::TOO_MANY_REQUESTS, text)
     }
 
-    /// Waits for a change, if the query asks for that.
-    pub(super) async fn wait(
+    /// Waits for a change of one service or of any, if the query asks for that.
+    pub(super) async fn wait(&self, query: &Query, service: Option<&str>) -> Result<(), Refusal> {
+        match parameters(query)? {
+            // On the heap, because it would make every request larger.
+            Some((seen, wait)) => Box::pin(self.wait_for(service, seen, wait)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn wait_for(
         &self,
-        query: &Query,
-        index_of: impl Fn(&Directory) -> u64,
+        service: Option<&str>,
+        seen: u64,
+        wait: Duration,
     ) -> Result<(), Refusal> {
-        let Some((seen, wait)) = parameters(query)? else {
-            return Ok(());
+        let index_of = |directory: &Directory| {
+            service.map_or(directory.index(), |name| {
+                directory.note_lookup(name);
+                directory.index_of(name)
+            })
         };
         let changed = pin!(self.mirror.other_index(seen, index_of));
         let Some(_waiting) = self.admit() else {

@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::document::push_element;
 use super::{Query, Refusal, unavailable};
 use crate::follow::{Source, is_refusal, reason};
 use crate::host_records::VisibleHosts;
@@ -141,10 +142,13 @@ impl HostTargets {
 }
 
 impl Targets {
-    pub(super) fn to_json(&self, selection: &Selection<'_>) -> String {
+    pub(super) fn to_json(&self, selection: &Selection<'_>) -> Vec<u8> {
         let selected = (self.all.iter())
             .filter(|target| selection.group.is_none_or(|group| group == target.group()));
-        super::json_list(selected.map(|target| target.to_json(selection.port)))
+        let mut out = b"[".to_vec();
+        selected.for_each(|target| push_element(&mut out, &target.to_json(selection.port)));
+        out.push(b']');
+        out
     }
 }
 

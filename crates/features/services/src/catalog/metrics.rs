@@ -7,16 +7,44 @@ use transport::metrics::{Counter, Lines, Page};
 use crate::counters::{Counters, RCODES};
 use crate::shared_mirror::SharedMirror;
 
-/// The page at `/metrics`.
-pub(super) fn page(mirror: &SharedMirror, counters: &Counters) -> String {
+/// The instances that are counted between two pauses.
+const SLICE: usize = 2_000;
+
+/// The number of instances of each health.
+async fn count(mirror: &SharedMirror, pause: impl AsyncFn()) -> [(&'static str, u64); 3] {
     let mut health = [("passing", 0), ("failing", 0), ("drained", 0)];
-    let (mut unconfirmed, mut skipped) = (0, 0);
-    if let Some(directory) = mirror.served() {
-        for entry in directory.entries() {
+    let names = mirror
+        .served()
+        .map(|it| Vec::from_iter(it.shared_names().cloned()));
+    let mut work = 0;
+    for service in names.unwrap_or_default() {
+        for entry in mirror
+            .served()
+            .iter()
+            .flat_map(|it| it.entries_of(&service))
+        {
+            work += 1;
             for (name, count) in &mut health {
                 *count += u64::from(*name == entry.instance.health());
             }
         }
+        if work >= SLICE {
+            work = 0;
+            pause().await;
+        }
+    }
+    health
+}
+
+/// The page at `/metrics`.
+pub(super) async fn page(
+    mirror: &SharedMirror,
+    counters: &Counters,
+    pause: impl AsyncFn(),
+) -> String {
+    let health = count(mirror, pause).await;
+    let (mut unconfirmed, mut skipped) = (0, 0);
+    if let Some(directory) = mirror.served() {
         unconfirmed = directory.unconfirmed().len();
         skipped = directory.skipped_keys();
     }
@@ -67,6 +95,17 @@ pub(super) fn page(mirror: &SharedMirror, counters: &Counters) -> String {
         "counter",
         "Total number of times that all keys were loaded, or the watch was resumed.",
         by_label("kind", [("load", syncs.loads), ("resume", syncs.resumes)]),
+    );
+    page.metric(
+        "quorate_agent_probes_total",
+        "counter",
+        "Total number of connections to instances whose hosts have lost the cluster.",
+        by_label(
+            "result",
+            ["reached", "unreached"]
+                .into_iter()
+                .zip(mirror.probe_counts()),
+        ),
     );
     page.metric(
         "quorate_dns_responses_total",

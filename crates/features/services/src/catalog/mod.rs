@@ -2,45 +2,48 @@
 //! `http_sd` and for Consul's clients. It only reads; [`local`] passes registrations on.
 
 mod blocking;
+mod cache;
 mod consul;
+mod document;
 mod host_targets;
 pub(crate) mod local;
 mod lookup;
 mod metrics;
 mod prometheus;
+mod responses;
 
-use std::cell::Cell;
 use std::cell::Ref;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use contain::Panicked;
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use http::{HeaderValue, Method, Response, StatusCode, header};
 use transport::grpc::body::Body;
 use transport::{Caller, Handler, Incoming, ResponseFuture, origins};
 
 use crate::counters::Counters;
 use crate::directory::{Directory, Unknown};
 use crate::follow::Source;
-use crate::listing::Listing;
+use crate::mirror::Staleness;
 use crate::names::quoted;
 use crate::shared_mirror::SharedMirror;
 use crate::value::Instance;
 use blocking::Blocking;
+use document::{Document, Written};
 use host_targets::{HostTargets, Selection};
 use local::LocalApi;
-use lookup::Lookup;
-
-/// Time for which a request waits for the memory of responses that their clients have not read yet.
-const BUSY_MAX: Duration = Duration::from_secs(5);
+use lookup::{List, Lookup};
+use prometheus::Targets;
+use responses::Responses;
 
 /// The header of a response that may lack instances.
 const INCOMPLETE: &str = "x-quorate-incomplete";
+
+/// The headers of a response, including Consul's.
+const HEADERS_MAX: usize = 12;
 
 /// The parameters of `/services/NAME`.
 const LOOKUP: [&str; 4] = ["tag", "failing", "index", "wait"];
@@ -53,14 +56,12 @@ pub(crate) struct Catalog {
     mirror: Rc<SharedMirror>,
     counters: Arc<Counters>,
     /// `None`: Consul's paths are not served.
-    datacenter: Option<String>,
+    datacenter: Option<Rc<str>>,
     blocking: Blocking,
     source: Rc<Source>,
     local: Option<LocalApi>,
     hosts: HostTargets,
-    unsent: Arc<Semaphore>,
-    /// All permits of `unsent`, including those in use.
-    unsent_max: Cell<usize>,
+    responses: Rc<Responses>,
 }
 
 /// A status and its text.
@@ -106,6 +107,17 @@ impl Query {
         Err((StatusCode::BAD_REQUEST, text))
     }
 
+    /// The same for all requests to `path` that get the same response.
+    fn request(&self, path: &str) -> String {
+        let mut request = path.to_owned();
+        for (name, value) in &self.0 {
+            if !["index", "wait"].contains(&name.as_str()) {
+                request += &format!(" {name:?}={value:?}");
+            }
+        }
+        request
+    }
+
     fn has_tags(&self, instance: &Instance) -> bool {
         (self.all("tag")).all(|tag| tag.is_empty() || instance.has_tag(tag))
     }
@@ -121,6 +133,7 @@ impl Handler for Catalog {
         Box::pin(async move {
             // Otherwise a client that has left would keep its connection for the whole wait.
             caller.cancel_on_half_close();
+            self.responses.do_urgent_work();
             let answered = self
                 .mirror
                 .environment
@@ -147,28 +160,29 @@ impl Handler for Catalog {
     }
 
     fn is_memory_tight(&self) -> bool {
-        self.unsent.available_permits() < self.unsent_max.get() / 2
+        self.responses.is_memory_tight()
     }
 }
 
 impl Catalog {
+    /// `urgent` is called between small pieces of work, and must not block.
     pub(crate) fn new(
         mirror: Rc<SharedMirror>,
         source: Rc<Source>,
         counters: Arc<Counters>,
         datacenter: Option<String>,
         local: Option<LocalApi>,
+        urgent: Box<dyn Fn()>,
     ) -> Catalog {
         Catalog {
+            responses: Responses::new(mirror.clone(), urgent),
             blocking: Blocking::new(mirror.clone()),
             hosts: HostTargets::new(source.clone()),
             source,
             local,
             mirror,
             counters,
-            datacenter,
-            unsent: Arc::new(Semaphore::new(0)),
-            unsent_max: Cell::new(0),
+            datacenter: datacenter.map(Into::into),
         }
     }
 
@@ -198,24 +212,26 @@ impl Catalog {
         }
         let (path, query) = (
             head.uri.path(),
-            Query::parse(head.uri.query().unwrap_or_default())?,
+            Rc::new(Query::parse(head.uri.query().unwrap_or_default())?),
         );
         match (path.trim_end_matches('/'), &self.datacenter) {
-            ("/services", _) => self.list(query.get("service")).await,
-            (path, _) if path.starts_with("/services/") => {
-                self.look_up(&path["/services/".len()..], &query).await
+            ("/services", _) => {
+                let stale = self.mirror.staleness();
+                let list = Box::new(List::new(query.get("service"), stale));
+                let request = with_staleness(query.request(path), stale);
+                Ok(self.json(&self.write(request, None, list).await?))
             }
+            (path, _) if path.starts_with("/services/") => self.look_up(path, query).await,
             ("/health", _) => Ok(self.health()),
             ("/metrics", _) => {
-                let page = metrics::page(&self.mirror, &self.counters);
+                let pause = async || self.responses.pause().await;
+                let page = Box::pin(metrics::page(&self.mirror, &self.counters, pause)).await;
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
                 Ok(respond(StatusCode::OK, kind, page.into()))
             }
             ("/prometheus", _) => {
-                self.json(query.get("service"), |directory| {
-                    prometheus::targets(directory, &query)
-                })
-                .await
+                let (request, targets) = (query.request(path), Box::new(Targets::new(query)));
+                Ok(self.json(&self.write(request, None, targets).await?))
             }
             ("/prometheus/hosts", _) => self.hosts(&query).await,
             (_, Some(datacenter)) if path.starts_with("/v1/") => {
@@ -225,40 +241,29 @@ impl Catalog {
         }
     }
 
-    async fn list(&self, name: Option<&str>) -> Result<Response<Body>, Refusal> {
-        self.json(name, |directory| {
-            let listing = Listing::of(directory, name, self.mirror.staleness());
-            Ok(listing.known()?.to_json())
-        })
-        .await
-    }
-
-    async fn look_up(&self, name: &str, query: &Query) -> Result<Response<Body>, Refusal> {
-        let name = service_name(name)?;
+    async fn look_up(&self, path: &str, query: Rc<Query>) -> Result<Response<Body>, Refusal> {
+        let name = service_name(&path["/services/".len()..])?;
         if name.contains('/') {
             return Err((StatusCode::NOT_FOUND, PATHS.to_owned()));
         }
         // A misspelled filter would select too many instances.
         query.allow_only(&LOOKUP)?;
-        self.blocking
-            .wait(query, |directory| directory.index_of(&name))
-            .await?;
-        self.json(Some(&name), |directory| {
-            Ok(Lookup::of(directory, &name, query, self.mirror.staleness())?.to_json())
-        })
-        .await
+        self.blocking.wait(&query, Some(&name)).await?;
+        let stale = self.mirror.staleness();
+        let request = with_staleness(query.request(path), stale);
+        let lookup = Box::new(Lookup::new(name.clone(), query, stale));
+        Ok(self.json(&self.write(request, Some(&name), lookup).await?))
     }
 
     async fn hosts(&self, query: &Query) -> Result<Response<Body>, Refusal> {
         let selection = Selection::parse(query)?;
         // A process that may serve no instance, such as a corrupt member, serves no host either.
-        drop(self.directory()?);
+        drop(served(&self.mirror)?);
         let bytes_max = self.mirror.limits.get().unsent_bytes;
         let targets = self.hosts.get(&selection, bytes_max).await?;
-
-        let mut response = self.json(None, |_| Ok(targets.to_json(&selection))).await?;
-        response.headers_mut().remove(INCOMPLETE);
-        Ok(response)
+        self.responses.wait_for_room().await?;
+        let body = self.responses.count(targets.to_json(&selection).into());
+        Ok(self.send(body.await?))
     }
 
     /// In the form of a member's `/health`.
@@ -280,24 +285,29 @@ impl Catalog {
     async fn consul(
         &self,
         path: &str,
-        query: &Query,
-        datacenter: &str,
+        query: &Rc<Query>,
+        datacenter: &Rc<str>,
     ) -> Result<Response<Body>, Refusal> {
-        let mut call = consul::Call::parse(path, query, datacenter)?;
-        call.has_own_ids = self.local.as_ref().is_some_and(|local| local.has_consul);
-        if call.needs_member() && self.mirror.staleness().is_none() {
-            let member = self.source.endpoint().await;
-            call.member = member.host_port().unwrap_or("localhost:0").to_owned();
-        }
-        let index_of = |directory: &Directory| call.index(directory);
-        self.blocking.wait(query, index_of).await?;
-        let (mut index, mut doubt) = (0, None);
-        let mut response = self
-            .json(call.service(), |directory| {
-                (index, doubt) = (index_of(directory), directory.doubt(call.service()));
-                call.answer(directory)
-            })
-            .await?;
+        let has_own_ids = self.local.as_ref().is_some_and(|local| local.has_consul);
+        let call = consul::Call::parse(path, query, datacenter, has_own_ids)?;
+        let service = match &call {
+            consul::Call::List(list) => list.services().map(|names| names[0].clone()),
+            _ => None,
+        };
+        self.blocking.wait(query, service.as_deref()).await?;
+        let written = match call {
+            consul::Call::List(list) => {
+                let request = query.request(path);
+                self.write(request, service.as_deref(), Box::new(list))
+                    .await?
+            }
+            consul::Call::Fixed(text) => self.fixed(text)?,
+            consul::Call::Leader => {
+                self.fixed(serde_json::json!(self.leader().await).to_string())?
+            }
+        };
+        let Written { index, doubt, .. } = written;
+        let mut response = self.json(&written);
         let headers = response.headers_mut();
         if doubt == Some(Unknown::Denied) {
             headers.insert("x-consul-results-filtered-by-acls", boolean(true));
@@ -311,59 +321,75 @@ impl Catalog {
         Ok(response)
     }
 
-    fn directory(&self) -> Result<Ref<'_, Directory>, Refusal> {
-        self.mirror.served().ok_or_else(|| {
-            let problem = self.mirror.problem().unwrap_or_default();
-            match self.mirror.state().is_denied() {
-                true => (StatusCode::FORBIDDEN, problem),
-                false => unavailable(&problem),
-            }
+    /// The member that stands for the leader. Empty without a quorum.
+    async fn leader(&self) -> String {
+        if self.mirror.staleness().is_some() {
+            return String::new();
+        }
+        let member = self.source.endpoint().await;
+        member.host_port().unwrap_or("localhost:0").to_owned()
+    }
+
+    fn fixed(&self, text: String) -> Result<Written, Refusal> {
+        let directory = served(&self.mirror)?;
+        Ok(Written {
+            body: text.into(),
+            version: directory.index(),
+            index: directory.index(),
+            doubt: directory.doubt(None),
         })
     }
 
-    /// Moves the memory for answers toward the current limit, and returns it. Only free permits
-    /// can be removed.
-    fn resize_unsent(&self) -> usize {
-        let (size, wanted) = (self.unsent_max.get(), self.mirror.limits.get().unsent_bytes);
-        let added = wanted.saturating_sub(size);
-        self.unsent.add_permits(added);
-        let removed = self.unsent.forget_permits(size.saturating_sub(wanted));
-        self.unsent_max.set(size + added - removed);
-        wanted
+    /// The current form of a document, which depends on one `service` or on all.
+    async fn write(
+        &self,
+        request: String,
+        service: Option<&str>,
+        document: Box<dyn Document>,
+    ) -> Result<Written, Refusal> {
+        let version = {
+            let directory = served(&self.mirror)?;
+            let names = document.services().unwrap_or_default();
+            names.iter().for_each(|name| directory.note_lookup(name));
+            let index_of = |name| directory.index_of(name).max(directory.names_index());
+            service.map_or(directory.index(), index_of)
+        };
+        self.responses.get(request, version, document).await
     }
 
-    /// An answer that `write` makes of one service or of all, within the memory for answers.
-    async fn json(
-        &self,
-        service: Option<&str>,
-        mut write: impl FnMut(&Directory) -> Result<String, Unknown>,
-    ) -> Result<Response<Body>, Refusal> {
-        let most = u32::try_from(self.resize_unsent()).unwrap_or(u32::MAX);
-        let making = async {
-            // DNS has its turn between two answers.
-            tokio::task::yield_now().await;
-            let mut bytes = 1;
-            loop {
-                drop(self.unsent.acquire_many(bytes).await);
-                let text = write(&*self.directory()?).map_err(unknown)?;
-                bytes = u32::try_from(text.len()).map_or(most, |size| size.min(most));
-                if let Ok(permit) = self.unsent.clone().try_acquire_many_owned(bytes) {
-                    return Ok::<_, Refusal>(Bytes::from_owner(Unsent {
-                        text,
-                        _permit: permit,
-                    }));
-                }
-            }
-        };
-        let body = tokio::time::timeout(BUSY_MAX, making).await;
-        let body = body.map_err(|_| unavailable("too many unread responses are pending"))??;
-
-        let mut response = respond(StatusCode::OK, "application/json", body);
-        let service = service.map(str::to_ascii_lowercase);
-        if self.directory()?.doubt(service.as_deref()).is_some() {
+    fn json(&self, written: &Written) -> Response<Body> {
+        let mut response = self.send(written.body.clone());
+        if written.doubt.is_some() {
             response.headers_mut().insert(INCOMPLETE, boolean(true));
         }
-        Ok(response)
+        response
+    }
+
+    fn send(&self, json: Bytes) -> Response<Body> {
+        let mut response = respond(StatusCode::OK, "application/json", Bytes::new());
+        if json.len() > responses::PART_BYTES {
+            (response.headers_mut()).insert(header::CONTENT_LENGTH, json.len().into());
+        }
+        *response.body_mut() = self.responses.body(json);
+        response
+    }
+}
+
+fn served(mirror: &SharedMirror) -> Result<Ref<'_, Directory>, Refusal> {
+    mirror.served().ok_or_else(|| {
+        let problem = mirror.problem().unwrap_or_default();
+        match mirror.state().is_denied() {
+            true => (StatusCode::FORBIDDEN, problem),
+            false => unavailable(&problem),
+        }
+    })
+}
+
+/// A stale response contains its age, so it is shared only within one millisecond.
+fn with_staleness(request: String, stale: Option<Staleness>) -> String {
+    match stale {
+        Some(stale) => format!("{request} {stale:?}"),
+        None => request,
     }
 }
 
@@ -401,21 +427,9 @@ fn unavailable(why: &str) -> Refusal {
     (StatusCode::SERVICE_UNAVAILABLE, why.to_owned())
 }
 
-struct Unsent {
-    text: String,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
-    }
-}
-
 /// Without headers of CORS, a web page can read an answer only if its own name was bound to this address.
 fn refuse_rebinding(head: &Parts) -> Result<(), Refusal> {
-    let request = Request::from_parts(head.clone(), ());
-    let sender = origins::sender(&request, false);
+    let sender = origins::sender_of((&head.method, &head.uri, &head.headers), false);
     let (host, _) = origins::split_port(str::from_utf8(sender.host).unwrap_or_default());
     if sender.may_be_page() && host != "localhost" && host.parse::<IpAddr>().is_err() {
         let text = "browsers must access the catalog by IP address";
@@ -425,24 +439,16 @@ fn refuse_rebinding(head: &Parts) -> Result<(), Refusal> {
 }
 
 fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
-    let response = Response::builder()
-        .status(status)
-        .header(header::CONTENT_TYPE, kind)
-        .header(header::CACHE_CONTROL, "no-store")
-        .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    response
-        .body(Body::Full(Some(body)))
-        .expect("the headers are constants")
-}
-
-/// A list in JSON, of which only one item at a time is a tree in memory.
-fn json_list(items: impl Iterator<Item = serde_json::Value>) -> String {
-    let mut text = String::from("[");
-    for item in items {
-        if text.len() > 1 {
-            text.push(',');
-        }
-        text += &item.to_string();
+    let mut response = Response::new(Body::Full(Some(body)));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.reserve(HEADERS_MAX);
+    for (name, value) in [
+        (header::CONTENT_TYPE, kind),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
     }
-    text + "]"
+    response
 }

@@ -139,7 +139,7 @@ impl Directory {
         }
     }
 
-    pub(super) fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         let tables = self.services.len() + self.addresses.len() + self.budget.kept.len();
         self.budget.bytes + TABLE_OVERHEAD * tables
     }

@@ -1,6 +1,5 @@
 //! Applies drain markers to the instances of a directory, in whichever order the keys arrive.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -38,14 +37,7 @@ impl Directory {
 
     /// The drains whose instance is not registered now.
     pub(crate) fn absent(&self) -> Vec<AbsentInstance> {
-        let drained = self
-            .entries()
-            .filter(|entry| entry.instance.drained.is_some());
-        let used: BTreeSet<_> = drained
-            .flat_map(|entry| entry.marker_keys().both())
-            .collect();
-
-        let unused = self.drains.iter().filter(|(key, _)| !used.contains(*key));
+        let unused = (self.drains.iter()).filter(|(key, _)| self.named_by(key).is_empty());
         let absent = unused.filter_map(|(key, reason)| {
             let (name, id) = self.prefixes.split(key)?.ok()?;
             Some(AbsentInstance {

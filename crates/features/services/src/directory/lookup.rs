@@ -3,9 +3,11 @@
 //! A lookup has three results: instances, none (`Ok` and empty), or [`Unknown`]. It finds none only
 //! if no key of the name can be missing from the directory.
 
+use std::rc::Rc;
+
 use serde::{Serialize, Serializer};
 
-use super::{Api, Directory, Entry};
+use super::{Api, Directory, Entry, Service};
 use crate::layout::Span;
 
 /// The reason why a directory may lack instances.
@@ -66,7 +68,8 @@ impl Directory {
         &self,
         name: &str,
         mut is_wanted: impl FnMut(&Entry) -> bool,
-    ) -> Result<Vec<&Entry>, Unknown> {
+    ) -> Result<Vec<&Rc<Entry>>, Unknown> {
+        self.note_lookup(name);
         if self.budget.is_evicted(name) {
             return Err(Unknown::Full);
         }
@@ -85,7 +88,7 @@ impl Directory {
     pub(crate) fn find_all(
         &self,
         mut is_wanted: impl FnMut(&Entry) -> bool,
-    ) -> Result<Vec<&Entry>, Unknown> {
+    ) -> Result<Vec<&Rc<Entry>>, Unknown> {
         let found = Vec::from_iter(self.entries().filter(|entry| is_wanted(entry)));
         match self.doubt(None).filter(|_| found.is_empty()) {
             Some(why) => Err(why),
@@ -106,10 +109,27 @@ impl Directory {
     }
 
     /// All instances that are kept. For counts, and never for the result of a lookup.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Rc<Entry>> {
         let services = self.services.iter();
         let whole = services.filter(|(name, _)| !self.budget.is_evicted(name));
         whole.flat_map(|(_, service)| service.entries())
+    }
+
+    /// Those of one service. Unlike [`Directory::find`], it is no evidence of an absence.
+    pub(crate) fn entries_of(&self, name: &str) -> impl Iterator<Item = &Rc<Entry>> {
+        let service = self.services.get(name).filter(|_| !self.is_evicted(name));
+        service.into_iter().flat_map(Service::entries)
+    }
+
+    /// The wanted ones of [`Directory::entries_of`].
+    pub(crate) fn kept(
+        &self,
+        name: &str,
+        mut is_wanted: impl FnMut(&Entry) -> bool,
+    ) -> Vec<&Rc<Entry>> {
+        self.entries_of(name)
+            .filter(|entry| is_wanted(entry))
+            .collect()
     }
 
     /// The gravest reason why instances of one service, or of any, may be missing.

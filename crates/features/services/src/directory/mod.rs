@@ -3,6 +3,7 @@
 //! It asks no clock and opens nothing. Start with [`Directory::put`] and [`Directory::find`].
 
 mod budget;
+mod demand;
 mod drains;
 mod expiry;
 mod lookup;
@@ -23,6 +24,7 @@ use crate::layout::{Prefixes, SKYDNS, Span};
 use crate::value::{Instance, SkyRecord};
 use crate::{alias, marker};
 use budget::Budget;
+use demand::Demand;
 pub use drains::AbsentInstance;
 pub(crate) use expiry::{Expiry, Lifetime};
 pub(crate) use lookup::Gap;
@@ -100,11 +102,11 @@ struct Service {
 }
 
 impl Service {
-    fn entries(&self) -> impl Iterator<Item = &Entry> {
+    fn entries(&self) -> impl Iterator<Item = &Rc<Entry>> {
         let is_hidden = |entry: &Entry| {
             (entry.original.clone()).is_some_and(|key| self.entries.contains_key(&Key::v3(key)))
         };
-        (self.entries.values().map(Rc::as_ref)).filter(move |entry| !is_hidden(entry))
+        self.entries.values().filter(move |entry| !is_hidden(entry))
     }
 }
 
@@ -140,11 +142,13 @@ pub(crate) struct Directory {
     by_host: BTreeMap<(Vec<u8>, Key), Rc<Entry>>,
     /// By path, a zero byte and the key, because keys may differ only in their case.
     sky: BTreeMap<Box<[u8]>, SkyEntry>,
+    ignored: BTreeSet<Key>,
     /// The reason in each drain marker, by its key.
     drains: BTreeMap<Bytes, Arc<str>>,
     /// The keys that the cluster no longer has, with the end of their grace period.
     unconfirmed: BTreeMap<Key, u64>,
     own_checks: BTreeMap<Bytes, OwnCheck>,
+    demand: Demand,
     /// See [`Directory::take_changes`].
     changes: Option<BTreeSet<Key>>,
     /// Grows with each change.
@@ -171,9 +175,11 @@ impl Directory {
             addresses: BTreeMap::new(),
             by_host: BTreeMap::new(),
             sky: BTreeMap::new(),
+            ignored: BTreeSet::new(),
             drains: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
             own_checks: BTreeMap::new(),
+            demand: Demand::default(),
             changes: None,
             index,
             gone_index: index,
@@ -192,6 +198,21 @@ impl Directory {
         value: &[u8],
         lifetime: Lifetime,
     ) -> Option<String> {
+        self.store(api, key, Ok(value), lifetime)
+    }
+
+    /// Stores a key that an earlier process has found invalid.
+    pub(crate) fn put_ignored(&mut self, key: &Key, reason: String) {
+        self.store(key.api, &key.bytes, Err(reason), Lifetime::Lasting);
+    }
+
+    fn store(
+        &mut self,
+        api: Api,
+        key: &[u8],
+        value: Result<&[u8], String>,
+        lifetime: Lifetime,
+    ) -> Option<String> {
         // Copies, because a slice would keep its whole message in memory.
         let key = Key {
             api,
@@ -202,7 +223,7 @@ impl Directory {
                 content: Content::IgnoredKey(why),
                 ..
             }) => Some(why.clone()),
-            Some(known) if known.value == value && known.lifetime.is_like(lifetime) => {
+            Some(known) if value == Ok(&known.value) && known.lifetime.is_like(lifetime) => {
                 if let (Content::Instance(entry), Lifetime::Until { ms }) =
                     (&known.content, lifetime)
                     && let Some(expiry) = &entry.expiry
@@ -225,12 +246,13 @@ impl Directory {
         self.remove(&key);
         self.index += 1;
         self.note_change(&key);
-        let content = self
-            .add(&key, &payer, value, lifetime)
-            .unwrap_or_else(Content::IgnoredKey);
-        let (value, news) = match &content {
-            Content::IgnoredKey(why) => (Bytes::new(), Some(why.clone())),
-            _ => (Bytes::copy_from_slice(value), None),
+        let added = value.and_then(|value| Ok((self.add(&key, &payer, value, lifetime)?, value)));
+        let (content, value, news) = match added {
+            Ok((content, value)) => (content, Bytes::copy_from_slice(value), None),
+            Err(why) => {
+                self.ignored.insert(key.clone());
+                (Content::IgnoredKey(why.clone()), Bytes::new(), Some(why))
+            }
         };
         let bytes = size_of_key(&key, &value, &content);
         self.budget.charge(&payer, key.clone(), bytes);
@@ -269,7 +291,7 @@ impl Directory {
         self.changes.take_if(|changes| changes.len() > CHANGES_MAX);
     }
 
-    fn entry(&self, key: &Key) -> Option<&Rc<Entry>> {
+    pub(crate) fn entry(&self, key: &Key) -> Option<&Rc<Entry>> {
         match &self.keys.get(key)?.content {
             Content::Instance(entry) => Some(entry),
             _ => None,
@@ -366,7 +388,13 @@ impl Directory {
         if entry.service.contains('.') && self.dotted.insert(reversed(&entry.service)) {
             self.names_index = self.index;
         }
-        let service = self.services.entry(entry.service.clone()).or_default();
+        let service = self
+            .services
+            .entry(entry.service.clone())
+            .or_insert_with(|| {
+                self.demand.admit(&entry.service);
+                Service::default()
+            });
         service.entries.insert(entry.key.clone(), entry.clone());
         service.index = self.index;
         if let Some(ip) = passing_ip(&entry) {
@@ -388,7 +416,7 @@ impl Directory {
         self.unconfirmed.remove(key);
         self.note_change(key);
         match stored.content {
-            Content::IgnoredKey(_) => {}
+            Content::IgnoredKey(_) => _ = self.ignored.remove(key),
             Content::Drain => self.set_drain(&key.bytes, None),
             Content::Sky => {
                 let removed = sky_place(key).and_then(|place| self.sky.remove(&place));
@@ -478,6 +506,10 @@ impl Directory {
         self.services.keys().map(|name| &**name)
     }
 
+    pub(crate) fn shared_names(&self) -> impl Iterator<Item = &Rc<str>> {
+        self.services.keys()
+    }
+
     /// Whether the name of a service ends with a dot and `suffix`.
     pub(crate) fn has_service_below(&self, suffix: &str) -> bool {
         let start = Vec::from_iter(suffix.bytes().rev().chain(*b"."));
@@ -517,12 +549,20 @@ impl Directory {
     }
 
     pub(crate) fn left_out(&self) -> impl Iterator<Item = (&Key, &str)> {
-        self.keys
-            .iter()
-            .filter_map(|(key, stored)| match &stored.content {
-                Content::IgnoredKey(why) => Some((key, why.as_str())),
-                _ => None,
-            })
+        (self.ignored.iter()).filter_map(|key| Some((key, self.why_ignored(key)?)))
+    }
+
+    /// The reason why a key is left out, if it is.
+    pub(crate) fn why_ignored(&self, key: &Key) -> Option<&str> {
+        match &self.keys.get(key)?.content {
+            Content::IgnoredKey(why) => Some(why),
+            _ => None,
+        }
+    }
+
+    /// Estimate of the memory of a key.
+    pub(crate) fn size_of(&self, key: &Key) -> usize {
+        self.keys.get(key).map_or(0, |stored| stored.bytes)
     }
 
     /// A key that is served, as it was put.

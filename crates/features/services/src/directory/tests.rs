@@ -232,7 +232,7 @@ fn served(directory: &Directory) -> BTreeSet<String> {
         .find("a", |_| true)
         .expect("it is known")
         .into_iter();
-    let shown = |entry: &Entry| match directory.is_unconfirmed(&entry.key) {
+    let shown = |entry: &Rc<Entry>| match directory.is_unconfirmed(&entry.key) {
         true => format!("{}?", entry.instance.address),
         false => entry.instance.address.to_string(),
     };

@@ -26,12 +26,30 @@ impl Directory {
         });
         match grace_end_ms {
             _ if self.is_unconfirmed(key) => {}
-            Some(end_ms) if may_return => {
-                self.unconfirmed.insert(key.clone(), end_ms);
-                self.note_change(key);
-                self.touch(key);
-            }
+            Some(end_ms) if may_return => self.hold(key, end_ms),
             _ => self.remove(key),
+        }
+    }
+
+    /// Begins the grace period of a key, or moves its end.
+    pub(crate) fn hold(&mut self, key: &Key, end_ms: u64) {
+        match self.unconfirmed.insert(key.clone(), end_ms) {
+            Some(old_ms) if old_ms == end_ms => return,
+            Some(_) => {}
+            None => self.touch(key),
+        }
+        self.note_change(key);
+    }
+
+    /// Serves a removed instance again until `end_ms`, under its other key if its own is taken.
+    pub(crate) fn revive(&mut self, entry: &Entry, value: &[u8], end_ms: u64) {
+        let keys = [
+            entry.key.clone(),
+            other_key(&entry.key, &entry.instance.address),
+        ];
+        if let Some(key) = keys.iter().find(|key| !self.keys.contains_key(key)) {
+            self.put(Api::V3, &key.bytes, value, Lifetime::Lease(entry.lease));
+            self.vanish(key, Some(end_ms));
         }
     }
 
@@ -115,12 +133,18 @@ impl Directory {
         self.unconfirmed = unconfirmed;
     }
 
-    /// Removes the keys whose grace period had ended at `confirmed_ms`.
-    pub(crate) fn end_grace(&mut self, confirmed_ms: u64) {
+    /// The keys whose grace period had ended at `confirmed_ms`.
+    pub(crate) fn out_of_grace(&self, confirmed_ms: u64) -> Vec<Key> {
         let ended = self.unconfirmed.iter();
         let ended = ended.filter(|(_, end_ms)| **end_ms <= confirmed_ms);
-        let ended: Vec<Key> = ended.map(|(key, _)| key.clone()).collect();
-        ended.iter().for_each(|key| self.remove(key));
+        ended.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Removes those keys.
+    pub(crate) fn end_grace(&mut self, confirmed_ms: u64) {
+        for key in self.out_of_grace(confirmed_ms) {
+            self.remove(&key);
+        }
     }
 
     /// Replaces the checks that override the stored health, by key. They never add an instance, because

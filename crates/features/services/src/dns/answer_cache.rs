@@ -9,7 +9,7 @@ use hickory_proto::rr::RecordType;
 use super::record::Answer;
 use crate::directory::Directory;
 
-/// An answer from fewer keys is made again as quickly as it is written.
+/// An answer from fewer keys is kept only if it is that of one service, which few changes outdate.
 const WORK_MIN: usize = 16;
 /// Estimate of what an answer or a record takes beside its data.
 const OVERHEAD: usize = 256;
@@ -53,7 +53,10 @@ impl AnswerCache {
             && let Some(Kept { answer, index }) = answers.get(name)
         {
             let service = answer.service.as_deref();
-            let index_of = |name| directory.index_of(name).max(directory.names_index());
+            let index_of = |name| {
+                directory.note_lookup(name);
+                directory.index_of(name).max(directory.names_index())
+            };
             if service.map_or(directory.index(), index_of) <= *index && now_ms < answer.expires_ms {
                 return answer.clone();
             }
@@ -61,7 +64,7 @@ impl AnswerCache {
             answers.remove(name);
         }
         let answer = Rc::new(make());
-        if answer.work >= WORK_MIN && now_ms < answer.expires_ms {
+        if (answer.work >= WORK_MIN || answer.service.is_some()) && now_ms < answer.expires_ms {
             let bytes = size_of_answer(&answer);
             if self.bytes + bytes > self.bytes_max {
                 self.clear();

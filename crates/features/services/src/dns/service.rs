@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::rc::Rc;
 
 use hickory_proto::rr::RecordType;
 
@@ -120,7 +121,7 @@ fn readings(
 fn instances(
     search: &mut Search<'_>,
     name: &str,
-    entries: &[&Entry],
+    entries: &[&Rc<Entry>],
     tag: Option<&str>,
     kind: RecordType,
 ) -> Vec<Record> {
@@ -146,7 +147,7 @@ fn ttl<'a>(search: &Search<'_>, entry: &'a Entry) -> Ttl<'a> {
 }
 
 /// One SRV record for each host and port.
-fn locations(search: &Search<'_>, entries: &[&Entry], tag: Option<&str>) -> Vec<Record> {
+fn locations(search: &Search<'_>, entries: &[&Rc<Entry>], tag: Option<&str>) -> Vec<Record> {
     let (mut seen, mut glues) = (BTreeSet::new(), BTreeMap::new());
     let records = entries.iter().filter_map(|entry| {
         let (instance, ttl) = (&entry.instance, ttl(search, entry));

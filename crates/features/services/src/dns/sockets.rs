@@ -90,6 +90,15 @@ pub(crate) struct Dns {
     waiting: Arc<Semaphore>,
     lookups: RefCell<BTreeSet<Question>>,
     lookup_ended: Notify,
+    udp: RefCell<Vec<Rc<UdpSocket>>>,
+    buffers: RefCell<Buffers>,
+}
+
+/// The memory for one exchange over UDP.
+struct Buffers {
+    query: Vec<u8>,
+    control: Vec<u8>,
+    out: Vec<u8>,
 }
 
 struct Connection {
@@ -114,6 +123,12 @@ impl Dns {
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             lookups: RefCell::default(),
             lookup_ended: Notify::new(),
+            udp: RefCell::default(),
+            buffers: RefCell::new(Buffers {
+                query: vec![0; QUERY_BYTES_MAX],
+                control: vec![0; 64],
+                out: Vec::new(),
+            }),
         })
     }
 
@@ -122,6 +137,7 @@ impl Dns {
         match UdpSocket::from_std(port.udp) {
             Ok(socket) => {
                 let (dns, socket) = (self.clone(), Rc::new(socket));
+                self.udp.borrow_mut().push(socket.clone());
                 spawn_local(async move {
                     dns.mirror
                         .environment
@@ -207,24 +223,28 @@ impl Dns {
     }
 
     async fn serve_udp(self: &Rc<Self>, socket: &Rc<UdpSocket>) {
-        let (mut query, mut out) = (vec![0; QUERY_BYTES_MAX], Vec::new());
-        let mut control = vec![0; 64];
         while socket.readable().await.is_ok() {
-            let mut exchange = || self.exchange(socket, &mut query, &mut control, &mut out);
-            if (0..BATCH).all(|_| socket.try_io(Interest::READABLE, &mut exchange).is_ok()) {
+            let exchange = || self.exchange(socket);
+            if (0..BATCH).all(|_| socket.try_io(Interest::READABLE, exchange).is_ok()) {
                 tokio::task::yield_now().await;
             }
         }
     }
 
+    /// Answers the queries that wait over UDP, ahead of the tasks that are ready.
+    pub(crate) fn answer_waiting(self: &Rc<Self>) {
+        for socket in self.udp.borrow().iter() {
+            let _ = (0..BATCH).try_for_each(|_| self.exchange(socket));
+        }
+    }
+
     /// Answers one datagram.
-    fn exchange(
-        self: &Rc<Self>,
-        socket: &Rc<UdpSocket>,
-        query: &mut [u8],
-        control: &mut [u8],
-        out: &mut Vec<u8>,
-    ) -> io::Result<()> {
+    fn exchange(self: &Rc<Self>, socket: &Rc<UdpSocket>) -> io::Result<()> {
+        let Buffers {
+            query,
+            control,
+            out,
+        } = &mut *self.buffers.borrow_mut();
         let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
         let mut buffers = [IoSliceMut::new(query)];
         let received = recvmsg::<SockaddrStorage>(fd, &mut buffers, Some(control), flags)?;

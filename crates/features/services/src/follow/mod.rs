@@ -3,6 +3,8 @@
 //! Start with [`Follower`] for v3, and with [`v2::follow`].
 
 pub(crate) mod alignment;
+mod evidence;
+mod load;
 mod position;
 pub(crate) mod read;
 mod source;

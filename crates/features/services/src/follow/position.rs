@@ -2,25 +2,37 @@
 //! history. Pure.
 //!
 //! A restore or a volume rollback can keep the cluster's ID and reach the old revision again. But it
-//! changes the number of keys, or which keys were written last.
+//! changes the number of keys, or which keys were written or deleted last.
+//!
+//! An agent's journal stores a position as JSON, so the names of the fields are part of its format.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
+use serde::{Deserialize, Serialize};
 
 use crate::layout::Span;
 
 /// The newest keys that are remembered, unless the last revision alone has more.
 const RECENT: usize = 8;
 const RECENT_MAX: usize = 256;
+/// A longer key is not remembered after its deletion.
+const DELETED_BYTES_MAX: usize = 512;
 
 /// The state of each watched span.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub(super) parts: Vec<Part>,
+    /// The members that have delivered some of the keys.
+    pub(super) members: BTreeSet<u64>,
+    /// The Unix time at which all keys are read again. `None`: the watch was never resumed.
+    pub(super) reload_ms: Option<u64>,
 }
 
 /// One span. Watchers advance independently, so each has its own revision.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Part {
     pub span: Span,
     pub revision: i64,
@@ -30,9 +42,11 @@ pub(super) struct Part {
     /// `recent` has exactly the keys that were last written at or after this revision.
     pub recent_from: i64,
     recent: Vec<Stamp>,
+    /// The key and the revision of the last event, if that was a deletion.
+    pub deleted: Option<(Bytes, i64)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Stamp {
     revision: i64,
     key_sum: u32,
@@ -61,9 +75,12 @@ impl Position {
             is_mid_revision: false,
             recent_from: 1,
             recent: Vec::new(),
+            deleted: None,
         };
         Position {
             parts: spans.iter().map(part).collect(),
+            members: BTreeSet::new(),
+            reload_ms: None,
         }
     }
 
@@ -79,6 +96,21 @@ impl Position {
 
     pub(crate) fn covers(&self, spans: &[Span]) -> bool {
         self.parts.iter().map(|part| &part.span).eq(spans)
+    }
+
+    /// Whether a later process can continue here.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.parts.iter().all(|part| !part.is_mid_revision)
+    }
+
+    /// The position of the keys before `end`.
+    pub(super) fn before(&self, end: &Bytes) -> Position {
+        let mut position = self.clone();
+        position.parts.retain_mut(|part| {
+            part.span.end = part.span.end.clone().min(end.clone());
+            part.span.start < part.span.end
+        });
+        position
     }
 
     pub(super) fn add_page(&mut self, span: &Span, page: &[KeyValue]) {
@@ -116,7 +148,12 @@ impl Part {
                 EventType::Delete => self.keys -= 1,
             }
         }
-        if let Some(last) = events.last().and_then(|event| event.kv.as_ref()) {
+        if let Some(event) = events.last()
+            && let Some(last) = &event.kv
+        {
+            let is_deleted = event.r#type() == EventType::Delete;
+            self.deleted = (is_deleted && last.key.len() <= DELETED_BYTES_MAX)
+                .then(|| (Bytes::copy_from_slice(&last.key), last.mod_revision));
             self.revision = last.mod_revision - i64::from(is_fragment);
             self.is_mid_revision = is_fragment;
         }

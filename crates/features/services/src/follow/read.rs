@@ -70,7 +70,17 @@ pub(crate) async fn pages(
     serializable: bool,
     mut take: impl FnMut(&Span, &[KeyValue]),
 ) -> Result<i64, Error> {
-    let mut revision = 0;
+    let take = async |span: &Span, page: &[KeyValue], _| take(span, page);
+    pages_at(client, spans, (0, serializable), take).await
+}
+
+/// Like [`pages`], at `revision` unless that is 0. `take` also gets the revision.
+pub(super) async fn pages_at(
+    client: &impl Client,
+    spans: &[Span],
+    (mut revision, serializable): (i64, bool),
+    mut take: impl AsyncFnMut(&Span, &[KeyValue], i64),
+) -> Result<i64, Error> {
     for span in spans.iter().filter(|span| span.start < span.end) {
         let request = pb::RangeRequest {
             key: span.start.clone(),
@@ -88,7 +98,7 @@ pub(crate) async fn pages(
                 true => pages.request.key.clone(),
                 false => span.end.clone(),
             };
-            take(&Span { start, end }, &page.kvs);
+            take(&Span { start, end }, &page.kvs, revision).await;
         }
     }
     Ok(revision)

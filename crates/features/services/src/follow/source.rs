@@ -107,6 +107,10 @@ impl Source {
         })
     }
 
+    pub(super) fn is_local(&self) -> bool {
+        self.local.is_some()
+    }
+
     pub(crate) fn within(mut self, limits: Limits) -> Source {
         self.channel = self.channel.with_answers_up_to(limits.page_bytes);
         self

@@ -1,27 +1,28 @@
 //! Follows the keys of v3, and reports them to [`Subscriber`]s.
 //!
 //! A session resumes the watch at its [`Position`] if the cluster still has that history. Otherwise it
-//! opens a watch, reads all keys, and skips the events up to the revision of that read. A heartbeat
+//! reads all keys, and watches from the revision of that read. A heartbeat
 //! confirms that a member with a quorum has nothing newer, and moves to another connection if it is late.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use backoff::Backoff;
-use client::cost::{self, Server};
-use client::{Client as _, Error, Sender};
+use client::cost::Server;
+use client::{Error, Sender};
 use proto::error::{self, Code};
-use proto::etcdserverpb::RangeRequest;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use transport::grpc::status::Status;
 
+use super::load::{self, Load};
 use super::position::Position;
 use super::source::CALL_MAX;
 use super::watch::{Watch, request_progress};
-use super::{Source, is_refusal, random_below, read, reason};
+use super::{Source, alignment, evidence, is_refusal, random_below, read, reason};
+use crate::clock::unix_ms;
 use crate::layout::Span;
 use crate::update::{HEARTBEAT, Update};
 
@@ -34,8 +35,14 @@ const HEARTBEAT_GAP_MIN: Duration = Duration::from_secs(1);
 const HEARTBEATS_PER_SEARCH: u64 = 6;
 /// A watch that needs longer to deliver a confirmed revision is replaced.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
-/// A backlog of this many revisions is always resumed, and so is one that is shorter than the catalog.
+/// Pauses between the requests for progress. The first exceeds the delay of merged events.
+const PROGRESS_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(600), Duration::from_secs(2)).doubling();
+/// A backlog of more revisions than this, and than the catalog has keys, is never resumed.
 const BACKLOG_MIN: i64 = 10_000;
+/// Otherwise it is resumed without a look at the changes, if it or the catalog is as small as this.
+const BACKLOG_SHORT: i64 = 100;
+const CATALOG_SMALL: i64 = 1_000;
 /// The evidence of a [`Position`] can miss a rollback. So a resumed watch ends with a reload, at a
 /// random time between this and twice this.
 const RELOAD_AFTER: Duration = Duration::from_secs(6 * 3_600);
@@ -70,6 +77,10 @@ pub struct Follower<'a> {
     subscribers: Vec<&'a dyn Subscriber>,
     /// `None`: the next session loads all keys.
     position: Rc<RefCell<Option<Position>>>,
+    /// A load that has failed.
+    unfinished: RefCell<Option<Load>>,
+    /// Whether it is one of thousands that follow the same keys.
+    is_in_fleet: bool,
     advanced: Notify,
     /// The members that have delivered some of the keys.
     read_from: RefCell<BTreeSet<u64>>,
@@ -77,7 +88,6 @@ pub struct Follower<'a> {
     last_source: Cell<Option<u64>>,
     /// The channel's connection count at the last sign of life.
     connection: Cell<u64>,
-    reload_at: Cell<Option<Instant>>,
     backoff: Cell<(Backoff, Backoff)>,
 }
 
@@ -95,11 +105,12 @@ impl<'a> Follower<'a> {
             wanted: Span::joined(wanted),
             subscribers: subscribers.to_vec(),
             position: Rc::default(),
+            unfinished: RefCell::default(),
+            is_in_fleet: false,
             advanced: Notify::new(),
             read_from: RefCell::default(),
             last_source: Cell::new(None),
             connection: Cell::new(0),
-            reload_at: Cell::new(None),
             backoff: Cell::new((BACKOFF, REFUSED_BACKOFF)),
         }
     }
@@ -109,16 +120,38 @@ impl<'a> Follower<'a> {
         self.position.borrow().clone()
     }
 
-    /// Continues from the position of another follower, for subscribers that keep no keys.
+    /// Takes turns with other hosts to load, and gets its events merged. A member's own follower
+    /// does neither.
     #[must_use]
-    pub fn resuming(self, position: Position) -> Self {
-        self.position.replace(Some(position));
-        self
+    pub fn in_fleet(self) -> Self {
+        let is_in_fleet = !self.source.is_local();
+        Follower {
+            is_in_fleet,
+            ..self
+        }
     }
 
-    /// Keeps its position in `position`, which must not be read during an [`Update`].
-    pub(crate) fn sharing(self, position: Rc<RefCell<Option<Position>>>) -> Self {
-        Follower { position, ..self }
+    /// Keeps its position in `position`, which must not be read during an [`Update`]. If there is one
+    /// already, the subscribers must have its keys.
+    #[must_use]
+    pub fn sharing(self, position: Rc<RefCell<Option<Position>>>) -> Self {
+        let members = position.borrow().as_ref().map(|it| it.members.clone());
+        Follower {
+            position,
+            read_from: members.unwrap_or_default().into(),
+            ..self
+        }
+    }
+
+    /// The revision at which the cluster had exactly the delivered keys. `None`: some are on their way.
+    ///
+    /// # Errors
+    /// A call has failed.
+    pub async fn common_revision(&self) -> Result<Option<i64>, Error> {
+        let Some(extents) = self.position.borrow().as_ref().map(Position::extents) else {
+            return Ok(None);
+        };
+        alignment::common_revision(self.source, &extents, &|| {}).await
     }
 
     pub async fn run(&self) -> ! {
@@ -173,6 +206,9 @@ impl<'a> Follower<'a> {
         let member = self.check_member().await?;
         let spans = read::readable(self.source, &self.wanted).await?;
         self.connection.set(self.source.channel.connection_count());
+        // The subscribers discard the keys that they may no longer read.
+        (self.position.borrow_mut()).take_if(|position| !position.covers(&spans));
+        (self.unfinished.borrow_mut()).take_if(|load| !load.position.covers(&spans));
         self.report(Update::Readable(&spans));
 
         let why = match self.resume_or_load(&spans, member).await {
@@ -181,7 +217,10 @@ impl<'a> Follower<'a> {
         };
         // A learner, or a member without a leader, can still be read. One that has never had data is
         // at revision 1.
-        if why.is(&error::NOT_SUPPORTED_FOR_LEARNER) || self.position.borrow().is_none() {
+        let has_no_leader = why.is(&error::NO_LEADER);
+        let lacks_keys = self.position.borrow().is_none()
+            && (has_no_leader || self.unfinished.borrow().is_none() && !why.has_moved());
+        if why.is(&error::NOT_SUPPORTED_FOR_LEARNER) || lacks_keys {
             let revisions = self.subscribers.iter().map(|one| one.revision());
             let known = revisions.fold(1, i64::max);
             if read::probe(self.source, &spans[0]).await? > known {
@@ -192,19 +231,22 @@ impl<'a> Follower<'a> {
     }
 
     async fn resume_or_load(&self, spans: &[Span], member: Option<u64>) -> Result<Watch, Error> {
+        let open = |revision| Watch::open(self.source, spans, revision, self.is_in_fleet);
         if let Some(revision) = self.resumable_revision(spans).await? {
-            let watch = Watch::open(self.source, spans, Some(revision + 1)).await?;
+            let watch = open(Some(revision + 1)).await?;
             self.last_source.set(member);
-            let reload_at = || Instant::now() + RELOAD_AFTER + random_below(RELOAD_AFTER);
-            self.reload_at
-                .set(Some(self.reload_at.get().unwrap_or_else(reload_at)));
+            if let Some(position) = &mut *self.position.borrow_mut() {
+                let at = SystemTime::now() + RELOAD_AFTER + random_below(RELOAD_AFTER);
+                let latest_ms = unix_ms(SystemTime::now() + 2 * RELOAD_AFTER);
+                position.reload_ms = Some(position.reload_ms.unwrap_or(unix_ms(at)).min(latest_ms));
+            }
             self.report(Update::Watching { is_resumed: true });
             return Ok(watch);
         }
 
-        // The events until then are older than the load.
+        // This fails at once without a leader. The events until then are older than the load.
         let opened = timeout(CALL_MAX, async {
-            let mut watch = Watch::open(self.source, spans, None).await?;
+            let mut watch = open(None).await?;
             while !watch.is_complete() {
                 watch.next().await?;
             }
@@ -212,7 +254,13 @@ impl<'a> Follower<'a> {
         });
         let late = Error::DeadlineExceeded { unreachable: None };
         let watch = opened.await.unwrap_or(Err(late))?;
-        self.load(spans, false, member).await?;
+        // Only etcd needs it. Hosts that wait for their turn must not be sent events for nothing.
+        let watch = Some(watch).filter(|it| !self.is_in_fleet || it.server != Server::Quorate);
+        let revision = self.load(spans, false, member).await?;
+        let watch = match watch {
+            Some(watch) => watch,
+            None => open(Some(revision + 1)).await?,
+        };
         self.report(Update::Watching { is_resumed: false });
         Ok(watch)
     }
@@ -225,70 +273,76 @@ impl<'a> Follower<'a> {
         if (self.subscribers.iter()).any(|one| one.lacks_keys(false)) {
             return Ok(None);
         }
-        let unknown = || Status::new(Code::Unavailable, "the member does not respond");
-        let server = self.source.channel.confirmed_server().await;
-        let server = server.ok_or_else(unknown)?;
-        for part in &position.parts {
-            let range = RangeRequest {
-                key: part.span.start.clone(),
-                range_end: part.span.end.clone(),
-                revision: part.revision,
-                limit: part.evidence_limit(),
-                ..RangeRequest::default()
-            };
-            let Some(request) = cost::written_since(server, part.recent_from, range) else {
-                return Ok(None);
-            };
-            let evidence = match self.source.call(&request).await {
-                Err(why) if why.is(&error::COMPACTED) || why.is(&error::FUTURE_REV) => {
-                    return Ok(None);
-                }
-                Err(why) if why.is_too_large() => return Ok(None),
-                evidence => evidence?,
-            };
-
-            let backlog = evidence.header.map_or(0, |header| header.revision) - part.revision;
-            let is_short = backlog <= BACKLOG_MIN.max(position.keys());
-            if !is_short || !part.matches(evidence.count, &evidence.kvs) {
-                return Ok(None);
+        let is_cheaper = match evidence::backlog(self.source, &position).await? {
+            None => false,
+            Some(..=BACKLOG_SHORT) => true,
+            Some(backlog) if backlog > BACKLOG_MIN.max(position.keys()) => false,
+            // One revision can have many events, and a backlog waits for no turn.
+            Some(_) if position.keys() > CATALOG_SMALL => {
+                !evidence::is_outdated(self.source, &position).await?
             }
-        }
-        Ok(Some(position.revision()))
+            Some(_) => true,
+        };
+        Ok(is_cheaper.then(|| position.revision()))
     }
 
+    /// Returns the revision of the keys.
     async fn load(
         &self,
         spans: &[Span],
         serializable: bool,
         member: Option<u64>,
-    ) -> Result<(), Error> {
-        let began = Instant::now();
+    ) -> Result<i64, Error> {
         self.position.take();
+        let turn = match self.is_in_fleet {
+            true => load::turn(self.source).await?,
+            false => None,
+        };
+        // Without a quorum, the evidence cannot be read.
+        let unfinished = self.unfinished.take().filter(|_| !serializable);
+        let mut load = match unfinished {
+            Some(load) => match load.can_continue(self.source).await {
+                Ok(true) => load,
+                Ok(false) => self.begin_load(spans),
+                Err(why) => {
+                    self.unfinished.replace(Some(load));
+                    return Err(why);
+                }
+            },
+            None => self.begin_load(spans),
+        };
+        load.position.members.extend(member);
         self.read_from.borrow_mut().extend(member);
         self.last_source.set(None);
-        self.report(Update::Loading);
 
-        let mut position = Position::new(spans);
-        let pages = read::pages(self.source, spans, serializable, |span, page| {
-            position.add_page(span, page);
-            self.report(Update::Page(span, page));
-        });
-        let revision = pages.await?;
-        position.advance_to(revision);
-
-        self.position.replace(Some(position));
-        self.reload_at.set(None);
-        self.last_source.set(member);
-        if let Some(member) = member {
-            self.read_from.replace(BTreeSet::from([member]));
+        let report = |update: Update<'_>| self.report(update);
+        if let Err(why) = (load.finish(self.source, serializable, turn.as_ref(), report)).await {
+            self.unfinished.replace(self.is_in_fleet.then_some(load));
+            return Err(why);
         }
-        if !serializable {
-            self.report(Update::Confirmed {
-                age: began.elapsed(),
-            });
+
+        let revision = load.position.revision();
+        if member.is_some() {
+            self.read_from.replace(load.position.members.clone());
+        }
+        self.position.replace(Some(load.position));
+        self.last_source.set(member);
+        if let Some(at) = load.confirmed {
+            self.report(Update::Confirmed { age: at.elapsed() });
         }
         self.report(Update::Loaded { revision });
-        Ok(())
+        Ok(revision)
+    }
+
+    fn begin_load(&self, spans: &[Span]) -> Load {
+        self.report(Update::Loading);
+        Load::new(spans)
+    }
+
+    /// Makes the next session read all keys.
+    fn start_over(&self) {
+        self.position.take();
+        self.unfinished.take();
     }
 
     /// Fails if the calls go to a corrupt member. Returns the ID of the member that they go to.
@@ -301,7 +355,9 @@ impl<'a> Follower<'a> {
         };
         let was_read = |id: &&u64| self.read_from.borrow().contains(id);
         if let Some(id) = corrupt.iter().find(was_read) {
-            let is_checked = (self.last_source.get()).is_some_and(|id| !corrupt.contains(&id));
+            // An earlier process has left keys that are served until a load in any case.
+            let is_checked = self.connection.get() == 0
+                || (self.last_source.get()).is_some_and(|id| !corrupt.contains(&id));
             let (update, consequence) = match is_checked {
                 true => (Update::Suspect, "reloading them"),
                 false => (
@@ -314,7 +370,7 @@ impl<'a> Follower<'a> {
                 "the services were read from a member with corrupt data; {consequence}"
             );
             self.read_from.take();
-            self.position.take();
+            self.start_over();
             self.report(update);
         }
         if corrupt.contains(&member) {
@@ -326,7 +382,7 @@ impl<'a> Follower<'a> {
 
     async fn failed(&self, why: &Error) {
         if is_refusal(why) {
-            self.position.take();
+            self.start_over();
             return self.report(Update::Refused(&reason(why)));
         }
         tracing::debug!(error = reason(why), "failed to follow the services");
@@ -361,6 +417,7 @@ impl<'a> Follower<'a> {
                     position.parts[span].apply(&mut response.events, response.fragment);
                     if !response.events.is_empty() {
                         self.read_from.borrow_mut().extend(member);
+                        position.members.extend(member);
                         self.report(Update::Events(&response.events));
                     }
                 }
@@ -417,9 +474,8 @@ impl<'a> Follower<'a> {
                 self.advanced.notified().await;
             }
         };
-        // A request has no effect until all watchers exist.
         let ask = async {
-            let mut pauses = BACKOFF.skip(2);
+            let mut pauses = PROGRESS_BACKOFF;
             loop {
                 request_progress(sender).await;
                 sleep(pauses.pause()).await;
@@ -447,13 +503,13 @@ impl<'a> Follower<'a> {
             self.check_member().await?;
 
             let is_thorough = round.is_multiple_of(HEARTBEATS_PER_SEARCH);
-            if self.position.borrow().is_none() {
+            let Some(reload_ms) = self.position.borrow().as_ref().map(|it| it.reload_ms) else {
                 return Ok(End::Moved);
-            }
+            };
             if (self.subscribers.iter()).any(|one| one.lacks_keys(is_thorough)) {
                 return Ok(End::Reload(LACKS_KEYS.to_owned()));
             }
-            if self.reload_at.get().is_some_and(|at| at <= Instant::now()) {
+            if reload_ms.is_some_and(|at_ms| at_ms <= unix_ms(SystemTime::now())) {
                 return Ok(End::Reload("a periodic comparison is due".to_owned()));
             }
             if is_thorough

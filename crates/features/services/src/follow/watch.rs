@@ -28,6 +28,7 @@ impl Watch {
         source: &Source,
         spans: &[Span],
         start_revision: Option<i64>,
+        is_merged: bool,
     ) -> Result<Watch, Error> {
         let plan = |span: &Span| {
             let Span { start, end } = span.clone();
@@ -38,7 +39,10 @@ impl Watch {
                 None => WatchPlan::from_now(start, end),
             }
         };
-        let plans: Vec<_> = spans.iter().map(plan).collect();
+        let plans: Vec<_> = spans
+            .iter()
+            .map(|span| plan(span).merged(is_merged))
+            .collect();
         let (stream, server) = source.channel.watch(&plans[0]).await?;
         Ok(Watch {
             stream,
@@ -76,6 +80,9 @@ impl Watch {
             if let Some(plan) = self.plans.get(self.ids.len()) {
                 let create = plan.request(self.server).map_err(Status::from)?;
                 send(&self.sender(), RequestUnion::CreateRequest(create)).await;
+            } else if self.ids.len() > 1 && self.server == Server::Quorate {
+                // The response to an earlier request did not cover all watchers.
+                request_progress(&self.sender()).await;
             }
         }
         let span = self.ids.iter().position(|id| *id == response.watch_id);
@@ -96,7 +103,7 @@ impl Source {
     ) -> Result<(), Error> {
         let connection = self.channel.connection_count();
         let watch = async {
-            let mut watch = Watch::open(self, std::slice::from_ref(span), None).await?;
+            let mut watch = Watch::open(self, std::slice::from_ref(span), None, false).await?;
             loop {
                 watch.next().await?;
                 changed();

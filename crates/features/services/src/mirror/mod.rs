@@ -6,6 +6,7 @@
 //! Start with [`Mirror::take`]. `shared_mirror` runs it, and carries out its effects.
 
 mod freshness;
+mod losses;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,8 @@ use crate::layout::{Prefixes, Span};
 pub(crate) use freshness::STALE_AFTER_MS;
 pub use freshness::Staleness;
 use freshness::{Freshness, GRACE_MS};
-pub(crate) use ports::{Effect, Input, Lacks, Notice, Saved, SavedKey, Trouble};
+use losses::Losses;
+pub(crate) use ports::{Effect, Finding, Input, Lacks, Notice, Saved, SavedKey, Ticket, Trouble};
 
 /// A member starts before its first election, so the first seconds are no trouble.
 const STARTING_MS: u64 = 4_000;
@@ -27,6 +29,7 @@ const STARTING_MS: u64 = 4_000;
 const FIRST_LOAD_MS: u64 = 15_000;
 /// Loads that merely try whether an evicted service fits are at most this many thorough looks apart.
 const LOOKS_MAX: u64 = 32;
+const PRUNE_EVERY_MS: u64 = 60_000;
 
 /// All times are those of one `Clock`.
 #[derive(Debug)]
@@ -35,12 +38,17 @@ pub(crate) struct Mirror {
     wanted: Vec<Span>,
     directory: Directory,
     freshness: Freshness,
+    /// `None`: it orders no probes.
+    losses: Option<Losses>,
+    pruned_ms: u64,
     v3: V3,
     /// Whether the keys of v2 have been read once, here or by an earlier process.
     has_read_v2: bool,
     /// The keys of v3 are at least as new as this revision.
     revision: i64,
     load: Load,
+    /// Whether a resumed watch is delivering what happened while this host was off.
+    is_catching_up: bool,
     /// The thorough looks at which an evicted service may have fitted.
     looks: u64,
     /// The keys that the user may not read now. A load makes these the directory's only gaps in v3.
@@ -114,10 +122,13 @@ impl Mirror {
             directory: Directory::new(prefixes, index, bytes_max),
             wanted: spans,
             freshness: Freshness::default(),
+            losses: None,
+            pruned_ms: now_ms,
             v3: V3::Unknown,
             has_read_v2: false,
             revision: 0,
             load: Load::Idle,
+            is_catching_up: false,
             looks: 0,
             denied: Vec::new(),
             v2_error: None,
@@ -129,24 +140,46 @@ impl Mirror {
         }
     }
 
+    /// Lets probes keep the instances of hosts that have lost the cluster.
+    pub(crate) fn enable_probes(&mut self) {
+        self.losses = Some(Losses::new(self.started_ms));
+    }
+
     /// The only way to change what is served.
     pub(crate) fn take(&mut self, input: Input<'_>, now_ms: u64) -> Vec<Effect> {
         let before = (self.directory.index(), self.version());
+        let (due_ms, is_tick) = (self.review_due_ms(), matches!(input, Input::Tick { .. }));
+        self.directory.set_time(now_ms);
         match input {
             Input::V3(update) => self.take_v3(update, now_ms),
             Input::V2(update) => self.take_v2(update, now_ms),
             Input::Restored(saved) => self.restore(saved, now_ms),
             Input::OwnChecks(checks) => self.directory.set_own_checks(checks),
             Input::Budget(bytes) => self.directory.bytes_max = bytes,
+            Input::Found(ticket, finding) => {
+                let is_stale = self.freshness.is_stale(now_ms);
+                if let Some(losses) = &mut self.losses {
+                    losses.take(ticket, finding, is_stale, now_ms);
+                }
+            }
+            Input::Due => {}
             Input::Tick {
                 unreachable,
                 lockout,
             } => {
                 lockout.inspect(|why| self.lock_out(why, now_ms));
                 self.report_staleness(unreachable, now_ms);
+                self.prune(now_ms);
             }
         }
 
+        if let Some(losses) = &mut self.losses {
+            let state = (is_tick, self.freshness.is_stale(now_ms));
+            losses.review(&mut self.directory, state, now_ms, &mut self.effects);
+        }
+        if (self.review_due_ms()).is_some_and(|now| due_ms.is_none_or(|before| now < before)) {
+            self.effects.push(Effect::Rescheduled);
+        }
         if (self.directory.index(), self.version()) != before {
             self.effects.push(Effect::Changed);
         }
@@ -236,6 +269,11 @@ impl Mirror {
         self.directory.next_grace_end_ms()
     }
 
+    /// The time at which it needs [`Input::Due`].
+    pub(crate) fn review_due_ms(&self) -> Option<u64> {
+        self.losses.as_ref()?.due_ms()
+    }
+
     /// Whether a load may add keys that were discarded. A thorough look also tries without an
     /// estimate in favor, but ever more rarely, because all hosts then read all keys.
     pub(crate) fn lacks_keys(&mut self, is_thorough: bool) -> bool {
@@ -287,10 +325,30 @@ impl Mirror {
             }
         }
 
+        for (key, reason) in saved.ignored {
+            self.directory.put_ignored(&key, reason);
+        }
+
         self.freshness = Freshness::restored(confirmed_ms);
         self.revision = saved.revision;
         self.v3 = V3::Known;
         self.has_read_v2 = true;
+    }
+
+    /// Removes a key that the cluster no longer has, unless probes may keep it.
+    fn lose(&mut self, key: &Key, now_ms: u64) {
+        match &mut self.losses {
+            Some(losses) => losses.note(&mut self.directory, key, now_ms),
+            None => self.directory.remove(key),
+        }
+    }
+
+    fn prune(&mut self, now_ms: u64) {
+        if now_ms >= self.pruned_ms + PRUNE_EVERY_MS {
+            self.pruned_ms = now_ms;
+            let may_return = |name: &str| self.losses.as_ref().is_some_and(|it| it.has(name));
+            self.directory.prune_demand(may_return);
+        }
     }
 
     fn report_staleness(&mut self, unreachable: Option<&str>, now_ms: u64) {

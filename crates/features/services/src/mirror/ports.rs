@@ -1,10 +1,13 @@
 //! The inputs and effects of a [`Mirror`](super::Mirror).
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use proto::quoratepb::Instance as Question;
 
 use crate::directory::{Gap, Key, Lifetime, OwnCheck};
+use crate::names::Address;
 use crate::update::{Update, V2Update};
 
 pub(crate) enum Input<'a> {
@@ -16,6 +19,10 @@ pub(crate) enum Input<'a> {
     OwnChecks(BTreeMap<Bytes, OwnCheck>),
     /// The memory that the directory may use, in bytes.
     Budget(usize),
+    /// The result of an [`Effect::Ask`] or an [`Effect::Probe`]. Each must get one.
+    Found(&'a Ticket, Finding),
+    /// The time of [`Mirror::review_due_ms`](super::Mirror::review_due_ms) has come.
+    Due,
     /// Time has passed. `unreachable` is the reason why no member can be reached, if that is so.
     /// `lockout` is the evidence that the access has ended for good, if there is any.
     Tick {
@@ -24,10 +31,31 @@ pub(crate) enum Input<'a> {
     },
 }
 
+/// Names a lost instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Ticket {
+    pub(super) service: Rc<str>,
+    pub(super) number: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// Only the expiry of its host's lease has withdrawn it.
+    Stranded,
+    /// It is not stranded, or the cluster does not reveal that.
+    Withdrawn,
+    Unanswered,
+    /// Its port accepts a connection.
+    Reached,
+    Unreached,
+}
+
 /// The content of a cache.
 #[derive(Debug)]
 pub(crate) struct Saved {
     pub keys: Vec<(Key, SavedKey)>,
+    /// The invalid keys, each with the reason.
+    pub ignored: Vec<(Key, String)>,
     /// `None`: the cache does not say which keys it lacks.
     pub lacks: Option<Lacks>,
     pub revision: i64,
@@ -70,6 +98,12 @@ pub(crate) enum Effect {
     DeleteCache,
     /// Report whether the cluster lets the user read no service.
     Refused(bool),
+    /// Ask a member whether a lost instance is stranded.
+    Ask(Ticket, Question),
+    /// Open a connection, and close it.
+    Probe(Ticket, Address),
+    /// [`Mirror::review_due_ms`](super::Mirror::review_due_ms) is earlier than before.
+    Rescheduled,
     Log(Notice),
 }
 

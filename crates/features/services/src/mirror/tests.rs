@@ -74,6 +74,7 @@ impl Rig {
         };
         rig.take(Input::Restored(Saved {
             keys: vec![(Key::v3("services/web/a".into()), saved)],
+            ignored: Vec::new(),
             lacks: Some(Lacks::default()),
             revision: 3,
             confirmed_ms,

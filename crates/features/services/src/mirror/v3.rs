@@ -4,7 +4,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::freshness::{Freshness, GRACE_MS};
-use super::{Effect, Load, Mirror, Notice, STALE_AFTER_MS, Trouble, V3};
+use super::{Effect, Load, Mirror, Notice, STALE_AFTER_MS, Syncs, Trouble, V3};
 use crate::directory::{Api, Gap, Key, Lifetime};
 use crate::layout::Span;
 use crate::update::Update;
@@ -21,10 +21,7 @@ impl Mirror {
             Update::Page(span, page) => self.take_page(span, page, now_ms),
             Update::Loaded { revision } => self.end_load(revision, now_ms),
             Update::Watching { is_resumed: false } => {}
-            Update::Watching { is_resumed: true } => {
-                self.syncs.resumes += 1;
-                self.effects.push(Effect::RestartV2);
-            }
+            Update::Watching { is_resumed: true } => self.resume(now_ms),
             Update::Events(events) => self.take_events(events, now_ms),
             Update::Confirmed { age } => {
                 self.confirm(now_ms.saturating_sub(age.as_millis() as u64), now_ms);
@@ -39,6 +36,9 @@ impl Mirror {
     fn limit_to(&mut self, readable: &[Span]) {
         let is_readable = |key: &[u8]| readable.iter().any(|span| span.contains(key));
         self.directory.retain(Api::V3, None, is_readable);
+        if let Some(losses) = &mut self.losses {
+            losses.retain(is_readable);
+        }
 
         // The gaps that have closed stay until their keys are loaded.
         let before = self.unreadable();
@@ -51,15 +51,29 @@ impl Mirror {
         }
     }
 
-    /// A load means that changes were missed, so a key that it lacks may have expired in a fault.
-    fn begin_load(&mut self, now_ms: u64) {
-        let was_off = self.syncs.loads == 0
+    /// Ends the grace periods in the cache of a host that was off, and returns whether it was.
+    fn note_downtime(&mut self, now_ms: u64) -> bool {
+        let was_off = self.syncs == Syncs::default()
             && now_ms - self.started_ms < STALE_AFTER_MS
             && self.age_ms(now_ms) > CACHE_TRUST_MS;
         if was_off {
             self.directory.end_grace(u64::MAX);
         }
+        was_off
+    }
 
+    fn resume(&mut self, now_ms: u64) {
+        self.is_catching_up = self.note_downtime(now_ms);
+        if self.syncs == Syncs::default() {
+            self.freshness.unsettle(now_ms);
+        }
+        self.syncs.resumes += 1;
+        self.effects.push(Effect::RestartV2);
+    }
+
+    /// A load means that changes were missed, so a key that it lacks may have expired in a fault.
+    fn begin_load(&mut self, now_ms: u64) {
+        let was_off = self.note_downtime(now_ms);
         let is_routine =
             self.load == Load::Planned && self.freshness.grace_end_ms(now_ms).is_none();
         self.directory.begin_retry();
@@ -104,7 +118,7 @@ impl Mirror {
         if self.is_denied() {
             return;
         }
-        let grace = self.freshness.grace_end_ms(now_ms);
+        let grace = (self.freshness.grace_end_ms(now_ms)).filter(|_| !self.is_catching_up);
         for event in events {
             let Some(kv) = &event.kv else { continue };
             self.revision = self.revision.max(kv.mod_revision);
@@ -115,6 +129,7 @@ impl Mirror {
                 self.directory.discount(&key, is_deleted);
             }
             match is_deleted {
+                true if grace.is_none() && !self.is_catching_up => self.lose(&key, now_ms),
                 true => self.directory.vanish(&key, grace),
                 false => self.put(kv, grace),
             }
@@ -136,9 +151,12 @@ impl Mirror {
             self.directory.postpone_grace(pause_ms, now_ms + GRACE_MS);
         }
         self.freshness.confirm(at_ms, now_ms);
+        self.is_catching_up = false;
 
         // Only now is it certain that their owners have not returned.
-        self.directory.end_grace(at_ms);
+        for key in self.directory.out_of_grace(at_ms) {
+            self.lose(&key, now_ms);
+        }
         self.note_recovery(now_ms);
     }
 
@@ -175,6 +193,9 @@ impl Mirror {
 
     fn forget(&mut self) {
         self.directory.clear();
+        if let Some(losses) = &mut self.losses {
+            losses.retain(|_| false);
+        }
         self.v3 = V3::Unknown;
         self.has_read_v2 = false;
         self.revision = 0;

@@ -23,6 +23,8 @@ use crate::problems::{Kind, Problems, Reporter};
 
 /// Pause after a server has rejected a renewal.
 const PAUSE: Duration = Duration::from_millis(500);
+/// A saved lease is renewed for at most this long before its keys are known.
+const BRIDGE_MAX: Duration = Duration::from_secs(30);
 /// Two losses of a lease within this time, or within three TTLs, are a problem.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -206,6 +208,10 @@ impl<'a> Leases<'a> {
 
     /// Renews all leases, through any outage.
     pub(super) async fn renew(&self, report: impl Fn(News)) -> ! {
+        // Resuming takes several calls, for which a busy cluster may need longer than a lease has left.
+        let saved = self.saved.borrow().clone();
+        let mut bridges =
+            FuturesUnordered::from_iter(saved.into_values().map(|id| self.bridge(id)));
         let mut renewals = FuturesUnordered::new();
         loop {
             for (ttl_s, lease) in self.by_ttl.borrow_mut().iter_mut() {
@@ -215,8 +221,25 @@ impl<'a> Leases<'a> {
             }
             tokio::select! {
                 Some(()) = renewals.next() => {}
+                Some(()) = bridges.next() => {}
                 () = self.granted.notified() => {}
             }
+        }
+    }
+
+    /// Renews a saved lease until [`Leases::resume`] has decided about it.
+    async fn bridge(&self, id: i64) {
+        let mut keep_alive = KeepAlive::new(&self.source.channel, id);
+        let renew = async { while let Ok(Some(_)) = keep_alive.next_without_deadline().await {} };
+        let decided = async {
+            while !self.has_resumed.get() {
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = decided => {}
+            _ = timeout(BRIDGE_MAX, renew) => {}
         }
     }
 

@@ -71,13 +71,41 @@ pub struct Instances {
 
 /// What an agent shares with its publisher, which may run on another thread.
 #[derive(Clone)]
-pub(crate) struct AgentLink {
+pub struct AgentLink {
     /// `None`: it writes no record, and its instances name no host.
-    pub host: Option<HostId>,
+    pub(crate) host: Option<HostId>,
     /// The same for all processes that use one data directory during one boot.
-    pub run: String,
-    pub leases: watch::Sender<LeaseIds>,
-    pub progress: watch::Sender<Progress>,
+    pub(crate) run: String,
+    pub(crate) leases: watch::Sender<LeaseIds>,
+    pub(crate) progress: watch::Sender<Progress>,
+}
+
+impl AgentLink {
+    /// `leases` are those of an earlier process with the same `run`, by TTL.
+    pub fn new(host: Option<HostId>, run: String, leases: BTreeMap<i64, i64>) -> AgentLink {
+        AgentLink {
+            host,
+            run,
+            leases: watch::Sender::new(leases),
+            progress: watch::Sender::default(),
+        }
+    }
+
+    /// Sets the host's activity. Returns whether the cluster has the instances as they are now.
+    pub async fn announce(
+        &self,
+        instances: &watch::Sender<Instances>,
+        activity: Activity,
+        limit: Duration,
+    ) -> bool {
+        instances.send_modify(|all| all.activity = activity);
+        let mut progress = self.progress.subscribe();
+        let is_done = |done: &Progress| {
+            done.instances == activity && (done.record == activity || self.host.is_none())
+        };
+        let _ = timeout(limit, progress.wait_for(is_done)).await;
+        progress.borrow().instances == activity
+    }
 }
 
 /// The state of the [`Instances`] that a publisher has last dealt with.
@@ -115,7 +143,7 @@ impl Instances {
     }
 
     /// Names all keys that an agent has at its start.
-    pub(crate) fn expect<'a>(&mut self, keys: impl Iterator<Item = &'a String>) {
+    pub fn expect<'a>(&mut self, keys: impl Iterator<Item = &'a String>) {
         let missing = keys.filter(|key| !self.by_key.contains_key(*key));
         self.awaited = Some(missing.cloned().collect());
     }

@@ -189,7 +189,8 @@ impl<'a> Presence<'a> {
                 let facts = record::facts(&instances, problems);
                 (facts, record::ttl_of(&instances), instances.is_complete())
             };
-            let activity = facts.activity;
+            let (activity, count) = (facts.activity, facts.instance_count);
+            let is_urgent = |now: &Instances| now.activity != activity || now.by_key.len() < count;
 
             let mut pause = TICK;
             let stored = self.stored.borrow().clone();
@@ -234,7 +235,7 @@ impl<'a> Presence<'a> {
             };
             tokio::select! {
                 _ = timeout(pause, news) => {}
-                true = async { instances.wait_for(|now| now.activity != activity).await.is_ok() } => {}
+                true = async { instances.wait_for(is_urgent).await.is_ok() } => {}
             }
         }
     }

@@ -105,7 +105,7 @@ impl<'a> Publisher<'a> {
 
     /// Also writes the host's record, and continues with the leases of the previous process.
     #[must_use]
-    pub(crate) fn for_agent(self, link: &AgentLink) -> Self {
+    pub fn for_agent(self, link: &AgentLink) -> Self {
         let publisher = Publisher {
             leases: self.leases.saved_in(link.leases.clone()),
             link: Some(link.clone()),
@@ -165,11 +165,16 @@ impl<'a> Publisher<'a> {
             }
         };
         let renew = self.leases.renew(|news| {
+            let mut has_work = news != News::Renewed
+                || self.connection.get() != self.source.channel.connection_count();
             for slot in self.slots.borrow_mut().values_mut() {
                 slot.claim.may_move |= news == News::Renewed;
+                has_work |= !slot.claim.has_preferred_key();
             }
             self.count();
-            self.observed.changed.notify_one();
+            if has_work {
+                self.observed.changed.notify_one();
+            }
         });
         tokio::select! {
             biased;

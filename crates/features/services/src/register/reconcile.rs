@@ -151,6 +151,10 @@ impl Claim {
         self.is_in_doubt = true;
     }
 
+    pub(crate) fn has_preferred_key(&self) -> bool {
+        (self.held.as_ref()).is_some_and(|held| held.key == self.preferred)
+    }
+
     pub(crate) fn lease(&self) -> Option<i64> {
         Some(self.held.as_ref()?.lease)
     }

@@ -136,7 +136,7 @@ impl Feed {
             Origin::Agent
         } else {
             let mirror = SharedMirror::new(self.prefixes.clone(), false, Environment::standalone());
-            Origin::Own(mirror.into())
+            Origin::Own(mirror.with_probes().into())
         };
         self.origin.send_replace(Some(origin));
     }

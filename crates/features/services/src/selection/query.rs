@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::{Directory, Entry, Unknown};
 use crate::layout::Span;
-use crate::names::{Address, is_dns_name, quoted};
+use crate::names::{is_dns_name, quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Query {
@@ -66,7 +66,7 @@ pub enum Answer {
     Instances(#[serde(with = "shared")] Arc<[Target]>),
     /// No instance of any health has this name and tag.
     Absent {
-        /// What may have been meant, such as `service "web"`.
+        /// A near match, such as `service "web"`.
         similar: Option<String>,
     },
     /// Sorted.
@@ -167,10 +167,7 @@ pub(super) fn targets(
     let mut targets = BTreeMap::new();
     for entry in directory.find(name, is_wanted)? {
         let instance = &entry.instance;
-        let address = Address {
-            host: instance.address.host.clone(),
-            port: instance.port_for(tag),
-        };
+        let address = instance.address_for(tag);
         let target = Target {
             id: as_word(&entry.id),
             address: address.to_string(),

@@ -126,6 +126,7 @@ fn version_of(mirror: &SharedMirror, query: &Query) -> Option<u64> {
     };
     let mut hasher = DefaultHasher::new();
     if let Some(name) = query.service() {
+        directory.note_lookup(&name);
         let index = (directory.has_service(&name)).then(|| directory.index_of(&name));
         (index, directory.doubt(Some(&name))).hash(&mut hasher);
     } else {

@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use hosts::HostId;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
+use super::losses::Reach;
 use super::plan::{Defect, Plan, Service, address};
 use super::store::{Store, V2Event};
 use super::{Access, STEP_MS, TTL_MS, Truth};
 use crate::cache::recorder::{self, Recorder};
 use crate::directory::{Directory, OwnCheck};
 use crate::layout::{Prefixes, Span};
-use crate::mirror::{Effect, Input, Lacks, Mirror, Version};
+use crate::mirror::{Effect, Finding, Input, Lacks, Mirror, Ticket, Version};
 use crate::names::Address;
 use crate::register::Desired;
 use crate::register::reconcile::{Claim, Step};
@@ -23,6 +25,7 @@ use crate::value::Instance;
 const HEARTBEAT_MS: u64 = HEARTBEAT.as_millis() as u64;
 /// The least pause between two heartbeats, and between two writes of the cache.
 const PAUSE_MS: u64 = 1_000;
+const PROBE_TIMEOUT_MS: u64 = 2_000;
 /// `reconcile` needs one write for an instance, and then finds nothing to do.
 const STEPS_MAX: usize = 2;
 
@@ -43,6 +46,8 @@ pub(super) struct Counts {
 pub(super) struct Disk {
     copy: String,
     journal: String,
+    /// Stands for the journal's position: the index in the store's history, and the user's limit.
+    position: Option<(usize, bool)>,
 }
 
 pub(super) struct Agent {
@@ -52,6 +57,12 @@ pub(super) struct Agent {
     defect: Option<Defect>,
     /// A bit for each instance that DNS returns.
     pub served: u32,
+    /// The fewest that it has returned since this was reset.
+    pub fewest: u32,
+    /// The calls that the mirror has ordered, and the results that are on their way.
+    orders: Vec<Effect>,
+    findings: Vec<(u64, Ticket, Finding)>,
+    pub probes: usize,
     pub counts: Counts,
     /// Whether its user may not read `secret`, and whether that was so when the watch was opened.
     is_limited: bool,
@@ -72,7 +83,7 @@ pub(super) struct Agent {
     next_write_ms: u64,
 
     slots: Vec<Slot>,
-    lease: i64,
+    pub lease: i64,
     pub granted_ms: u64,
     renewal_ms: u64,
     /// The length of the store's history when its keys last were as desired.
@@ -94,7 +105,13 @@ impl Agent {
             desired: Desired {
                 ttl_s: (TTL_MS / 1_000) as i64,
                 alias: None,
-                instance: Instance::at(Address::parse(&address(number)).expect("an address")),
+                instance: Instance {
+                    is_checked: plan.is_checked,
+                    host: HostId::parse(&format!("g/{host}"))
+                        .filter(|_| plan.is_checked)
+                        .map(Box::new),
+                    ..Instance::at(Address::parse(&address(number)).expect("an address"))
+                },
             },
             claim: Claim::new(one.key(number).into()),
         });
@@ -107,6 +124,10 @@ impl Agent {
             dice: ChaCha8Rng::seed_from_u64(plan.seed ^ (now_ms + host as u64)),
             defect: plan.defect,
             served: 0,
+            fewest: 0,
+            orders: Vec::new(),
+            findings: Vec::new(),
+            probes: 0,
             counts: Counts::default(),
             is_limited: false,
             was_limited: false,
@@ -124,9 +145,10 @@ impl Agent {
             renewal_ms: 0,
             reconciled: None,
         };
+        agent.mirror.enable_probes();
         if !disk.copy.is_empty() && !agent.has(Defect::CacheIsIgnored) {
             let saved = recorder::read(disk.copy.as_bytes(), disk.journal.as_bytes(), "", 0);
-            let mut saved = saved.expect("a valid cache");
+            let (mut saved, _) = saved.expect("a valid cache");
             if agent.has(Defect::CacheForgetsGrace) {
                 (saved.keys.iter_mut()).for_each(|(_, key)| key.grace_end_ms = None);
             }
@@ -135,6 +157,9 @@ impl Agent {
             }
             agent.take(Input::Restored(saved), now_ms);
             agent.written = agent.mirror.version();
+            if let Some((position, was_limited)) = disk.position {
+                (agent.position, agent.was_limited) = (Some(position), was_limited);
+            }
         }
         agent.share_checks(now_ms);
         agent
@@ -161,7 +186,8 @@ impl Agent {
                 Effect::Changed => self.look_up(),
                 Effect::RestartV2 => self.v2_position = None,
                 Effect::DeleteCache => self.is_cache_outdated = true,
-                Effect::Refused(_) | Effect::Log(_) => {}
+                order @ (Effect::Ask(..) | Effect::Probe(..)) => self.orders.push(order),
+                Effect::Refused(_) | Effect::Rescheduled | Effect::Log(_) => {}
             }
         }
     }
@@ -186,6 +212,40 @@ impl Agent {
             Some(IpAddr::V4(ip)) => bits | 1 << ip.octets()[3],
             other => unreachable!("no instance is at {other:?}"),
         });
+        self.fewest = self.fewest.min(self.served.count_ones());
+    }
+
+    /// Stands for `Prober`, during the rest of a step. Instance N is on host N + 1.
+    pub(super) fn probe(&mut self, reach: &[Reach], now_ms: u64) {
+        for now_ms in [0, 10, 20, 30, 250].map(|delay_ms| now_ms + delay_ms) {
+            self.take(Input::Due, now_ms);
+            for order in std::mem::take(&mut self.orders) {
+                let found = match order {
+                    Effect::Ask(ticket, question) => {
+                        let host: usize = question.host[2..].parse().expect("a number");
+                        match reach[host - 1].is_stranded || self.has(Defect::EveryHostHasFailed) {
+                            true => (now_ms, ticket, Finding::Stranded),
+                            false => (now_ms, ticket, Finding::Withdrawn),
+                        }
+                    }
+                    Effect::Probe(ticket, at) if !self.has(Defect::NoProbeIsSent) => {
+                        self.probes += 1;
+                        let instance = (0..reach.len()).find(|it| address(*it) == at.to_string());
+                        let is_open = reach[instance.expect("an instance")].is_open;
+                        match is_open || self.has(Defect::EveryProbeSucceeds) {
+                            true => (now_ms, ticket, Finding::Reached),
+                            false => (now_ms + PROBE_TIMEOUT_MS, ticket, Finding::Unreached),
+                        }
+                    }
+                    _ => continue,
+                };
+                self.findings.push(found);
+            }
+            let due = self.findings.extract_if(.., |(at_ms, ..)| *at_ms <= now_ms);
+            for (_, ticket, finding) in Vec::from_iter(due) {
+                self.take(Input::Found(&ticket, finding), now_ms);
+            }
+        }
     }
 
     pub(super) fn set_limited(&mut self, is_limited: bool) {
@@ -377,7 +437,10 @@ impl Agent {
     }
 
     pub(super) fn save(&mut self, disk: &mut Disk, now_ms: u64) {
-        let Some(job) = self.recorder.prepare(&mut self.mirror, now_ms, now_ms) else {
+        let Some(job) = self
+            .recorder
+            .prepare(&mut self.mirror, None, now_ms, now_ms)
+        else {
             return;
         };
         let texts = job.encode();
@@ -386,6 +449,8 @@ impl Agent {
             disk.journal.clear();
         }
         disk.journal += &texts.journal;
+        let position = (self.position).filter(|_| self.mirror.directory().no_room().is_none());
+        disk.position = position.map(|position| (position, self.was_limited));
         self.recorder.succeeded(texts.room);
         self.written = self.mirror.version();
         self.next_write_ms = now_ms + PAUSE_MS;

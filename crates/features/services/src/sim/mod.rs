@@ -11,11 +11,13 @@
 //! commands. Start with [`World::step`].
 
 mod agent;
+mod losses;
 mod oracle;
 mod plan;
 mod store;
 
 use agent::{Agent, Disk};
+use losses::{Judge, Reach};
 use oracle::{Observer, Rule, Violation};
 use plan::{Defect, Fault, Plan, Service};
 use store::Store;
@@ -37,6 +39,7 @@ struct World<'a> {
     truths: Vec<Truth>,
     store: Store,
     hosts: Vec<Host>,
+    judge: Judge,
     now_ms: u64,
 }
 
@@ -54,6 +57,10 @@ struct Host {
     access: Access,
     /// See [`Fault::Denial`].
     is_limited: bool,
+    /// Whether its record says that its agent has exited.
+    has_stopped: bool,
+    /// The lease of its last agent.
+    lease: i64,
     observer: Observer,
 }
 
@@ -75,6 +82,7 @@ impl<'a> World<'a> {
             truths: Vec::new(),
             store: Store::new(&plan.instances),
             hosts: (0..plan.hosts).map(|_| Host::default()).collect(),
+            judge: Judge::default(),
             now_ms: START_MS,
         };
         world.apply_faults();
@@ -94,8 +102,37 @@ impl<'a> World<'a> {
                 && host.access == Access::Granted
             {
                 agent.publish(&mut self.store, now_ms);
+                (host.has_stopped, host.lease) = (false, agent.lease);
             }
         }
+        match self.plan.is_checked {
+            true => self.observe_losses()?,
+            false => self.observe_all()?,
+        }
+        self.now_ms += STEP_MS;
+        Ok(())
+    }
+
+    /// Only host 0 follows the cluster.
+    fn observe_losses(&mut self) -> Result<(), Violation> {
+        let reach = self.plan.instances.iter().map(|instance| {
+            let host = &self.hosts[instance.host];
+            let faults = [Fault::Death, Fault::Isolation].map(|fault| fault(instance.host));
+            Reach {
+                is_stranded: !host.has_stopped && !self.store.has_lease(host.lease),
+                is_open: !faults.iter().any(|fault| self.faults.contains(fault)),
+            }
+        });
+        let reach = Vec::from_iter(reach);
+        let agent = self.hosts[0].agent.as_mut().expect("it has no fault");
+        agent.fewest = agent.served.count_ones();
+        agent.follow(&self.store, Access::Granted, self.now_ms);
+        agent.probe(&reach, self.now_ms);
+        (self.judge).check(self.plan, agent, (&self.store.stored, &reach), self.now_ms)
+    }
+
+    fn observe_all(&mut self) -> Result<(), Violation> {
+        let now_ms = self.now_ms;
         for (number, host) in self.hosts.iter_mut().enumerate() {
             if let Some(agent) = &mut host.agent {
                 agent.set_limited(host.is_limited);
@@ -115,7 +152,6 @@ impl<'a> World<'a> {
             };
             host.observer.check(&scene)?;
         }
-        self.now_ms += STEP_MS;
         Ok(())
     }
 
@@ -158,7 +194,9 @@ impl<'a> World<'a> {
 
         for (number, host) in self.hosts.iter_mut().enumerate() {
             let is_dead = has(Fault::Death(number));
-            host.access = if is_cluster_down || is_dead || has(Fault::Cut(number)) {
+            let had_access = host.access == Access::Granted;
+            let is_cut = has(Fault::Cut(number)) || has(Fault::Isolation(number));
+            host.access = if is_cluster_down || is_dead || is_cut {
                 Access::Unreachable
             } else if has(Fault::Refusal(number)) {
                 Access::Denied
@@ -176,6 +214,7 @@ impl<'a> World<'a> {
             } else if let Some(mut agent) = host.agent.take() {
                 if !is_killed {
                     agent.save(&mut host.disk, self.now_ms);
+                    host.has_stopped |= had_access;
                 }
                 host.observer.note_exit(agent.has_unsaved(), self.now_ms);
             }
@@ -205,7 +244,8 @@ fn run(plan: &Plan) -> Result<(), Violation> {
     while world.now_ms < START_MS + plan::END_MS {
         world.step()?;
     }
-    for (number, host) in world.hosts.iter().enumerate() {
+    let observers = if plan.is_checked { 1 } else { plan.hosts };
+    for (number, host) in world.hosts.iter().enumerate().take(observers) {
         if let Some(agent) = &host.agent {
             oracle::check_end(number, agent, &world.truths, world.now_ms)?;
         }
@@ -227,6 +267,10 @@ fn explain(mut plan: Plan, mut violation: Violation) -> String {
 
 #[test]
 fn discovery_keeps_its_rules_under_any_faults() {
+    check_seeds(Plan::of_seed);
+}
+
+fn check_seeds(plan_of: fn(u64) -> Plan) {
     let number = |name| {
         std::env::var(name)
             .ok()
@@ -238,7 +282,7 @@ fn discovery_keeps_its_rules_under_any_faults() {
     // The first example of each broken rule, and the number of its seeds.
     let mut failures = std::collections::BTreeMap::new();
     for seed in seeds {
-        let plan = Plan::of_seed(seed);
+        let plan = plan_of(seed);
         if let Err(violation) = run(&plan) {
             let rule = violation.rule;
             let example = || (format!("seed {seed}: {}", explain(plan, violation)), 0);

@@ -42,14 +42,22 @@ pub(super) enum Rule {
     TruthIsStored,
     /// After the last fault, every agent agrees with the true health.
     AllAgreeInTheEnd,
+    /// While hosts have lost only the cluster, a checked service keeps half of its instances.
+    HalfIsKept,
+    /// A vanished instance stays only while its host has failed and its port is open.
+    OnlyTheReachableStay,
+    /// A small loss causes no probe, and keeps no instance.
+    SmallLossIsBelieved,
+    /// An instance whose only successor has registered does not return.
+    ReplacedIsNotServed,
 }
 
 #[derive(Debug)]
 pub(super) struct Violation {
     pub rule: Rule,
-    host: usize,
-    instance: Option<usize>,
-    at_ms: u64,
+    pub host: usize,
+    pub instance: Option<usize>,
+    pub at_ms: u64,
 }
 
 impl fmt::Display for Violation {

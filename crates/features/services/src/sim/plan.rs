@@ -24,6 +24,8 @@ const LENGTHS_MS: [u64; 10] = [
 pub(super) enum Fault {
     /// The host reaches no member, but its instances work.
     Cut(usize),
+    /// The same, and no other host reaches its instances.
+    Isolation(usize),
     /// The cluster denies the host's user everything.
     Refusal(usize),
     /// The host's user may not read the service `secret`.
@@ -93,6 +95,9 @@ pub(super) enum Defect {
     DenialLeavesNoGap,
     CacheForgetsGaps,
     FullCacheFailsAll,
+    NoProbeIsSent,
+    EveryProbeSucceeds,
+    EveryHostHasFailed,
 }
 
 #[derive(Clone, Copy)]
@@ -112,6 +117,8 @@ pub(super) struct Change {
 pub(super) struct Plan {
     pub seed: u64,
     pub defect: Option<Defect>,
+    /// Whether the instances have checks and name their hosts, so that probes can keep them.
+    pub is_checked: bool,
     pub hosts: usize,
     pub instances: Vec<Instance>,
     pub periods: Vec<Period>,
@@ -160,7 +167,51 @@ impl Plan {
     pub(super) fn without(&self, period: usize) -> Plan {
         let mut periods = self.periods.clone();
         periods.remove(period);
-        Plan::new(self.seed, self.hosts, self.instances.clone(), periods)
+        Plan {
+            is_checked: self.is_checked,
+            ..Plan::new(self.seed, self.hosts, self.instances.clone(), periods)
+        }
+    }
+
+    /// One checked service, whose hosts have long faults. Host 0 has no instance and no fault. An even
+    /// seed has only [`Fault::Cut`].
+    pub(super) fn of_losses(seed: u64) -> Plan {
+        let dice = &mut Dice(ChaCha8Rng::seed_from_u64(seed));
+        let (count, service) = (
+            1 + dice.below(8),
+            dice.one_of(&[Service::Web, Service::Shared]),
+        );
+        let instances = (1..=count).map(|host| Instance { host, service });
+
+        let mut periods = Vec::new();
+        for _ in 0..=dice.below(5) {
+            let (first, from_ms) = (dice.below(count), 5_000 + dice.ms_below(FAULTS_END_MS / 2));
+            let kind = if seed.is_multiple_of(2) {
+                0
+            } else {
+                dice.below(8)
+            };
+            for instance in (first..=first + dice.below(count)).map(|it| it % count) {
+                let from_ms = from_ms + dice.ms_below(4_000);
+                let fault = match kind {
+                    0..3 => Fault::Cut(instance + 1),
+                    3 => Fault::Isolation(instance + 1),
+                    4 => Fault::Death(instance + 1),
+                    5 => Fault::Stop(instance + 1),
+                    6 => Fault::Failure(instance),
+                    _ => Fault::Drain(instance),
+                };
+                periods.push(Period {
+                    fault,
+                    from_ms,
+                    until_ms: FAULTS_END_MS.min(from_ms + 12_000 + dice.ms_below(60_000)),
+                });
+            }
+        }
+        Plan {
+            is_checked: true,
+            ..Plan::new(seed, count + 1, instances.collect(), periods)
+        }
     }
 
     fn new(seed: u64, hosts: usize, instances: Vec<Instance>, mut periods: Vec<Period>) -> Plan {
@@ -179,6 +230,7 @@ impl Plan {
         Plan {
             seed,
             defect: None,
+            is_checked: false,
             hosts,
             instances,
             periods,

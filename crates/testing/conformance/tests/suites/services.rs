@@ -10,6 +10,7 @@ mod files;
 mod forwarders;
 mod listeners;
 mod local;
+mod restarts;
 mod unknown;
 mod writers;
 

@@ -1,17 +1,7 @@
-//! Decides where a check's redirect leads, and whether the agent may connect there. Pure.
-
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+//! Decides where a check's redirect leads. Pure.
 
 use http::response::Parts;
 use url::Url;
-
-/// The metadata services of Alibaba Cloud, Azure, AWS and Google that are not link-local.
-const METADATA: [IpAddr; 4] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
 
 /// The `Location` of a response that Go's client would follow.
 pub(super) fn location(head: &Parts) -> Option<String> {
@@ -36,16 +26,6 @@ pub(super) fn shown(url: &Url) -> String {
     format!("{}{path}", url.origin().ascii_serialization())
 }
 
-/// Whether a redirect may lead to `address`. Clouds serve a host's credentials at link-local ones.
-pub(super) fn is_allowed(address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    !is_link_local && !METADATA.contains(&address)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,23 +44,6 @@ mod tests {
         }
         for location in ["file:///a", "unix:///a", "http://", "http://a:70000/"] {
             assert!(resolve("http://a/", location).is_err(), "{location}");
-        }
-    }
-
-    #[test]
-    fn no_redirect_leads_to_a_metadata_address() {
-        let allows = |text: &str| is_allowed(text.parse().expect(text));
-        for text in [
-            "169.254.169.254",
-            "::ffff:169.254.170.2",
-            "fe80::1",
-            "fd00:ec2::254",
-            "100.100.100.200",
-        ] {
-            assert!(!allows(text), "{text}");
-        }
-        for text in ["127.0.0.1", "10.0.0.7", "fd00::7", "192.0.2.1"] {
-            assert!(allows(text), "{text}");
         }
     }
 }

@@ -175,7 +175,7 @@ async fn connect_elsewhere(url: &Url, connector: &Connector) -> Result<Stream, S
     let host = url.host_str().unwrap_or_default();
     let place = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
     let mut addresses = dns::addresses(&place).await?;
-    addresses.retain(|address| redirect::is_allowed(address.ip()));
+    addresses.retain(|address| !crate::names::is_metadata(address.ip()));
     if addresses.is_empty() {
         return Err("a check follows no redirect to a link-local or metadata address".to_owned());
     }

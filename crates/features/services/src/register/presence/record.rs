@@ -3,6 +3,7 @@
 //! The agent whose run the key `alive` names holds the record. Another one waits for that lease to
 //! end. If it does not, two machines have one identity, and the second says so in that key.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hosts::{Activity, Agent, Record};
@@ -138,7 +139,13 @@ impl Recorder {
         let old = (stored.agent.as_ref())
             .filter(|old| old.activity == facts.activity && (own.is_some() || !is_running));
         facts.since = old.map_or(unix_time, |old| old.since);
-        let is_due = |old: &Agent| *old != facts && now >= self.written_at + self.gap;
+        // Other agents may serve a listed instance after this host has lost the cluster.
+        let has_removed = |old: &Agent| {
+            let names = BTreeSet::from_iter(&facts.instances);
+            old.instances.iter().any(|name| !names.contains(name))
+        };
+        let is_due =
+            |old: &Agent| *old != facts && (now >= self.written_at + self.gap || has_removed(old));
         let alive = lacks_lease.then(|| Alive {
             run: self.run.clone(),
             ttl: ttl_s as u32,

@@ -22,6 +22,12 @@ fn dns_stays_right_under_common_faults() {
 }
 
 #[test]
+#[ignore = "one fault lasts five minutes"]
+fn dns_stays_right_when_many_hosts_are_lost() {
+    assert_passed(&run_all(scenario::losses()));
+}
+
+#[test]
 #[ignore = "each seed takes more than a minute"]
 fn dns_stays_right_under_random_faults() {
     let seeds = (suite::seed()..).take(suite::number("QUORATE_SEEDS", 1) as usize);
@@ -33,12 +39,14 @@ fn dns_stays_right_under_random_faults() {
 fn dns_is_compared_with_consul() {
     let mut scenarios = scenario::documented();
     scenarios.retain(Scenario::fits_consul);
+    // The longest one first.
+    scenarios.splice(..0, scenario::losses());
     let version = Consul::version().expect("Consul");
 
     let mut text = format!(
         "Each cell shows {version} / Quorate, in seconds.\n\n\
-         | Fault | Healthy instance missing | Dead instance served | No response, or SERVFAIL |\n\
-         |---|--:|--:|--:|\n"
+         | Fault | Healthy instance missing | Less than half served | Dead instance served | No response, or SERVFAIL |\n\
+         |---|--:|--:|--:|--:|\n"
     );
     let results = in_parallel(scenarios, 3, |scenario| {
         let sides = concurrently([true, false], |is_consul| match is_consul {
@@ -79,9 +87,9 @@ fn run(side: &str, servers: &mut dyn Servers, scenario: &Scenario) -> Outcome<Ve
     let recording = play::play(servers, scenario, &logs.join(words.join("-")))?;
 
     let verdict = Verdict::of(scenario, &recording);
-    let [missing, dead, unanswered] = verdict.cells();
+    let [missing, below_half, dead, unanswered] = verdict.cells();
     note(&format!(
-        "{side}, {}: missing {missing} s, dead served {dead} s, unanswered {unanswered} s; {} violations",
+        "{side}, {}: missing {missing} s, less than half {below_half} s, dead served {dead} s, unanswered {unanswered} s; {} violations",
         scenario.name,
         verdict.violations.len()
     ));

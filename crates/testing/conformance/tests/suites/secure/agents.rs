@@ -1,6 +1,7 @@
 //! Application hosts that join with an agents' token, and keep themselves connected.
 
 mod access;
+mod fleet_calls;
 mod identity;
 mod listing;
 mod lockout;

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-struct Agent {
-    process: Process,
+pub(super) struct Agent {
+    pub process: Process,
     line: String,
     catalog: SocketAddr,
     _folder: tempfile::TempDir,
@@ -16,7 +16,7 @@ struct Agent {
 
 impl Agent {
     /// `services` is the YAML of its own instances.
-    fn start(flags: &str, services: &str) -> Agent {
+    pub fn start(flags: &str, services: &str) -> Agent {
         let (folder, [catalog]) = (tempfile::tempdir().expect("a folder"), free_ports());
         std::fs::write(folder.path().join("all.yaml"), services).expect("written");
         let line = format!(
@@ -36,7 +36,7 @@ impl Agent {
     }
 
     /// Kills it if it runs, and starts it with the same cache.
-    fn restart(&mut self) {
+    pub fn restart(&mut self) {
         let _ = self.process.0.kill();
         self.process.0.wait().expect("it ends");
         self.process = Process::start(&need!("services", programs::quorate()), &self.line);
@@ -49,22 +49,22 @@ impl Agent {
         });
     }
 
-    fn get(&self, path: &str) -> HttpReply {
+    pub fn get(&self, path: &str) -> HttpReply {
         http_get(self.catalog, path).expect("a response")
     }
 
-    fn json(&self, path: &str) -> Value {
+    pub fn json(&self, path: &str) -> Value {
         serde_json::from_str(&self.get(path).body).expect("JSON")
     }
 
-    fn addresses(&self, path: &str) -> Vec<String> {
+    pub fn addresses(&self, path: &str) -> Vec<String> {
         let lookup = self.json(path);
         let instances = lookup["instances"].as_array().expect("instances").iter();
         let address = |one: &Value| one["address"].as_str().expect("an address").to_owned();
         instances.map(address).collect()
     }
 
-    fn metric(&self, name: &str) -> u64 {
+    pub fn metric(&self, name: &str) -> u64 {
         metric(self.catalog, name)
     }
 }

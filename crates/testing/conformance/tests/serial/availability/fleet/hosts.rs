@@ -3,12 +3,14 @@
 use super::scenario::{CHECKED, HOSTS, INSTANCES, MEMBERS, TTL_MS};
 use super::servers::Servers;
 use crate::availability::{Outcome, millis};
-use conformance::process::Process;
+use conformance::cluster::network::Network;
+use conformance::process::{self, Process};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::sleep;
 
@@ -17,6 +19,39 @@ pub const CHECK_INTERVAL_MS: i64 = 1_000;
 
 pub fn address(instance: usize) -> String {
     format!("10.200.0.{}", instance + 1)
+}
+
+fn ip(network: &Network, host: usize, line: &str) {
+    let namespace = network.namespace(MEMBERS + host);
+    process::ok(
+        Command::new("ip")
+            .args(["-n", &namespace])
+            .args(line.split(' ')),
+    );
+}
+
+/// Lets the other hosts reach the instances of `host`, and returns the listener of their port.
+pub fn expose(network: &Network, host: usize) -> Outcome<TcpListener> {
+    for other in (0..HOSTS).filter(|other| *other != host) {
+        for instance in (host..CHECKED).step_by(HOSTS) {
+            let (instance, owner) = (address(instance), network.address(MEMBERS + host));
+            ip(network, other, &format!("route add {instance} via {owner}"));
+        }
+    }
+    set_reachable(network, host, true);
+    Ok(network.within(MEMBERS + host, || TcpListener::bind("0.0.0.0:80"))?)
+}
+
+/// Packets to an unreachable instance get no response.
+pub fn set_reachable(network: &Network, host: usize, is_reachable: bool) {
+    let verb = if is_reachable { "add" } else { "del" };
+    for instance in (host..CHECKED).step_by(HOSTS) {
+        ip(
+            network,
+            host,
+            &format!("addr {verb} {}/32 dev lo", address(instance)),
+        );
+    }
 }
 
 /// The state that the threads of a run share.
@@ -47,6 +82,26 @@ impl Switches {
                 Ok((stream, _)) => _ = respond(stream),
                 Err(_) => sleep(millis(10)),
             }
+        }
+    }
+
+    /// Accepts connections to the instances, which must carry no data.
+    pub fn serve_instances(&self, listeners: &[TcpListener]) {
+        for listener in listeners {
+            listener.set_nonblocking(true).expect("a socket");
+        }
+        while !self.has_ended.load(Relaxed) {
+            for (mut stream, _) in listeners.iter().filter_map(|it| it.accept().ok()) {
+                stream
+                    .set_read_timeout(Some(millis(100)))
+                    .expect("a socket");
+                assert_eq!(
+                    stream.read(&mut [0]).unwrap_or(0),
+                    0,
+                    "a probe has sent data"
+                );
+            }
+            sleep(millis(100));
         }
     }
 
@@ -118,7 +173,17 @@ impl Agent {
     }
 
     pub fn start(&mut self, servers: &dyn Servers) {
-        let mut command = servers.agent(self.host, &self.dir);
+        let agent = servers.agent(self.host, &self.dir);
+        let rename = format!(
+            r#"echo host-{} >/proc/sys/kernel/hostname; exec "$0" "$@""#,
+            self.host
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--uts", "/bin/sh", "-c", &rename]);
+        command.arg(agent.get_program()).args(agent.get_args());
+        let variables = agent.get_envs();
+        command.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+        command.current_dir(&self.dir);
         let spawn = || Process::spawn(&mut command);
         self.process = Some(servers.network().within(MEMBERS + self.host, spawn));
     }

@@ -16,11 +16,14 @@ const RECOVERY_MS: i64 = 15_000;
 const CACHE_LAG_MS: i64 = 1_500;
 /// Links are cut and joined one by one, so the episode is longer than each link's cut.
 const SHORT_CUT_MS: i64 = TTL_MS / 2 + 600;
+/// On a busy machine, the first probe may end after the instance was withdrawn.
+const BELOW_HALF_MS: i64 = 1_000;
 
 /// The figures of the worst agent and instance, and the broken rules.
 #[derive(Default)]
 pub struct Verdict {
     missing: Figure,
+    below_half: Figure,
     dead: Figure,
     unanswered: Figure,
     pub violations: Vec<String>,
@@ -67,6 +70,7 @@ impl Verdict {
                 verdict.violations.push(text);
             }
 
+            verdict.judge_service(recording, observer, &samples);
             for instance in 0..scenario.instances() {
                 for phase in phases(recording, instance) {
                     verdict.judge(&pair(instance), &phase, &samples);
@@ -76,7 +80,9 @@ impl Verdict {
 
         // The grace period would hide this from DNS.
         let may_end_lease = |episode: &Episode| match episode.fault {
-            Fault::Cut(_) => episode.end_ms - episode.start_ms > SHORT_CUT_MS,
+            Fault::Cut(_) | Fault::Firewall(_) | Fault::AgentsStop(_) => {
+                episode.end_ms - episode.start_ms > SHORT_CUT_MS
+            }
             Fault::Restore | Fault::Rollback | Fault::Recover => true,
             _ => scenario.store == Store::Etcd,
         };
@@ -84,6 +90,65 @@ impl Verdict {
             verdict.violations.push("a lease has expired".to_owned());
         }
         verdict
+    }
+
+    /// The rules for a loss of many hosts, at an agent that it has spared.
+    fn judge_service(&mut self, recording: &Recording, observer: usize, samples: &[Sample]) {
+        let [
+            Episode {
+                fault,
+                start_ms,
+                end_ms,
+            },
+        ] = &recording.episodes[..]
+        else {
+            return;
+        };
+        let (Fault::Cut(hosts) | Fault::Firewall(hosts) | Fault::AgentsStop(hosts)) = fault else {
+            return;
+        };
+        if hosts.contains(&observer) {
+            return;
+        }
+        let phases = Vec::from_iter((0..CHECKED).map(|instance| phases(recording, instance)));
+        let healthy = |is_lost: bool, from_ms: i64, to_ms: i64| {
+            let covers = |it: &Phase| it.is_healthy && it.start_ms <= from_ms && to_ms < it.end_ms;
+            let instances = (0..CHECKED).filter(|it| hosts.contains(&(it % HOSTS)) == is_lost);
+            instances
+                .filter(|it| phases[*it].iter().any(covers))
+                .count()
+        };
+        let lost = healthy(true, *start_ms, *start_ms);
+        let confirmed = |it: &Sample| healthy(false, it.sent_ms - PROMPT_MS, it.received_ms);
+        let served = |it: &Sample, only_lost: bool| {
+            let is_counted = |at: &usize| !only_lost || hosts.contains(&(at % HOSTS));
+            let all = it.served?;
+            Some((0..CHECKED).filter(|at| all[*at] && is_counted(at)).count())
+        };
+        let is_during = |it: &Sample| *start_ms <= it.sent_ms && it.received_ms < *end_ms;
+
+        let is_below_half = |it: &Sample| {
+            is_during(it) && served(it, false).is_some_and(|count| 2 * count < lost + confirmed(it))
+        };
+        let below_half = total(samples, is_below_half);
+        self.below_half = self.below_half.max(below_half);
+        let is_reachable = matches!(fault, Fault::Firewall(_));
+        if is_reachable && below_half.ms > BELOW_HALF_MS {
+            let text = format!(
+                "host {observer} serves less than half for {} ms",
+                below_half.ms
+            );
+            self.violations.push(text);
+        }
+
+        let lingers = |it: &&Sample| {
+            let is_due = is_during(it) && it.sent_ms > start_ms + DEATH_MS;
+            is_due && served(it, true) > Some(0) && (!is_reachable || lost <= confirmed(it))
+        };
+        if let Some(sample) = samples.iter().find(lingers) {
+            let text = format!("host {observer} serves a lost host at {}", sample.sent_ms);
+            self.violations.push(text);
+        }
     }
 
     fn judge(&mut self, pair: &Pair, phase: &Phase, samples: &[Sample]) {
@@ -116,10 +181,10 @@ impl Verdict {
         }
     }
 
-    /// The seconds for which a healthy instance was missing, a dead one was served, and there was no
-    /// response.
-    pub fn cells(&self) -> [String; 3] {
-        [self.missing, self.dead, self.unanswered].map(|figure| {
+    /// The seconds for which a healthy instance was missing, less than half of them were served, a dead
+    /// one was served, and there was no response.
+    pub fn cells(&self) -> [String; 4] {
+        [self.missing, self.below_half, self.dead, self.unanswered].map(|figure| {
             let sign = if figure.is_open { "over " } else { "" };
             format!("{sign}{:.1}", figure.ms as f64 / 1e3)
         })
@@ -171,7 +236,7 @@ impl Pair<'_> {
     fn postponed(&self, changed_ms: i64, mut due_ms: i64) -> i64 {
         for episode in self.episodes {
             let is_relevant = match &episode.fault {
-                Fault::Cut(hosts) | Fault::AgentsStop(hosts) => {
+                Fault::Cut(hosts) | Fault::Firewall(hosts) | Fault::AgentsStop(hosts) => {
                     hosts.contains(&self.observer) || hosts.contains(&self.owner())
                 }
                 Fault::HostDies(host) => *host == self.observer,
@@ -187,11 +252,14 @@ impl Pair<'_> {
         due_ms
     }
 
-    /// An agent that is in sync cannot distinguish a host that is cut off from a dead one.
+    /// An agent that is in sync withdraws a host that is cut off, unless [`Verdict::judge_service`] says otherwise.
     fn may_have_expired(&self, sample: &Sample) -> bool {
         self.episodes.iter().any(|cut| {
-            let Fault::Cut(hosts) = &cut.fault else {
-                return false;
+            let is_long = cut.end_ms - cut.start_ms > SHORT_CUT_MS;
+            let hosts = match &cut.fault {
+                Fault::Cut(hosts) | Fault::Firewall(hosts) => hosts,
+                Fault::AgentsStop(hosts) if is_long => hosts,
+                _ => return false,
             };
             // For etcd's leases and for v2 keys, an outage next to the cut counts too.
             let is_prolonged = (self.store == Store::Etcd || self.instance >= CHECKED)
@@ -200,7 +268,6 @@ impl Pair<'_> {
                         && other.start_ms < cut.end_ms + TTL_MS / 2
                         && cut.start_ms < other.end_ms + TTL_MS / 2
                 });
-            let is_long = cut.end_ms - cut.start_ms > SHORT_CUT_MS;
 
             hosts.contains(&self.owner())
                 && (is_prolonged || is_long && !hosts.contains(&self.observer))

@@ -64,6 +64,8 @@ pub fn play(servers: &mut dyn Servers, scenario: &Scenario, logs: &Path) -> Outc
     let socket = |host, port| SocketAddr::from((network.address(host), port));
     let members = &Vec::from_iter((0..MEMBERS).map(|member| socket(member, 2379)));
     let resolvers = Vec::from_iter((0..HOSTS).map(|host| socket(MEMBERS + host, DNS_PORT)));
+    let ports = (0..HOSTS).map(|host| hosts::expose(network, host));
+    let ports = &ports.collect::<Outcome<Vec<_>>>()?;
 
     std::thread::scope(|scope| {
         let mut fleet = Fleet {
@@ -73,6 +75,7 @@ pub fn play(servers: &mut dyn Servers, scenario: &Scenario, logs: &Path) -> Outc
             dir: dir.path(),
         };
         scope.spawn(|| switches.serve_checks(&listener));
+        scope.spawn(|| switches.serve_instances(ports));
         for host in 0..HOSTS {
             let home = dir.path().join(format!("host-{host}"));
             let mut agent = Agent::prepare(host, home, listener.local_addr()?)?;
@@ -184,7 +187,7 @@ impl Fleet<'_> {
 
     fn begin(&mut self, fault: &Fault) -> Outcome {
         match fault {
-            Fault::Cut(_) | Fault::Split => {
+            Fault::Cut(_) | Fault::Firewall(_) | Fault::Split => {
                 for (from, to) in broken_links(fault) {
                     self.servers.network().cut(from, to)?;
                 }
@@ -197,6 +200,7 @@ impl Fleet<'_> {
             Fault::HostDies(host) => {
                 self.switches.is_dead[*host].store(true, Relaxed);
                 self.agents[*host].stop(Signal::KILL)?;
+                hosts::set_reachable(self.servers.network(), *host, false);
             }
             Fault::Pause(members) => self.signal(members.iter().copied(), Signal::STOP)?,
             Fault::Kill(members) => members.iter().for_each(|one| self.servers.kill(*one)),
@@ -217,7 +221,7 @@ impl Fleet<'_> {
 
     fn end(&mut self, fault: &Fault) -> Outcome {
         match fault {
-            Fault::Cut(_) | Fault::Split => {
+            Fault::Cut(_) | Fault::Firewall(_) | Fault::Split => {
                 for (from, to) in broken_links(fault) {
                     self.servers.network().join(from, to)?;
                 }
@@ -229,6 +233,7 @@ impl Fleet<'_> {
             }
             Fault::HostDies(host) => {
                 self.switches.is_dead[*host].store(false, Relaxed);
+                hosts::set_reachable(self.servers.network(), *host, true);
                 self.agents[*host].start(self.servers);
             }
             Fault::Pause(members) => self.signal(members.iter().copied(), Signal::CONT)?,
@@ -291,6 +296,9 @@ fn broken_links(fault: &Fault) -> Vec<(usize, usize)> {
         Fault::Cut(hosts) => hosts
             .iter()
             .any(|host| [from, to].contains(&(MEMBERS + host))),
+        Fault::Firewall(hosts) => {
+            from.min(to) < MEMBERS && hosts.iter().any(|host| from.max(to) == MEMBERS + host)
+        }
         _ => from < MEMBERS && to < MEMBERS,
     };
     let all = 0..MEMBERS + HOSTS;

@@ -26,6 +26,8 @@ pub enum Store {
 pub enum Fault {
     /// These hosts reach no other host and no member.
     Cut(Vec<usize>),
+    /// These hosts reach no member, but all other hosts.
+    Firewall(Vec<usize>),
     /// These hosts' agents are stopped, and their instances go on.
     AgentsStop(Vec<usize>),
     /// The host's agent is killed with its instances.
@@ -46,7 +48,7 @@ impl Fault {
     pub fn is_of_cluster(&self) -> bool {
         !matches!(
             self,
-            Fault::Cut(_) | Fault::AgentsStop(_) | Fault::HostDies(_)
+            Fault::Cut(_) | Fault::Firewall(_) | Fault::AgentsStop(_) | Fault::HostDies(_)
         )
     }
 }
@@ -231,6 +233,11 @@ pub fn documented() -> Vec<Scenario> {
         plain("All hosts are cut off for 20 s, and a check fails after 5 s")
             .fault(1_000, 20_000, Fault::Cut(hosts()))
             .change(6_000, 0, false),
+        plain("Three hosts lose only the members for 25 s").fault(
+            1_000,
+            25_000,
+            Fault::Firewall(vec![0, 1, 2]),
+        ),
         plain("All agents restart").fault(1_000, 1_000, Fault::AgentsStop(hosts())),
         rolling,
         plain("All members are paused for 15 s").fault(1_000, 15_000, Fault::Pause(members())),
@@ -248,5 +255,43 @@ pub fn documented() -> Vec<Scenario> {
             .change(3_000, 0, false),
         Scenario::new("An outage, with v2", Store::WithV2).fault(1_000, 15_000, Fault::Split),
         Scenario::new("A pause of etcd", Store::Etcd).fault(1_000, 15_000, Fault::Pause(members())),
+    ]
+}
+
+/// Further rows of the table: the loss of one host, of half of them, and of most.
+pub fn losses() -> Vec<Scenario> {
+    let plain = |name| Scenario::new(name, Store::Plain);
+    let deaths = (0..3).fold(plain("Three hosts die"), |all, host| {
+        all.fault(1_000, 20_000, Fault::HostDies(host))
+    });
+    let primary = plain("A primary loses the members, is demoted, and another one starts");
+    let primary = (1..CHECKED).fold(primary, |all, instance| all.change(0, instance, false));
+    vec![
+        plain("Three hosts lose only the members for 5 minutes").fault(
+            1_000,
+            300_000,
+            Fault::Firewall(vec![0, 1, 2]),
+        ),
+        plain("One host loses only the members for 25 s").fault(
+            1_000,
+            25_000,
+            Fault::Firewall(vec![0]),
+        ),
+        plain("Two hosts lose only the members for 25 s").fault(
+            1_000,
+            25_000,
+            Fault::Firewall(vec![0, 1]),
+        ),
+        primary
+            .fault(4_000, 25_000, Fault::Firewall(vec![0]))
+            .change(19_000, 0, false)
+            .change(19_000, 1, true),
+        deaths,
+        plain("Three hosts are cut off for 20 s").fault(1_000, 20_000, Fault::Cut(vec![0, 1, 2])),
+        plain("Three agents are stopped for 20 s").fault(
+            1_000,
+            20_000,
+            Fault::AgentsStop(vec![0, 1, 2]),
+        ),
     ]
 }
