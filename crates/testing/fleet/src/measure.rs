@@ -1,92 +1,191 @@
-//! The phases of the benchmark, and its table.
+//! The events that a fleet goes through, and their table.
 
-use crate::agents::{Agent, SERVICE};
-use crate::hosts::{Hosts, PER_HOST};
-use anyhow::{Context, Result};
-use bench::cluster::Cluster;
+use crate::agent::Agent;
+use crate::enrollment::Enrollment;
+use crate::host::{GROUP, Hosts, Order, Shape};
+use crate::members::Members;
+use crate::observer::Tally;
+use crate::process;
+use anyhow::{Error, Result};
 use bench::procfs;
 use bench::row::{self, Goal, QUORATE, Row};
-use bench::servers::{self, Spec};
-use bench::suite::trial::{self, mib, until};
-use std::path::PathBuf;
+use bench::suite::trial::{mib, until};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const MEMBERS: usize = 3;
-const AGENTS: usize = 3;
-const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time in which a lease ends without renewals, even after an election.
 const EXPIRY: Duration = Duration::from_secs(15);
-/// Time in which the hosts return to their first members.
-const REBALANCE: Duration = Duration::from_secs(60);
+/// Hosts that are later than this miss their own timeouts, so the figures are not the members'.
+const LATE_MAX_S: f64 = 0.4;
+const ENROLLING: usize = 32;
 
-/// Measures service discovery with three members, three whole agents and many simulated hosts
-#[derive(clap::Parser)]
+/// Takes three members, a whole agent and many simulated hosts through a fleet's worst day
+#[derive(clap::Args)]
 pub(crate) struct Settings {
-    /// Path of quorate, optionally followed by flags for the members
+    /// Path of quorate
     #[arg(long)]
-    quorate: String,
-    /// Simulated hosts, each with ten instances
-    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(50..))]
+    quorate: PathBuf,
+    /// Simulated hosts
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(50..))]
     hosts: u16,
-    /// Duration of each measurement
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=200))]
+    /// Instances of all hosts
+    #[arg(long, default_value_t = 50_000)]
+    instances: usize,
+    /// Duration of each steady measurement
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=200))]
     seconds: u64,
+    /// Hosts that start or restart in a second
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    wave: u32,
+    /// Limit of each member, in cores
+    #[arg(long)]
+    member_cores: Option<f64>,
+    /// Limit of the link from all members to the hosts, in Mbit/s
+    #[arg(long)]
+    link_mbits: Option<u32>,
+    /// Events to leave out
+    #[arg(long, value_delimiter = ',')]
+    skip: Vec<Step>,
     /// Directory for the data and logs
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
-    /// Exit with status 3 if a result misses its target
+    /// Exit with status 3 if a result misses its target, or the hosts were late
     #[arg(long)]
     check: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Step {
+    Changes,
+    Agents,
+    Power,
+    Members,
+}
+
 struct Fleet {
-    cluster: Cluster,
-    agents: Vec<Agent>,
+    agent: Agent,
+    members: Members,
+    hosts: Hosts,
+    shape: Shape,
+    tally: Arc<Tally>,
     window: Duration,
+    /// The time in which all hosts start.
+    wave: Duration,
+    serial: usize,
     rows: Vec<Row>,
 }
 
+/// The counters at the beginning of an event.
+struct Mark {
+    title: &'static str,
+    at: Instant,
+    cpu_s: f64,
+    sent_bytes: f64,
+    event_bytes: usize,
+    deletions: usize,
+    loads: usize,
+    syncs: usize,
+}
+
+/// The members' cores and the median write, as a baseline.
+#[derive(Clone, Copy)]
+struct Cost {
+    cores: f64,
+    write_ms: f64,
+}
+
 pub(crate) fn run(settings: &Settings) -> Result<ExitCode> {
+    process::require_isolation()?;
     bench::raise_open_files();
-    servers::clean_up_on_signal()?;
     let dir = tempfile::TempDir::with_prefix_in("quorate-fleet-", &settings.dir)?;
-    let spec = Spec::new(QUORATE, &settings.quorate);
-    let program = spec.program()?.canonicalize()?;
-    let cluster = Cluster::start(&spec, dir.path(), MEMBERS, false)?;
-    let endpoints = cluster.target().endpoints;
-    let agents = (0..AGENTS).map(|number| Agent::start(&program, dir.path(), number, &endpoints));
-    let mut fleet = Fleet {
-        cluster,
-        agents: agents.collect::<Result<_>>()?,
-        window: Duration::from_secs(settings.seconds),
-        rows: Vec::new(),
-    };
-    fleet.whole_agents()?;
+    let mut fleet = Fleet::create(settings, dir.path())?;
+    let includes = |step| !settings.skip.contains(&step);
 
-    let count = usize::from(settings.hosts);
-    let hosts = Hosts::start(&endpoints, count, (count + AGENTS) * PER_HOST)?;
-    until("all hosts to register and watch", || {
-        Ok(hosts.tally.watching.load(Relaxed) == count)
-    })?;
-    fleet.idle(count + AGENTS)?;
-    fleet.changes(&hosts)?;
-    let catalog_bytes = fleet.restart_agents(&hosts)?;
-    fleet.restart_members(&hosts, catalog_bytes)?;
+    fleet.start()?;
+    let idle = fleet.idle()?;
+    if includes(Step::Changes) {
+        fleet.change("Two changes a second", 2, None)?;
+        fleet.change("100 changes a second", 100, Some(idle))?;
+    }
+    if includes(Step::Agents) {
+        fleet.restart_agents()?;
+    }
+    if includes(Step::Power) {
+        fleet.cut_power()?;
+    }
+    if includes(Step::Members) {
+        fleet.restart_members()?;
+    }
 
-    println!("{count} hosts; {}\n", procfs::machine(&settings.dir));
+    println!(
+        "{} hosts; {}\n",
+        settings.hosts,
+        procfs::machine(&settings.dir)
+    );
     println!("{}", row::table_with_targets(&fleet.rows));
     let has_missed = settings.check && !fleet.rows.iter().all(Row::is_met);
     Ok(ExitCode::from(if has_missed { 3 } else { 0 }))
 }
 
+fn enroll(members: &Members, token: &str, count: usize, dir: &Path) -> Result<Vec<Enrollment>> {
+    let secret = ca::Token::parse(token)?.secret;
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let (runtime, authorities) = (builder.enable_all().build()?, members.authorities());
+    let mut all = Vec::new();
+    for first in (0..count).step_by(ENROLLING) {
+        let create = |number| Enrollment::create(format!("h{number}"), &secret, &authorities, dir);
+        let some = (first..count.min(first + ENROLLING)).map(create);
+        all.extend(runtime.block_on(futures_util::future::try_join_all(some))?);
+    }
+    Ok(all)
+}
+
 impl Fleet {
-    fn record(&mut self, workload: &str, metric: &str, value: f64, target: Option<f64>) {
-        eprintln!("{workload}: {metric}: {value:.3}");
+    fn create(settings: &Settings, dir: &Path) -> Result<Fleet> {
+        let program = settings.quorate.canonicalize()?;
+        let count = usize::from(settings.hosts);
+        let shape = Shape {
+            hosts: count,
+            per_host: settings.instances.div_ceil(count).max(1),
+        };
+        let mut members = Members::start(&program, dir)?;
+        let token = members.token(&format!("--agent {GROUP} --service *"))?;
+        let identity = |own: Enrollment| {
+            let options = members.options(own.certificate.clone(), own.certificate.clone());
+            (own, options)
+        };
+        let identities = enroll(&members, &token, count, dir)?
+            .into_iter()
+            .map(identity);
+        let tally = Tally::start(members.root())?;
+        let hosts = Hosts::create(shape, identities.collect(), &tally)?;
+        let agent = Agent::start(&program, dir, &token)?;
+
+        settings
+            .member_cores
+            .map_or(Ok(()), |cores| members.limit_cpu(cores))?;
+        settings.link_mbits.map_or(Ok(()), Members::limit_link)?;
+        Ok(Fleet {
+            agent,
+            members,
+            hosts,
+            shape,
+            tally,
+            window: Duration::from_secs(settings.seconds),
+            wave: Duration::from_secs(settings.hosts.into()) / settings.wave,
+            serial: 0,
+            rows: Vec::new(),
+        })
+    }
+
+    fn record(&mut self, mark: &Mark, metric: &str, value: f64, target: Option<f64>) {
+        eprintln!("{}: {metric}: {value:.3}", mark.title);
         let mut row = Row {
-            workload: workload.into(),
+            workload: mark.title.into(),
             metric: metric.into(),
             targets: target.into_iter().map(Goal::Value).collect(),
             ..Row::default()
@@ -95,156 +194,213 @@ impl Fleet {
         self.rows.push(row);
     }
 
-    /// The sum of each member's samples whose lines `selects` accepts.
-    fn metric(&self, selects: impl Fn(&str) -> bool) -> Result<Vec<f64>> {
-        let sum = |endpoint: &String| {
-            let page = trial::http(endpoint, "GET /metrics", "")?;
-            let lines = page.lines().filter(|line| selects(line));
-            let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-            Ok(values.sum())
-        };
-        self.cluster.target().endpoints.iter().map(sum).collect()
-    }
-
-    /// The calls so far whose metric's line contains `part`. Each message of a stream counts.
-    fn calls(&self, part: &str) -> Result<f64> {
-        let names = ["grpc_server_msg_received_total", "etcd_http_received_total"];
-        let is_call = |line: &str| names.iter().any(|name| line.starts_with(name));
-        let each = self.metric(|line| is_call(line) && line.contains(part))?;
-        Ok(each.iter().sum())
-    }
-
-    /// The calls a second while the agents respond to lookups.
-    fn call_rate(&self) -> Result<f64> {
-        let (before, start) = (self.calls("")?, Instant::now());
-        while start.elapsed() < self.window {
-            for agent in &self.agents {
-                agent
-                    .look_up(SERVICE)
-                    .context("an agent does not respond")?;
-            }
-            sleep(Duration::from_millis(10));
-        }
-        Ok((self.calls("")? - before) / start.elapsed().as_secs_f64())
-    }
-
-    fn wait_for_agents(&self) -> Result<()> {
-        let all = Some((AGENTS * PER_HOST) as u8);
-        until("the agents to serve", || {
-            Ok(self.agents.iter().all(|one| one.look_up(SERVICE) == all))
+    fn mark(&self, title: &'static str) -> Result<Mark> {
+        let tally = &self.tally;
+        tally.take_writes();
+        tally.late_us.store(0, Relaxed);
+        Ok(Mark {
+            title,
+            at: Instant::now(),
+            cpu_s: procfs::usage(&self.members.pids())?.cpu_s,
+            sent_bytes: Members::sent_bytes()?,
+            event_bytes: tally.event_bytes.load(Relaxed),
+            deletions: tally.deletions.load(Relaxed),
+            loads: tally.loads.load(Relaxed),
+            syncs: tally.syncs.load(Relaxed),
         })
     }
 
-    fn whole_agents(&mut self) -> Result<()> {
-        self.wait_for_agents()?;
-        sleep(Duration::from_secs(2));
-        let ranges = self.calls("\"Range\"")?;
-        let each = self.call_rate()? / AGENTS as f64;
-        let ranges = self.calls("\"Range\"")? - ranges;
-
-        let title = "Whole agents, with lookups";
-        self.record(title, "calls a second of an agent", each, Some(1.0));
-        self.record(title, "reads of keys", ranges, Some(0.0));
-        Ok(())
-    }
-
-    fn idle(&mut self, hosts: usize) -> Result<()> {
-        let (pids, start) = (self.cluster.pids(), Instant::now());
-        let (rate, cpu_s) = trial::cpu_s(&pids, || self.call_rate())?;
-        let cores = cpu_s / start.elapsed().as_secs_f64();
-        let memory = mib(procfs::usage(&pids)?.rss) / MEMBERS as f64;
-
-        let title = "Idle fleet, with lookups";
-        let (each, reads) = (rate / hosts as f64, self.calls("TimeToLive")?);
-        self.record(title, "calls a second of a host", each, Some(1.0));
-        self.record(title, "reads of leases, since the start", reads, Some(0.0));
-        self.record(title, "cores of all members", cores, None);
-        self.record(title, "MiB of a member", memory, None);
-        Ok(())
-    }
-
-    fn changes(&mut self, hosts: &Hosts) -> Result<()> {
-        // Each byte of the journal is later paid for again, when the cache file is rewritten.
-        let written = |agent: &Agent| -> Result<u64> {
-            let journal = agent.data_dir.join("services.journal").metadata();
-            Ok(procfs::io(agent.pid())?.to_disk + journal.map_or(0, |file| file.len()))
+    fn cost(&mut self, mark: &Mark, idle: Option<Cost>) -> Result<Cost> {
+        let cpu_s = procfs::usage(&self.members.pids())?.cpu_s - mark.cpu_s;
+        let cost = Cost {
+            cores: cpu_s / mark.at.elapsed().as_secs_f64(),
+            write_ms: quantile(self.tally.take_writes(), 50) * 1e3,
         };
-        let (before, start) = (written(&self.agents[0])?, Instant::now());
-        let ((), cpu_s) = trial::cpu_s(&self.cluster.pids(), || {
-            for serial in 0..(self.window.as_millis() / CHANGE_INTERVAL.as_millis()) as usize {
-                hosts.fail(serial)?;
-                sleep(CHANGE_INTERVAL);
+        let twice = |figure: fn(Cost) -> f64| idle.map(|idle| 2.0 * figure(idle));
+        self.record(
+            mark,
+            "cores of all members",
+            cost.cores,
+            twice(|it| it.cores),
+        );
+        self.record(
+            mark,
+            "a write, median, ms",
+            cost.write_ms,
+            twice(|it| it.write_ms),
+        );
+        Ok(cost)
+    }
+
+    fn sent_to_host(&self, mark: &Mark) -> Result<f64> {
+        Ok((Members::sent_bytes()? - mark.sent_bytes) / self.shape.hosts as f64)
+    }
+
+    /// Records what every event must leave alone, and whether the generator has spoiled it.
+    fn finish(&mut self, mark: &Mark, loads_max: usize) {
+        let lost = self.tally.deletions.load(Relaxed) - mark.deletions;
+        let loads = self.tally.loads.load(Relaxed) - mark.loads;
+        self.record(mark, "instances lost", lost as f64, Some(0.0));
+        self.record(mark, "loads", loads as f64, Some(loads_max as f64));
+
+        let late_s = self.tally.late_us.load(Relaxed) as f64 / 1e6;
+        let metric = match late_s > LATE_MAX_S {
+            true => "SPOILED: the generator was late by, s",
+            false => "the generator was late by, s",
+        };
+        self.record(mark, metric, late_s, Some(LATE_MAX_S));
+    }
+
+    /// Waits until each host has started and was confirmed, and all instances are registered.
+    fn settle(&mut self, mark: &Mark) -> Result<()> {
+        sleep(self.wave);
+        let Shape { hosts, per_host } = self.shape;
+        let progress = || {
+            let syncs = self.tally.syncs.load(Relaxed) - mark.syncs;
+            (syncs, self.tally.instances.load(Relaxed))
+        };
+        let (mut best, mut best_at) = (progress(), Instant::now());
+        while best != (hosts, hosts * per_host) {
+            sleep(Duration::from_millis(200));
+            let now = progress();
+            if now.0 > best.0 || now.1 > best.1 {
+                (best, best_at) = ((now.0, now.1.max(best.1)), Instant::now());
             }
-            Ok(())
+            if best_at.elapsed() > 6 * EXPIRY {
+                let text = format!("{}: no progress; hosts and instances: {now:?}", mark.title);
+                return Err(Error::msg(text));
+            }
+        }
+        let seconds = mark.at.elapsed().as_secs_f64();
+        self.record(mark, "until all hosts are in sync, s", seconds, None);
+        Ok(())
+    }
+
+    /// Waits until the hosts have received the backlog.
+    fn drain(&self) -> Result<()> {
+        let mut before = Members::sent_bytes()?;
+        until("the link to fall quiet", || {
+            sleep(Duration::from_secs(1));
+            let sent = Members::sent_bytes()?;
+            Ok(sent - std::mem::replace(&mut before, sent) < 2e3 * self.shape.hosts as f64)
+        })
+    }
+
+    fn start(&mut self) -> Result<()> {
+        let mark = self.mark("First start")?;
+        self.hosts.order(Order::Start, self.wave)?;
+        self.settle(&mark)?;
+        self.drain()?;
+        self.cost(&mark, None)?;
+        self.record(&mark, "MB to a host", self.sent_to_host(&mark)? / 1e6, None);
+        self.finish(&mark, self.shape.hosts);
+        Ok(())
+    }
+
+    fn idle(&mut self) -> Result<Cost> {
+        let calls = || Members::metric("grpc_server_msg_received_total");
+        let (before, mark) = (calls()?, self.mark("Idle")?);
+        sleep(self.window);
+        let cost = self.cost(&mark, None)?;
+        let host_seconds = self.shape.hosts as f64 * mark.at.elapsed().as_secs_f64();
+        let each = (calls()? - before) / host_seconds;
+        let pids = self.members.pids();
+        let memory = mib(procfs::usage(&pids)?.rss) / pids.len() as f64;
+        self.record(&mark, "calls a second of a host", each, Some(1.2));
+        self.record(&mark, "MiB of a member", memory, None);
+        self.record(
+            &mark,
+            "MiB of an agent",
+            mib(self.agent.resident_bytes()?),
+            None,
+        );
+        self.finish(&mark, 0);
+        Ok(cost)
+    }
+
+    /// With `idle`, the cost has a target.
+    fn change(&mut self, title: &'static str, rate: u32, idle: Option<Cost>) -> Result<()> {
+        let (written, mark) = (self.agent.written_bytes()?, self.mark(title)?);
+        for number in 0..rate * self.window.as_secs() as u32 {
+            let due = mark.at + Duration::from_secs(number.into()) / rate;
+            sleep(due.saturating_duration_since(Instant::now()));
+            self.hosts
+                .change(self.serial, |key| self.tally.note_change(key))?;
+            self.serial += 1;
+        }
+        self.cost(&mark, idle)?;
+        let bytes = self.agent.written_bytes()?.saturating_sub(written);
+        let gigabytes = bytes as f64 / mark.at.elapsed().as_secs_f64() * 86_400.0 / 1e9;
+
+        let mut delays = None;
+        until("all changes to arrive", || {
+            delays = self.tally.take_delays(self.shape.hosts);
+            Ok(delays.is_some())
         })?;
-        let seconds = start.elapsed().as_secs_f64();
-        let bytes = written(&self.agents[0])?.saturating_sub(before);
-
-        until("all changes to arrive", || Ok(hosts.delays().is_some()))?;
-        let mut delays = hosts.delays().unwrap_or_default();
-        delays.sort();
-        let p99 = delays[delays.len() * 99 / 100].as_secs_f64();
-
-        let title = "Two changes a second";
-        let gigabytes = bytes as f64 / seconds * 86_400.0 / 1e9;
-        let memory = mib(procfs::usage(&[self.agents[0].pid()])?.rss);
-        self.record(title, "until the last host, p99, s", p99, Some(1.0));
-        self.record(title, "an agent's writes, GB a day", gigabytes, Some(1.0));
-        self.record(title, "cores of all members", cpu_s / seconds, None);
-        self.record(title, "MiB of an agent", memory, None);
+        let p99 = quantile(delays.unwrap_or_default(), 99);
+        self.record(&mark, "until the last host, p99, s", p99, Some(0.5));
+        if idle.is_none() {
+            self.record(&mark, "an agent's writes, GB a day", gigabytes, Some(1.0));
+        }
+        self.finish(&mark, 0);
         Ok(())
     }
 
-    /// Returns the bytes with which an agent loads the catalog.
-    fn restart_agents(&mut self, hosts: &Hosts) -> Result<u64> {
-        let deletions = hosts.tally.deletions.load(Relaxed);
-        let received = self.agents[0].received();
-        for agent in 0..AGENTS {
-            self.agents[agent].restart()?;
-            self.wait_for_agents()?;
-        }
+    fn restart_agents(&mut self) -> Result<()> {
+        let mark = self.mark("All agents restart")?;
+        self.hosts.order(Order::Restart, self.wave)?;
+        let loads = self.agent.restart()?;
+        self.settle(&mark)?;
+        self.cost(&mark, None)?;
         sleep(EXPIRY);
-        let lost = (hosts.tally.deletions.load(Relaxed) - deletions) as f64;
-        self.record("Restart of the agents", "instances lost", lost, Some(0.0));
-        Ok(self.agents[0].received() - received)
-    }
-
-    fn restart_members(&mut self, hosts: &Hosts, catalog_bytes: u64) -> Result<()> {
-        let tally = &hosts.tally;
-        let (deletions, loads) = (tally.deletions.load(Relaxed), tally.loads.load(Relaxed));
-        let received: Vec<_> = self.agents.iter().map(Agent::received).collect();
-        for member in 0..MEMBERS {
-            self.cluster.stop(member)?;
-            self.cluster.start_again(member)?;
-            sleep(Duration::from_secs(5));
-        }
-        sleep(EXPIRY);
-        let each = self.agents.iter().zip(received);
-        let bytes = each.map(|(agent, before)| agent.received() - before).max();
-        let percent = bytes.unwrap_or(0) as f64 * 100.0 / catalog_bytes as f64;
-
-        sleep(REBALANCE - EXPIRY);
-        let streams = self.metric(|line| line.starts_with("etcd_debugging_mvcc_watch_stream"))?;
-        let largest = streams.iter().copied().fold(0.0, f64::max);
-        let share = largest * 100.0 / streams.iter().sum::<f64>();
-
-        let title = "Restart of the members";
-        let lost = (tally.deletions.load(Relaxed) - deletions) as f64;
-        let reloads = (tally.loads.load(Relaxed) - loads) as f64;
-        self.record(title, "instances lost", lost, Some(0.0));
         self.record(
-            title,
-            "bytes to an agent, % of the catalog",
-            percent,
-            Some(1.0),
+            &mark,
+            "KB to a host",
+            self.sent_to_host(&mark)? / 1e3,
+            Some(100.0),
         );
-        self.record(title, "hosts that reload", reloads, Some(0.0));
-        self.record(
-            title,
-            "% of the hosts on one member, a minute later",
-            share,
-            Some(50.0),
-        );
+        self.record(&mark, "loads of the whole agent", loads, Some(0.0));
+        self.finish(&mark, 0);
         Ok(())
     }
+
+    /// All leases expire, and each host registers again.
+    fn cut_power(&mut self) -> Result<()> {
+        let event_bytes = self.mark("")?.event_bytes;
+        self.hosts.order(|_| Order::PowerOff, Duration::ZERO)?;
+        until("all leases to end", || {
+            Ok(self.tally.instances.load(Relaxed) == 0)
+        })?;
+        let mark = self.mark("Power returns to all hosts")?;
+        self.hosts.order(Order::Start, self.wave)?;
+        self.settle(&mark)?;
+        self.drain()?;
+        self.cost(&mark, None)?;
+        let changed = (self.tally.event_bytes.load(Relaxed) - event_bytes) as f64;
+        self.record(&mark, "MB that changed", changed / 1e6, None);
+        self.record(&mark, "MB to a host", self.sent_to_host(&mark)? / 1e6, None);
+        self.finish(&mark, self.shape.hosts);
+        Ok(())
+    }
+
+    fn restart_members(&mut self) -> Result<()> {
+        let mark = self.mark("The members restart in turn")?;
+        self.members.restart_in_turn()?;
+        sleep(EXPIRY);
+        self.record(
+            &mark,
+            "KB to a host",
+            self.sent_to_host(&mark)? / 1e3,
+            Some(100.0),
+        );
+        self.finish(&mark, 0);
+        Ok(())
+    }
+}
+
+/// In seconds.
+fn quantile(mut times: Vec<Duration>, percent: usize) -> f64 {
+    times.sort();
+    let time = times.get(times.len() * percent / 100);
+    time.map_or(f64::NAN, Duration::as_secs_f64)
 }
