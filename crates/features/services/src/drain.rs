@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::{Client, Error};
+use hosts::{Host, State};
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -17,7 +18,7 @@ use transport::grpc::status::Status;
 
 use crate::calls::{delete, get, if_unchanged};
 use crate::directory::{Directory, Entry};
-use crate::follow::{Source, read};
+use crate::follow::{Source, is_refusal, read};
 use crate::layout::Prefixes;
 use crate::limits::Limits;
 use crate::marker::{self, Marker};
@@ -64,14 +65,59 @@ impl Source {
         self.log_in().await?;
         let outcome = request.apply(self, prefixes, Limits::of_process()).await;
 
+        if !matches!(&outcome, Err(Error::Status(why)) if why.code == Code::NotFound) {
+            return outcome;
+        }
+        if request.drained && self.drain_stranded(prefixes, request).await? {
+            return Ok(DrainOutcome {
+                changed: true,
+                warnings: Vec::new(),
+            });
+        }
+
         // A drain reads only v3 keys, but `service list` also shows the instances of the v2 API.
-        if matches!(&outcome, Err(Error::Status(why)) if why.code == proto::error::Code::NotFound)
-            && let Ok(listing) = self.list(prefixes, Some(&request.name)).await
+        if let Ok(listing) = self.list(prefixes, Some(&request.name)).await
             && let Some(key) = listing.v2_key(&request.name, &request.id)
         {
             return Err(request.in_v2_api(key));
         }
         outcome
+    }
+
+    /// Drains an instance that has vanished with its host's lease, because agents may still serve it.
+    /// Returns whether there is one.
+    async fn drain_stranded(
+        &self,
+        prefixes: &Prefixes,
+        request: &DrainRequest,
+    ) -> Result<bool, Error> {
+        let mut found = None;
+        let keep = |host: Host| {
+            let is_named = |(service, id): &(&str, &str)| {
+                service.eq_ignore_ascii_case(&request.name) && *id == request.id
+            };
+            if host.state() == State::Failed
+                && let Some((service, id)) = host.instances().find(is_named)
+            {
+                found = Some((prefixes.key(service, id), host.id.clone()));
+            }
+        };
+        match self.read_hosts(keep).await {
+            Err(why) if !is_refusal(&why) => return Err(why),
+            _ => {}
+        }
+        let Some((key, host)) = found else {
+            return Ok(false);
+        };
+        let key = Bytes::from(key + marker::SUFFIX);
+        let marker = Marker {
+            host: Some(host),
+            ..Marker::new(&request.reason)
+        };
+        match if_unchanged(self, &key, 0, vec![put_marker(&key, &marker)]).await? {
+            true => Ok(true),
+            false => Err(conflict()),
+        }
     }
 }
 

@@ -84,6 +84,10 @@ impl Prefixes {
         })
     }
 
+    pub(crate) fn are_nested(&self) -> bool {
+        self.outermost().count() < self.paths.len()
+    }
+
     /// The disjoint v2 directories: the keys of each, and the path and query that read it.
     pub(crate) fn v2_directories(&self) -> impl Iterator<Item = (Span, String)> {
         self.outermost().map(|path| {

@@ -60,6 +60,8 @@ impl Recorder {
         let directory = mirror.directory();
         // Only a load finds out whether an evicted service fits into the next process.
         let position = position.filter(|it| it.is_whole() && directory.evicted().next().is_none());
+        // Other prefixes may have the same spans, and find instances in keys that these ignore.
+        let position = position.filter(|_| !directory.prefixes().are_nested());
         // The system's clock may have been set since the start.
         let to_unix = |ms: u64| (unix_ms + ms).saturating_sub(now_ms);
         let batch_of = |keys: BTreeSet<Key>| {
@@ -68,7 +70,7 @@ impl Recorder {
                     (Some((value, lifetime)), _) => Change::Put(SavedKey {
                         value: value.clone(),
                         lifetime,
-                        grace_end_ms: directory.grace_end_ms(&key).map(to_unix),
+                        grace_end_ms: mirror.saved_grace_end_ms(&key).map(to_unix),
                     }),
                     (None, Some(why)) => Change::Ignored(why.to_owned()),
                     (None, None) => Change::Deleted,

@@ -23,9 +23,13 @@ impl Demand {
 }
 
 impl Directory {
-    /// Sets the time of the following lookups.
+    /// Sets the time of the following lookups and changes.
     pub(crate) fn set_time(&mut self, now_ms: u64) {
         self.demand.now_ms = now_ms;
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.demand.now_ms
     }
 
     /// [`Directory::find`] includes this. Call it for a response from a cache.

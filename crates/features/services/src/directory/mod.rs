@@ -81,8 +81,9 @@ pub(crate) struct Entry {
     pub expiry: Option<Rc<Expiry>>,
     /// The key of which this one is an [`alias`].
     pub original: Option<Bytes>,
-    /// The directory's index at its last change.
+    /// The directory's index and time at its last change.
     pub index: u64,
+    pub changed_ms: u64,
 }
 
 /// A record of SkyDNS with its key.
@@ -318,6 +319,7 @@ impl Directory {
         let content = self.add_instance(Entry {
             instance: instance.expect("it was parsed before"),
             index: self.index,
+            changed_ms: self.now_ms(),
             ..Entry::clone(&old)
         });
         self.keys.get_mut(key).expect("it was found above").content = content;
@@ -363,6 +365,7 @@ impl Directory {
                 id: id.into(),
                 instance,
                 index: self.index,
+                changed_ms: self.now_ms(),
                 lease: match lifetime {
                     Lifetime::Lease(id) => id,
                     _ => 0,

@@ -30,6 +30,8 @@ use allowance::Allowance;
 const HOLD_MS: u64 = 240;
 /// The time for which a loss is remembered, and so the longest extension.
 const REMEMBER_MS: u64 = 6 * 60_000;
+/// An instance that has changed so shortly before a loss may have taken over from the lost one.
+const TAKEOVER_MS: u64 = 60_000;
 const PROBE_EVERY_MS: u64 = 8_000;
 /// So many probes in a row may fail before the instance counts as dead.
 const FAILURES_MAX: u8 = 3;
@@ -81,8 +83,8 @@ struct Loss {
     lost_ms: u64,
     /// A member has found that it was withdrawn on purpose.
     is_dismissed: bool,
-    /// Another instance has taken its role, so it only counts.
-    is_replaced: bool,
+    /// The roles that another instance has taken. With any, it only counts.
+    replaced_in: Vec<Option<String>>,
     /// Whether a member has confirmed that its host has failed.
     is_stranded: bool,
     /// The time of the last probe, if that has succeeded.
@@ -146,7 +148,7 @@ impl Losses {
             bytes,
             lost_ms: now_ms,
             is_dismissed: false,
-            is_replaced: false,
+            replaced_in: Vec::new(),
             is_stranded: false,
             reached_ms: None,
             failures: 0,
@@ -207,6 +209,11 @@ impl Losses {
 
     pub(super) fn has(&self, service: &str) -> bool {
         self.services.contains_key(service)
+    }
+
+    pub(super) fn includes(&self, entry: &Entry) -> bool {
+        let service = self.services.get(&entry.service);
+        service.is_some_and(|it| it.losses.contains_key(&number_of(entry, self.salt)))
     }
 
     /// Forgets the losses whose keys the user may no longer see.
@@ -322,29 +329,39 @@ impl Service {
         Survey { confirmed, served }
     }
 
-    /// A role is the service, or one of its tags. If it has one lost and one confirmed holder, the
-    /// first may be a primary that was demoted.
+    /// A role is the service, or one of its tags. If it has one lost holder, and one confirmed holder
+    /// that is new, the first may be a primary that was demoted.
     fn mark_replaced(&mut self, confirmed: &[&Entry]) {
         fn roles(entry: &Entry) -> impl Iterator<Item = Option<&str>> {
             let tags = entry.instance.tags.iter().map(|tag| Some(tag.as_str()));
             tags.chain([None])
         }
 
-        let mut holders = BTreeMap::<_, (Vec<u64>, usize)>::new();
-        let open = self.losses.iter();
-        for (number, loss) in open.filter(|(_, loss)| !loss.is_replaced && !loss.is_dead()) {
-            roles(&loss.entry).for_each(|role| holders.entry(role).or_default().0.push(*number));
-        }
-        for role in confirmed.iter().flat_map(|entry| roles(entry)) {
-            if let Some((_, count)) = holders.get_mut(&role) {
-                *count += 1;
+        let mut holders = BTreeMap::<_, (Vec<u64>, Vec<&Entry>)>::new();
+        for (number, loss) in &self.losses {
+            let is_held = |role: &_| !loss.replaced_in.iter().any(|it| it.as_deref() == *role);
+            for role in roles(&loss.entry).filter(is_held) {
+                holders.entry(role).or_default().0.push(*number);
             }
         }
-        let single = holders.into_values();
-        let single = single.filter(|(lost, confirmed)| lost.len() == 1 && *confirmed == 1);
-        for number in Vec::from_iter(single.map(|(lost, _)| lost[0])) {
+        for entry in confirmed {
+            for role in roles(entry) {
+                if let Some((_, confirmed)) = holders.get_mut(&role) {
+                    confirmed.push(entry);
+                }
+            }
+        }
+        let mut replaced = Vec::new();
+        for (role, (lost, confirmed)) in holders {
+            if let ([number], [holder]) = (&lost[..], &confirmed[..])
+                && holder.changed_ms + TAKEOVER_MS > self.losses[number].lost_ms
+            {
+                replaced.push((*number, role.map(str::to_owned)));
+            }
+        }
+        for (number, role) in replaced {
             let loss = self.losses.get_mut(&number).expect("it was counted");
-            loss.is_replaced = true;
+            loss.replaced_in.push(role);
         }
     }
 
@@ -373,7 +390,7 @@ impl Service {
             let hold_end_ms = loss.lost_ms + HOLD_MS;
             let is_held = now_ms < hold_end_ms && loss.failures == 0;
             let end_ms = match loss.reached_ms {
-                _ if !is_examined || loss.is_replaced => None,
+                _ if !is_examined || loss.is_replaced() => None,
                 Some(reached_ms) if is_large => Some(reached_ms + GRACE_MS),
                 _ => is_held.then_some(hold_end_ms),
             };
@@ -409,6 +426,10 @@ impl Loss {
         self.failures >= FAILURES_MAX
     }
 
+    fn is_replaced(&self) -> bool {
+        !self.replaced_in.is_empty()
+    }
+
     fn was_just_reached(&self, now_ms: u64) -> bool {
         (self.reached_ms).is_some_and(|at_ms| now_ms < at_ms + PROBE_EVERY_MS)
     }
@@ -439,7 +460,7 @@ impl Loss {
             };
             round.effects.push(Effect::Ask(ticket(), question));
         }
-        if !self.is_stranded || !is_large || self.is_replaced {
+        if !self.is_stranded || !is_large || self.is_replaced() {
             return self.ask_ms;
         }
 

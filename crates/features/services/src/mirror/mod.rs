@@ -269,6 +269,17 @@ impl Mirror {
         self.directory.next_grace_end_ms()
     }
 
+    /// The end of a key's grace period for a later process. That of a probed key has come, so that the
+    /// process examines it at its first confirmation.
+    pub(crate) fn saved_grace_end_ms(&self, key: &Key) -> Option<u64> {
+        let end_ms = self.directory.grace_end_ms(key)?;
+        let lost = self.losses.as_ref().zip(self.directory.entry(key));
+        match lost.is_some_and(|(losses, entry)| losses.includes(entry)) {
+            true => self.freshness.confirmed_ms().or(Some(end_ms)),
+            false => Some(end_ms),
+        }
+    }
+
     /// The time at which it needs [`Input::Due`].
     pub(crate) fn review_due_ms(&self) -> Option<u64> {
         self.losses.as_ref()?.due_ms()
@@ -322,6 +333,10 @@ impl Mirror {
                 let left_ms = end_ms.saturating_sub(saved.confirmed_ms);
                 let left_ms = left_ms.min(STALE_AFTER_MS + GRACE_MS);
                 self.directory.vanish(&key, Some(confirmed_ms + left_ms));
+                // Probes have kept it, so its service was in use.
+                if let Some(entry) = self.directory.entry(&key).filter(|_| left_ms == 0) {
+                    self.directory.note_lookup(&entry.service);
+                }
             }
         }
 

@@ -10,6 +10,8 @@ use super::{SEEDS, STEP_MS, check_seeds, run};
 /// The time from the last chance of a successful probe until the instance is withdrawn.
 const NOTICE_MS: u64 = 10_000 + STEP_MS;
 
+const TAKEOVER_MS: u64 = 60_000 - 2 * STEP_MS;
+
 /// The truth about an instance, as a member and a probe would find it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reach {
@@ -27,6 +29,8 @@ pub(super) struct Judge {
 #[derive(Clone, Copy, Default)]
 struct Record {
     was_passing: bool,
+    /// The time at which it began to pass, or was lost.
+    since_ms: u64,
     /// Its key has vanished while it was passing.
     is_lost: bool,
     is_replaced: bool,
@@ -45,11 +49,16 @@ impl Judge {
         self.records.resize(stored.len(), Record::default());
         let had_all = self.records.iter().all(|it| it.was_passing || it.is_lost);
         for ((record, stored), reach) in self.records.iter_mut().zip(stored).zip(reach) {
+            let is_passing = *stored == Stored::Passing;
+            let since_ms = match is_passing == record.was_passing {
+                true => record.since_ms,
+                false => now_ms,
+            };
             if *stored != Stored::Absent {
                 *record = Record::default();
             }
             record.is_lost |= *stored == Stored::Absent && record.was_passing;
-            record.was_passing = *stored == Stored::Passing;
+            (record.was_passing, record.since_ms) = (is_passing, since_ms);
             if record.is_lost && reach.is_stranded && reach.is_open {
                 record.reachable_ms = Some(now_ms);
             }
@@ -68,8 +77,11 @@ impl Judge {
         // The end of a drain does not show whether the instance is lost.
         let has = |is: fn(&Fault) -> bool| plan.changes.iter().any(|it| is(&it.fault));
         let has_drains = has(|fault| matches!(fault, Fault::Drain(_)));
+        let holder = self.records.iter().find(|it| it.was_passing).copied();
+        let holder = holder.filter(|_| (lost, confirmed) == (1, 1) && !has_drains);
         for (instance, record) in self.records.iter_mut().enumerate() {
-            record.is_replaced |= record.is_lost && (lost, confirmed) == (1, 1) && !has_drains;
+            let is_new = |holder: Record| holder.since_ms + TAKEOVER_MS > record.since_ms;
+            record.is_replaced |= record.is_lost && holder.is_some_and(is_new);
             let is_served = agent.served & 1 << instance != 0;
             let is_recent = (record.reachable_ms).is_some_and(|at_ms| now_ms <= at_ms + NOTICE_MS);
             let rule = match stored[instance] {

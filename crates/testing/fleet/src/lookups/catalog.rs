@@ -132,7 +132,7 @@ impl Catalog {
                 ensure!(!log.contains("error"), "{log}");
                 Ok(log.contains("nsd started"))
             })?;
-            Ok(nsd)
+            anyhow::Ok(nsd)
         });
         Ok(Catalog {
             agent,

@@ -8,30 +8,37 @@ use serde_json::json;
 
 use super::*;
 use crate::layout::Prefixes;
-use crate::mirror::{Input, Mirror};
+use crate::mirror::{Input, Lacks, Mirror, Saved, SavedKey};
 use crate::update::{Update, V2Update};
 
-/// An agent in sync, whose members find every instance stranded, and whose probes all succeed.
+/// An agent in sync, whose members find every instance stranded, and whose probes succeed
+/// except at one closed port.
 struct Rig {
     mirror: Mirror,
     now_ms: u64,
     is_cut: bool,
+    closed: Option<&'static str>,
     questions: usize,
     probes: usize,
 }
 
 impl Rig {
-    fn new() -> Rig {
-        let (prefixes, now_ms) = (Prefixes::default(), 1_800_000_000_000);
+    fn starting(now_ms: u64) -> Rig {
+        let prefixes = Prefixes::default();
         let mut mirror = Mirror::new(prefixes.clone(), prefixes.spans(), 64 << 20, now_ms);
         mirror.enable_probes();
-        let mut rig = Rig {
+        Rig {
             mirror,
             now_ms,
             is_cut: false,
+            closed: None,
             questions: 0,
             probes: 0,
-        };
+        }
+    }
+
+    fn new() -> Rig {
+        let mut rig = Rig::starting(1_800_000_000_000);
         rig.take(Input::V3(Update::Loaded { revision: 1 }));
         rig.take(Input::V2(V2Update::Loaded));
         rig.wait(1);
@@ -42,6 +49,9 @@ impl Rig {
         for effect in self.mirror.take(input, self.now_ms) {
             let (ticket, finding, count) = match effect {
                 Effect::Ask(ticket, _) => (ticket, Finding::Stranded, &mut self.questions),
+                Effect::Probe(ticket, address) if self.closed == Some(&address.to_string()) => {
+                    (ticket, Finding::Unreached, &mut self.probes)
+                }
                 Effect::Probe(ticket, _) => (ticket, Finding::Reached, &mut self.probes),
                 _ => continue,
             };
@@ -170,6 +180,72 @@ fn a_tag_that_moves_to_another_instance_ends_the_extension_of_its_holder_for_goo
     rig.expire(3..4);
     rig.wait(20);
     assert_eq!(rig.look_up(), ["1", "2", "3"]);
+}
+
+#[test]
+fn hosts_whose_leases_end_in_turn_do_not_replace_each_other() {
+    let tags = [vec!["z1", "v1"], vec!["z1", "v2"], vec!["z2", "v2"]];
+    for (age_s, served) in [(61, &["0", "1", "2"][..]), (1, &["2"])] {
+        let mut rig = Rig::new();
+        for (number, tags) in (0..).zip(&tags) {
+            rig.put(number..number + 1, &json!({ "Tags": tags }));
+        }
+        rig.wait(age_s);
+        rig.look_up();
+        (0..3).for_each(|number| rig.expire(number..number + 1));
+        assert_eq!(rig.look_up(), served);
+    }
+}
+
+#[test]
+fn a_replaced_or_dead_instance_still_counts_for_its_other_roles() {
+    let mut rig = Rig::new();
+    rig.put(0..1, &json!({ "Tags": ["primary"] }));
+    rig.put(1..3, &json!({ "Tags": ["replica"] }));
+    rig.look_up();
+    rig.expire(1..2);
+    rig.expire(0..1);
+    assert_eq!(rig.look_up(), ["0", "2"]);
+
+    let mut rig = Rig::new();
+    rig.put(0..3, &json!({}));
+    rig.look_up();
+    rig.expire(0..2);
+    rig.closed = Some("10.0.0.0:80");
+    rig.wait(60);
+    assert_eq!(rig.look_up(), ["1", "2"]);
+}
+
+#[test]
+fn a_restarted_agent_examines_its_probed_instances_at_once() {
+    for (has_successor, served) in [(false, "0"), (true, "1")] {
+        let mut before = Rig::new();
+        before.put(0..1, &json!({}));
+        before.look_up();
+        before.expire(0..1);
+
+        let mirror = &before.mirror;
+        let saved = |(key, value, lifetime)| {
+            let one = SavedKey {
+                grace_end_ms: mirror.saved_grace_end_ms(&key),
+                ..SavedKey::confirmed(value, lifetime)
+            };
+            (key, one)
+        };
+        let mut rig = Rig::starting(before.now_ms + 2_000);
+        rig.take(Input::Restored(Saved {
+            keys: mirror.directory().stored().map(saved).collect(),
+            ignored: Vec::new(),
+            lacks: Some(Lacks::default()),
+            revision: 1,
+            confirmed_ms: before.now_ms,
+        }));
+        rig.take(Input::V3(Update::Watching { is_resumed: true }));
+        rig.put(1..1 + u16::from(has_successor), &json!({}));
+        rig.wait(2);
+        assert_eq!(rig.probes, usize::from(!has_successor));
+        assert_eq!(rig.look_up(), [served]);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::*;
 
 pub(super) struct Agent {
     pub process: Process,
-    line: String,
+    pub line: String,
     catalog: SocketAddr,
     _folder: tempfile::TempDir,
 }

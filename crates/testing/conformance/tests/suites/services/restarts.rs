@@ -94,6 +94,24 @@ fn a_restart_receives_only_what_has_changed_and_lists_the_same() {
 }
 
 #[test]
+fn a_key_that_nested_prefixes_have_hidden_is_served_after_they_change() {
+    let quorate = need!("services", programs::quorate());
+    let server = Server::start(&quorate);
+    put(&server, "services/web/a", "10.0.0.1:80");
+    let plain = format!("--endpoints {}", server.address());
+    let nested = format!("{plain} --services-prefix services,services/web");
+    let mut agent = Agent::start(&nested, "[]");
+    assert_eq!(agent.addresses("/services/web").len(), 0);
+    assert_eq!(agent.process.stop(), Some(0));
+
+    agent.line = agent.line.replace(&nested, &plain);
+    agent.restart();
+    until("it is served", || {
+        agent.addresses("/services/web").len() == 1
+    });
+}
+
+#[test]
 fn a_rollback_while_the_agent_is_stopped_is_noticed_although_only_a_deletion_differs() {
     let quorate = need!("services", programs::quorate());
     let mut server = Server::start(&quorate);
