@@ -68,7 +68,8 @@ fn a_host_learns_only_of_services_that_it_may_look_up_whether_an_instance_is_str
     one.ok("host undrain app11 --dir m");
     assert!(is_stranded());
     // Agents may still serve the instance, so it can be drained without its key.
-    one.ok("service drain DB a --reason stranded --dir m");
+    let mut drain = one.quorate("service drain DB a --reason stranded");
+    ok(drain.env("QUORATE_ETCDCTL_CONF", one.path("m/etcdctl.conf")));
     assert!(one.ctl("get services/db/a@drained").contains("stranded"));
     one.ok("host forget app11 --dir m");
     assert!(!is_stranded());
