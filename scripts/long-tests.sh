@@ -93,7 +93,7 @@ availability() {
 fleet() {
     install_peers consul
     QUORATE_SEEDS=30 ignored "$fleet_tests"
-    scripts/isolate.sh cargo run --release --locked --offline -p fleet -- hosts --quorate "$QUORATE_BIN" --hosts 500 --check
+    scripts/isolate.sh cargo run --release --locked --offline -p fleet -- hosts --quorate "$QUORATE_BIN" --hosts 500 --wave 25 --check
 }
 
 operator() { QUORATE_SEEDS=100 ignored "$operator_tests"; }
