@@ -12,9 +12,9 @@ use client::cost::Server;
 use futures_util::{StreamExt as _, stream};
 use proto::methods::Method;
 use proto::quoratepb::{Instance, StrandedRequest, StrandedResponse};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
+use transport::dial::connect_any;
 
 use super::SharedMirror;
 use crate::follow::{CALL_MAX, Source};
@@ -154,7 +154,7 @@ async fn is_open(address: &Address) -> bool {
         }
     };
     match target.filter(|target| is_remote(target.ip())) {
-        Some(target) => TcpStream::connect(target).await.is_ok(),
+        Some(target) => connect_any(&[target]).await.is_ok(),
         None => false,
     }
 }

@@ -107,7 +107,7 @@ mod tests {
         else {
             panic!("no list");
         };
-        assert_eq!(list.service.len(), 11);
+        assert_eq!(list.service.len(), 12);
         for service in list.service {
             let answer = ask(MessageRequest::FileContainingSymbol(service.name.clone()));
             let MessageResponse::FileDescriptorResponse(files) = answer else {
