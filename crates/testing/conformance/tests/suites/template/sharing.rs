@@ -51,6 +51,7 @@ fn without_an_agent_the_catalog_is_loaded_once_also_after_a_hangup() {
     ["a", "b", "c"]
         .iter()
         .for_each(|name| host.until(name, "1"));
+    wait::until(LIMIT, "the watch", || watchers(&server) >= 2.0);
     assert_eq!(watchers(&server), 2.0);
 
     host.write(
@@ -83,8 +84,12 @@ fn the_agent_supplies_the_instances_and_reports_the_problems() {
     };
     let until_watchers = |count| wait::until(LIMIT, "the watchers", || watchers(&server) == count);
     let agent = start_agent();
-    let of_agent = watchers(&server);
+    // The agent opens its watch after the load.
     register(&server, "web", 1, 1);
+    wait::until(LIMIT, "an event", || {
+        http_get(catalog, "/services/web").is_ok_and(|it| it.body.contains("\"address\""))
+    });
+    let of_agent = watchers(&server);
     let check = "! grep 3 $STAGED_FILE >/dev/null || ! echo secret";
     let mut running = host.start(&["--agent-data-dir=agent", "--check", check]);
     host.until("dest", "1");
