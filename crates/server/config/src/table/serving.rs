@@ -136,7 +136,7 @@ pub(super) const CLUSTERING: &[Row] = &[
     Row::new("strict-reconfig-check", Bool, "true", "234567", Works,
         "Reject membership changes that would cause quorum loss.").shared(Equal),
     Row::new("pre-vote", Bool, "true", "4567", Works,
-        "Enable Raft pre-vote, so that a reconnecting member does not disrupt the leader.").shared(Equal),
+        "Enable Raft pre-vote, so that a reconnecting member does not disrupt the leader. If it is disabled, a membership change followed by failures can leave a running majority unable to elect a leader, as in etcd.").shared(Equal),
     Row::new("auto-compaction-mode", Text, "periodic", "34567", Works,
         "Unit of --auto-compaction-retention: periodic (time) or revision (revision count).").shared(Equal),
     Row::new("auto-compaction-retention", Text, "0", "234567", Works,
