@@ -2,6 +2,11 @@
 """Keeps a file equal to a key, and runs a command after each change:
 
 follow.py /app/config/web /etc/web.conf systemctl reload web
+
+`quorate template` does the same, and can check the file first. This program keeps the
+file's owner, group and mode, but not its ACL, and gives a new file mode 0600. It
+replaces a symbolic link. If the command fails or takes more than a minute, the value
+stays in the file until the key changes. Deleting the key leaves the file unchanged.
 """
 
 import os
