@@ -6,6 +6,7 @@
 mod facts;
 mod host;
 mod id;
+mod listed;
 mod owner;
 mod read;
 mod record;
@@ -14,7 +15,8 @@ mod sweep;
 
 pub use host::{Host, STRANDED_MAX, State};
 pub use id::{HostId, METADATA_NAME, PREFIX, Part};
-pub use owner::Owner;
+pub use listed::Listed;
+pub use owner::{Owner, is_application_host};
 pub use read::{find, list};
 pub use record::{Absence, Activity, Agent, Drain, Enrollment, RECORD_BYTES_MAX, Record};
 pub use removal::{MARKER_SUFFIX, Removal, Removed, put_if_unchanged, remove};

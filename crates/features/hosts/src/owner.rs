@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 
 use ca::agent::Identity;
+use client::Client;
 
 const TAG: i64 = 0x1a5d;
 const OWNER_BITS: u32 = 34;
@@ -51,6 +52,11 @@ impl Owner {
     pub fn leases(self) -> RangeInclusive<i64> {
         self.permanent_lease()..=self.lease(u16::MAX)
     }
+}
+
+/// Whether the client's user is that of a group of hosts.
+pub fn is_application_host(client: &impl Client) -> bool {
+    client.user().is_some_and(|name| ca::agent::is_user(&name))
 }
 
 #[cfg(test)]

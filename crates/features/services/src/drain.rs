@@ -4,6 +4,8 @@
 //! value, so the same transaction removes the address from it if the value is ours. A registrar
 //! then reads the marker before each write. Start with [`DrainRequest::apply`].
 
+mod host;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,6 +26,7 @@ use crate::limits::Limits;
 use crate::marker::{self, Marker};
 use crate::names::{self, quoted};
 use crate::value::{Instance, is_registrar_value};
+pub use host::{HostDrain, drain_host, undrain_host};
 
 /// Each retry needs another concurrent write by the registrar.
 const ATTEMPTS_MAX: usize = 5;

@@ -53,10 +53,13 @@ mod value;
 
 pub use counters::Counters;
 pub use directory::{AbsentInstance, Unknown};
-pub use drain::{DrainOutcome, DrainRequest};
+pub use drain::{DrainOutcome, DrainRequest, HostDrain, drain_host, undrain_host};
 pub use environment::Environment;
 pub use follow::{Follower, Position, Source, Subscriber};
-pub use host_records::{VisibleHosts, check_drain_reason};
+pub use host_records::{
+    VisibleHosts, check_drain_reason, check_may_forget, enumerate, forget_hosts, needing_read,
+    read_hosts,
+};
 pub use layout::{PREFIX, Prefixes, Span};
 pub use limits::{ConnectionLimits, Limits};
 pub use listing::{

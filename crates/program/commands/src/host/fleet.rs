@@ -3,11 +3,8 @@
 use cli::{CommandError, harmless};
 use client::Error;
 use hosts::{Host, HostId};
-use proto::error;
-use services::{Source, VisibleHosts};
-
-/// Maximum number of names in a message.
-const NAMED_MAX: usize = 10;
+use proto::error::Code;
+use services::{Source, VisibleHosts, enumerate, needing_read};
 
 /// The hosts that the user may read, sorted by group and name.
 pub(super) struct Fleet {
@@ -16,18 +13,10 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) const PARTIAL: &str =
-        "this user may read only some hosts, such as those of its own group; use a member for all";
-
     pub(super) async fn read(source: &Source) -> Result<Fleet, CommandError> {
         let mut hosts = Vec::new();
         let visible = source.read_hosts(|host| hosts.push(host)).await;
-        let visible = visible.map_err(|why| {
-            needing(
-                why,
-                &format!("read permission on the prefix {}", hosts::PREFIX),
-            )
-        })?;
+        let visible = visible.map_err(|why| explained(needing_read(why)))?;
         hosts.sort_by(|one, other| one.id.cmp(&other.id));
         Ok(Fleet { hosts, visible })
     }
@@ -60,7 +49,7 @@ impl Fleet {
         if self.visible.are_all(None) {
             return format!("the cluster knows no {kind} \"{name}\"");
         }
-        format!("found no {kind} \"{name}\", but {}", Fleet::PARTIAL)
+        format!("found no {kind} \"{name}\", but {}", VisibleHosts::PARTIAL)
     }
 
     /// One host for each name, without repetitions.
@@ -90,20 +79,17 @@ fn as_argument(id: &HostId) -> String {
     }
 }
 
-/// The first few of `texts`, and the number of the others.
-pub(super) fn enumerate(texts: impl Iterator<Item = String>) -> String {
-    let mut texts = texts.fuse().map(|text| harmless(&text));
-    let mut named = Vec::from_iter(texts.by_ref().take(NAMED_MAX)).join(", ");
-    if let more @ 1.. = texts.count() {
-        named += &format!(" and {more} more");
+/// A refusal explains itself, so it is printed without its gRPC code.
+pub(super) fn explained(why: Error) -> CommandError {
+    match why {
+        Error::Status(status)
+            if matches!(
+                status.code,
+                Code::PermissionDenied | Code::FailedPrecondition
+            ) =>
+        {
+            harmless(&status.message).into()
+        }
+        other => other.into(),
     }
-    named
-}
-
-/// Names the missing permission if the call was denied.
-pub(super) fn needing(why: Error, permission: &str) -> CommandError {
-    if why.is(&error::PERMISSION_DENIED) {
-        return format!("{why}: this needs {permission}").into();
-    }
-    why.into()
 }

@@ -1,19 +1,14 @@
 //! `host forget`.
 
 use cli::{CommandError, flags, say};
-use client::Client as _;
-use hosts::{Host, Removal, State};
-use proto::etcdserverpb as pb;
+use hosts::State;
 use services::Source;
 
-use super::fleet::{Fleet, needing};
-use crate::local::agent::host::host_id;
+use super::fleet::{Fleet, explained};
 use crate::local::connection;
 use crate::runtime::block_on;
 use crate::shared_flags::{services_prefix_flag, services_prefixes};
 use crate::table::{Action, Connection, Invocation, Row};
-
-const PERMISSION: &str = "the root role; run it on a member";
 
 pub(super) const ROW: Row = Row {
     name: "forget",
@@ -55,37 +50,12 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         ));
     }
     let prefixes = services_prefixes(call.given)?;
-    let options = connection::session(call)?.options;
-    // The removal would fail only after it had deleted this host's instances.
-    if host_id(&options).is_some_and(|own| own.group().is_some()) {
-        let text = "an application host may not forget hosts; run this on a member";
-        return Err(text.to_owned().into());
-    }
-
-    let source = Source::new(options)?;
+    let source = Source::new(connection::session(call)?.options)?;
+    services::check_may_forget(&source).map_err(explained)?;
     let fleet = Fleet::read(&source).await?;
     let selected = fleet.select(&names)?;
-    let leases = if selected.iter().any(|host| host.id.owner().is_some()) {
-        let response = source.call(&pb::LeaseLeasesRequest {}).await;
-        response.map_err(|why| needing(why, PERMISSION))?.leases
-    } else {
-        Vec::new()
-    };
-    if let Some(host) = selected.iter().find(|host| is_running(host, &leases)) {
-        return Err(format!(
-            "the agent of {} is running, or its lease has not expired yet, so nothing was forgotten. \
-             Shut the host down and wait 10 seconds, or \
-             take it out of service with `quorate host drain`, or lock it out with `quorate cert \
-             revoke --host`",
-            host.id
-        )
-        .into());
-    }
-
-    let starts = Vec::from_iter(prefixes.spans().into_iter().map(|span| span.start));
-    let ids = Vec::from_iter(selected.iter().map(|host| host.id.clone()));
-    let removed = hosts::remove(&source, &starts, &ids, Removal::Forget).await;
-    let removed = removed.map_err(|why| needing(why, PERMISSION))?;
+    let removed = services::forget_hosts(&source, &prefixes, &selected).await;
+    let removed = removed.map_err(explained)?;
 
     for host in selected {
         let access = match host.expires() {
@@ -108,18 +78,4 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         );
     }
     Ok(())
-}
-
-/// An agent without a record, such as one of release 0.5.0, shows only by its leases.
-fn is_running(host: &Host, leases: &[pb::LeaseStatus]) -> bool {
-    let has_lease = |owner: hosts::Owner| {
-        let mut ids = leases.iter().map(|lease| lease.id);
-        ids.any(|id| owner.leases().contains(&id) && id != owner.permanent_lease())
-    };
-    match host.state() {
-        State::Alive => true,
-        State::Unknown => host.is_alive || host.id.owner().is_some_and(has_lease),
-        State::Left => host.is_alive,
-        State::Stopped | State::Failed | State::Revoked => false,
-    }
 }

@@ -7,9 +7,9 @@ use clap::ArgMatches;
 use cli::flags::{self, Given as _};
 use cli::{CommandError, harmless, say};
 use ctl::Format;
-use hosts::{Drain, Host, State};
+use hosts::{Drain, Host, Listed, State};
 use serde::Serialize;
-use services::Source;
+use services::{Source, VisibleHosts};
 
 use super::fleet::Fleet;
 use crate::local::connection;
@@ -92,22 +92,6 @@ struct Document<'a> {
     incomplete: Option<&'a str>,
 }
 
-#[derive(Serialize)]
-struct Listed<'a> {
-    name: &'a str,
-    group: Option<&'a str>,
-    address: Option<&'a str>,
-    state: State,
-    since: Option<u64>,
-    version: Option<&'a str>,
-    certificate_expires: Option<u64>,
-    instance_count: Option<usize>,
-    instances: &'a [String],
-    problem_count: Option<usize>,
-    problems: &'a [String],
-    drain: Option<&'a Drain>,
-}
-
 async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let filter = Filter::read(call.given, ca::now()).map_err(CommandError::bad_args)?;
     let session = connection::session(call)?;
@@ -133,7 +117,7 @@ async fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         .filter(|host| (names.is_empty() || named.contains(&host.id)) && filter.accepts(host));
     let document = Document {
         hosts: selected.map(Listed::of).collect(),
-        incomplete: (!fleet.visible.are_all(filter.group)).then_some(Fleet::PARTIAL),
+        incomplete: (!fleet.visible.are_all(filter.group)).then_some(VisibleHosts::PARTIAL),
     };
 
     match (document.hosts.is_empty(), document.incomplete) {
@@ -231,7 +215,7 @@ impl Document<'_> {
             "DRAINED",
         ];
         let mut rows = vec![titles.map(str::to_owned)];
-        rows.extend(self.hosts.iter().map(Listed::row));
+        rows.extend(self.hosts.iter().map(row));
         let mut lines = cli::output::columns(&rows);
 
         let troubled = self.hosts.iter().filter(|one| one.problem_count > Some(0));
@@ -249,47 +233,27 @@ impl Document<'_> {
     }
 }
 
-impl<'a> Listed<'a> {
-    fn of(host: &'a Host) -> Self {
-        let agent = host.agent.as_ref();
-        Listed {
-            name: host.id.name(),
-            group: host.id.group(),
-            address: host.address(),
-            state: host.state(),
-            since: host.since().filter(|since| *since > 0),
-            version: host.version(),
-            certificate_expires: host.expires(),
-            instance_count: host.instance_count(),
-            instances: agent.map_or(&[], |agent| &agent.instances),
-            problem_count: host.problem_count(),
-            problems: agent.map_or(&[], |agent| &agent.problems),
-            drain: host.drain.as_ref(),
-        }
-    }
-
-    fn row(&self) -> [String; 10] {
-        let time = |time| go::rfc3339::seconds(Duration::from_secs(time)).to_string();
-        // A space would shift the later columns for a script.
-        let word = |text: &str| cell(text).replace(char::is_whitespace, "_");
-        let drain = |drain: &Drain| match drain.reason.as_str() {
-            "" => "yes".to_owned(),
-            reason => format!("yes: {}", cell(reason)),
-        };
-        let cells = [
-            Some(self.name.to_owned()),
-            self.group.map(str::to_owned),
-            self.address.map(word),
-            Some(self.state.name().to_owned()),
-            self.since.map(time),
-            self.version.map(word),
-            self.certificate_expires.map(time),
-            self.instance_count.map(|count| count.to_string()),
-            self.problem_count.map(|count| count.to_string()),
-            self.drain.map(drain),
-        ];
-        cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
-    }
+fn row(host: &Listed<'_>) -> [String; 10] {
+    let time = |time| go::rfc3339::seconds(Duration::from_secs(time)).to_string();
+    // A space would shift the later columns for a script.
+    let word = |text: &str| cell(text).replace(char::is_whitespace, "_");
+    let drain = |drain: &Drain| match drain.reason.as_str() {
+        "" => "yes".to_owned(),
+        reason => format!("yes: {}", cell(reason)),
+    };
+    let cells = [
+        Some(host.name.to_owned()),
+        host.group.map(str::to_owned),
+        host.address.map(word),
+        Some(host.state.name().to_owned()),
+        host.since.map(time),
+        host.version.map(word),
+        host.certificate_expires.map(time),
+        host.instance_count.map(|count| count.to_string()),
+        host.problem_count.map(|count| count.to_string()),
+        host.drain.map(drain),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 /// A text that a host has written.
