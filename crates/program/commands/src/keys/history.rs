@@ -1,5 +1,6 @@
 //! `keys history`: chooses the sources of a search, and runs it. `backup::key_history` merges them.
 
+mod cluster;
 mod live;
 mod print;
 
@@ -15,6 +16,7 @@ use ctl::Format;
 use ctl::session::Session;
 use storage::disk::OsDiskUnsynced;
 
+use self::cluster::Cluster;
 use self::live::Live;
 use crate::local::connection;
 use crate::repository::source::{self, Source};
@@ -162,15 +164,15 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         print::history(&history, &query, hint, &command);
     }
     if let Some(live) = sources.live.as_ref().filter(|_| history.entries.is_empty()) {
-        runtime.block_on(live.note_v2_keys(&query));
+        runtime.block_on(live.client.note_v2_keys(&query));
     }
     Ok(())
 }
 
 /// Names the flag that selects the cluster's backups, with their URL if the cluster reports it.
-async fn advice_on_backups(live: Option<&Live>) -> String {
+async fn advice_on_backups(live: Option<&Live<Cluster>>) -> String {
     let url = match live {
-        Some(live) => live.backup_url().await,
+        Some(live) => live.client.backup_url().await,
         None => None,
     };
     let Some(url) = url else {
@@ -248,7 +250,7 @@ impl Backups {
 
 /// The cluster, its backups, or both.
 struct Sources {
-    live: Option<Live>,
+    live: Option<Live<Cluster>>,
     backups: Option<Backups>,
     /// The flags ask for the backups, so the cluster alone is no substitute.
     needs_backups: bool,
@@ -263,7 +265,7 @@ impl Sources {
     ) -> Result<Sources, CommandError> {
         let has_backups = !source::urls(given).is_empty();
         if is_given(given, "since") && !has_backups {
-            let live = Live::connect(session, query, false).await.ok();
+            let live = cluster::connect(session, query, false).await.ok();
             let advice = advice_on_backups(live.as_ref()).await;
             return Err(CommandError::bad_args(format!(
                 "--since needs the backups, because only they record times; {advice}"
@@ -278,7 +280,7 @@ impl Sources {
         };
 
         if !is_given(given, "timeline") {
-            match Live::connect(session, query, given.is_on("scan")).await {
+            match cluster::connect(session, query, given.is_on("scan")).await {
                 Ok(live) => sources.live = Some(live),
                 Err(why) if has_backups => sources.skip_cluster(&why.reason.unwrap_or(why.text)),
                 Err(why) => return Err(why),
@@ -315,7 +317,7 @@ impl Sources {
 
         // The cluster may have continued during the listing.
         if backups.revision() > live.revision {
-            live.refresh(query).await?;
+            live.refresh(query).await.map_err(cluster::failure)?;
         }
         let is_ahead = backups.revision() > live.revision;
         Ok(is_ahead.then(|| "the backups have later revisions than the cluster".to_owned()))
@@ -358,20 +360,17 @@ impl Sources {
         }
 
         let compacted = match &self.live {
-            Some(live) => Some(live.read(&mut search).await?),
+            Some(live) => Some(cluster::read(live, &mut search).await?),
             None => None,
         };
         Ok(search.finish(compacted))
     }
 
     fn begin(&self, query: &Query) -> Search {
-        let mut search = Search::new(query.clone());
-        if let Some(live) = &self.live
-            && let Some(pair) = &live.first_pair
-        {
-            search.set_current(pair.clone(), live.revision);
+        match &self.live {
+            Some(live) => live.begin(query.clone()),
+            None => Search::new(query.clone()),
         }
-        search
     }
 
     /// Names a source that may have more.

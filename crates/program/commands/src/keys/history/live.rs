@@ -4,15 +4,14 @@
 
 mod ranges;
 
+use std::fmt;
 use std::time::Duration;
 
 use backup::key_history::{Query, Revisions, Search};
-use cli::{CommandError, Progress};
 use client::cost::{self, Allowance, BACKLOG_MAX, Backlog, Server, WatchPlan};
-use client::http1::Http;
 use client::pages::{PageSize, Pages};
-use client::{Channel, Client, Stream};
-use ctl::session::Session;
+use client::{Client, Relayed, Sender, Stream};
+use prost::Message as _;
 use proto::error;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
@@ -22,6 +21,7 @@ use proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout};
 
 use self::ranges::Walk;
+use ::keys::diff::printable;
 
 /// Watches go back in growing steps, because the newest revisions often suffice.
 const FIRST_STEP: i64 = 4_096;
@@ -30,41 +30,75 @@ const STEP_GROWTH: i64 = 16;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time limit for a watch's next response, which may follow a scan of all history.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// The longest delay for a hint. A member's overview waits for its peers.
-const OVERVIEW_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Cluster(#[from] client::Error),
+    #[error("the cluster canceled the watch: {}", printable(.0.as_bytes()))]
+    Canceled(String),
+    #[error("the cluster ended the watch")]
+    Ended,
+    #[error("the cluster sent an invalid response: {0}")]
+    Invalid(#[from] prost::DecodeError),
+    #[error("the watch has timed out; connect directly to a member")]
+    Silent,
+}
+
+/// Receives the position of a search, such as "revision 7 of 9", very often.
+pub type Progress<'a> = &'a mut dyn FnMut(fmt::Arguments<'_>);
+
+/// A client that can also watch.
+#[expect(async_fn_in_trait, reason = "callers run on a single thread")]
+pub trait Watcher: Client {
+    /// Fails with [`cost::TooExpensive`] if the plan withholds the watch from this server.
+    async fn watch(&self, plan: &WatchPlan) -> Result<Watch, client::Error>;
+
+    /// The user's time limit for a call that starts now.
+    fn deadline(&self) -> Option<Instant> {
+        None
+    }
+}
+
+/// An open stream of the method `Watch`.
+pub enum Watch {
+    Direct(Stream),
+    Relayed(Relayed),
+}
+
+impl Watch {
+    fn sender(&self) -> Sender {
+        match self {
+            Watch::Direct(stream) => stream.sender(),
+            Watch::Relayed(stream) => stream.sender(),
+        }
+    }
+
+    async fn next(&mut self) -> Result<WatchResponse, Error> {
+        let message = match self {
+            Watch::Direct(stream) => stream.next_bytes().await?,
+            Watch::Relayed(stream) => stream.next().await.map_err(client::Error::from)?,
+        };
+        Ok(WatchResponse::decode(message.ok_or(Error::Ended)?)?)
+    }
+}
 
 /// The running cluster.
-pub(super) struct Live {
-    session: Session,
-    channel: Channel,
+pub struct Live<C> {
+    pub client: C,
     /// The user accepts the cost of any watch.
     insists: bool,
-    pub(super) cluster_id: u64,
-    pub(super) revision: i64,
+    pub cluster_id: u64,
+    pub revision: i64,
     /// The first selected key at `revision`.
-    pub(super) first_pair: Option<KeyValue>,
+    first_pair: Option<KeyValue>,
 }
 
-impl Client for Live {
-    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
-        let deadline = self.session.deadline();
-        self.channel.call_until(request, deadline).await
-    }
-
-    async fn server(&self) -> Server {
-        self.channel.server().await
-    }
-}
-
-impl Live {
-    pub(super) async fn connect(
-        session: Session,
-        query: &Query,
-        insists: bool,
-    ) -> Result<Live, CommandError> {
+impl<C: Watcher> Live<C> {
+    /// Fails unless the user may read the selected keys.
+    pub async fn open(client: C, query: &Query, insists: bool) -> Result<Self, client::Error> {
         let mut live = Live {
-            channel: session.channel().await?,
-            session,
+            client,
             insists,
             cluster_id: 0,
             revision: 0,
@@ -74,14 +108,11 @@ impl Live {
         Ok(live)
     }
 
-    pub(super) async fn refresh(&mut self, query: &Query) -> Result<(), CommandError> {
+    /// Reads the cluster's newest revision again.
+    pub async fn refresh(&mut self, query: &Query) -> Result<(), client::Error> {
         let mut request = query.range(0);
         request.limit = 1;
-        let response = self
-            .call(&request)
-            .await
-            .map_err(::keys::error::Error::Cluster);
-        let mut response = response.map_err(crate::changes::failure)?;
+        let mut response = self.client.call(&request).await?;
 
         let header = response.header.unwrap_or_default();
         self.cluster_id = header.cluster_id;
@@ -90,48 +121,23 @@ impl Live {
         Ok(())
     }
 
-    /// At a terminal, says if the key or prefix exists in the v2 API.
-    pub(super) async fn note_v2_keys(&self, query: &Query) {
-        let RangeRequest { key, range_end, .. } = query.range(0);
-        ctl::print_v2_note(&self.session, &self.channel, &key, &range_end).await;
-    }
-
-    /// The URL of the cluster's backups, if a member reports one to this user in time.
-    pub(super) async fn backup_url(&self) -> Option<String> {
-        if self.channel.server().await != Server::Quorate {
-            return None;
+    /// A search that knows the first selected key.
+    #[must_use]
+    pub fn begin(&self, query: Query) -> Search {
+        let mut search = Search::new(query);
+        if let Some(pair) = &self.first_pair {
+            search.set_current(pair.clone(), self.revision);
         }
-        let overview = timeout(OVERVIEW_MAX, self.overview()).await.ok()??;
-        let reports = overview
-            .members
-            .into_iter()
-            .filter_map(|member| member.report);
-        let mut urls = reports.filter_map(|report| Some(report.backups??.url));
-        urls.find(|url| !url.is_empty())
-    }
-
-    async fn overview(&self) -> Option<health::Overview> {
-        let mut request = http::Request::get(format!("{}overview", console::API))
-            .header(console::guard::HEADER, "1");
-        if let Some(token) = crate::admin::auth_token(&self.session).await.ok()? {
-            request = request.header(http::header::AUTHORIZATION, token);
-        }
-        let request = request.body(bytes::Bytes::new()).ok()?;
-
-        let http = Http::new(self.session.options.tls.as_ref(), OVERVIEW_MAX).ok()?;
-        let endpoint = self.channel.endpoint().await;
-        let response = http.send(&endpoint, request).await.ok()?;
-        serde_json::from_slice(response.body()).ok()
+        search
     }
 
     /// Adds the revisions that the search lacks. Returns the compacted revision.
-    pub(super) async fn read(&self, search: &mut Search) -> Result<i64, CommandError> {
+    pub async fn read(&self, search: &mut Search, progress: Progress<'_>) -> Result<i64, Error> {
         let mut compacted = self.compacted(search.query()).await?;
-        let mut progress = Progress::new();
         let mut step = FIRST_STEP;
         while let Some(run) = search.missing(compacted + 1..=self.revision) {
             let run = (run.end() - step).max(*run.start())..=*run.end();
-            let Some(revision) = self.watch(search, run, &mut progress).await? else {
+            let Some(revision) = self.watch(search, run, progress).await? else {
                 break;
             };
             compacted = compacted.max(revision);
@@ -140,7 +146,10 @@ impl Live {
 
         loop {
             let revisions = compacted + 1..=self.revision;
-            match Walk::new(self, search).run(revisions, &mut progress).await {
+            match Walk::new(&self.client, search)
+                .run(revisions, progress)
+                .await
+            {
                 Err(why) if why.is(&error::COMPACTED) => {
                     compacted = self.compacted(search.query()).await?.max(compacted + 1);
                 }
@@ -157,7 +166,7 @@ impl Live {
         let mut pages = Pages::new(search.query().range(compacted), PageSize::BULK);
         let mut count = 0;
         while pages.has_more && search.missing(0..=compacted).is_some() {
-            let page = match pages.next(self).await {
+            let page = match pages.next(&self.client).await {
                 // These revisions are reported as a gap in any case.
                 Err(why) if why.is(&error::COMPACTED) => break,
                 page => page?,
@@ -166,7 +175,7 @@ impl Live {
                 search.add_survivor(pair, compacted);
             }
             count += page.kvs.len();
-            progress.show(|| format!("searching the cluster: {count} compacted keys"));
+            progress(format_args!("{count} compacted keys"));
         }
         Ok(compacted)
     }
@@ -181,7 +190,7 @@ impl Live {
                 count_only: true,
                 ..query.range(revision)
             };
-            match self.call(&request).await {
+            match self.client.call(&request).await {
                 Ok(_) => candidates.end = revision,
                 Err(why) if why.is(&error::COMPACTED) => candidates.start = revision + 1,
                 Err(why) => return Err(why),
@@ -195,8 +204,8 @@ impl Live {
         if self.insists {
             return (first, Allowance::RequestedByUser);
         }
-        if self.server().await == Server::Etcd
-            && let Ok(status) = self.call(&StatusRequest {}).await
+        if self.client.server().await == Server::Etcd
+            && let Ok(status) = self.client.call(&StatusRequest {}).await
         {
             let revision = status.header.map_or(0, |header| header.revision);
             let first = first.max(revision - BACKLOG_MAX.revisions + 1);
@@ -214,8 +223,8 @@ impl Live {
         &self,
         search: &mut Search,
         run: Revisions,
-        progress: &mut Progress,
-    ) -> Result<Option<i64>, CommandError> {
+        progress: Progress<'_>,
+    ) -> Result<Option<i64>, Error> {
         let (first, allowance) = self.affordable(*run.start()).await;
         let last = *run.end();
         if first > last {
@@ -225,10 +234,10 @@ impl Live {
         let range = search.query().range(0);
         let plan = WatchPlan::since(first, range.key.clone(), range.range_end, allowance);
         let plan = plan.with_previous_values();
-        let opened = timeout(SILENCE_MAX, self.channel.watch(&plan)).await;
-        let mut stream = match opened.map_err(|_| silent())? {
+        let opened = timeout(SILENCE_MAX, self.client.watch(&plan)).await;
+        let mut stream = match opened.map_err(|_| Error::Silent)? {
             Err(why) if why.is_too_expensive() => return Ok(None),
-            opened => opened?.0,
+            opened => opened?,
         };
 
         let mut end = EndDetector::new(range.key, last);
@@ -236,17 +245,15 @@ impl Live {
         let mut seen = first - 1;
 
         loop {
-            let report = || format!("searching the cluster: revision {seen} of {last}");
-            let response = self.next(&mut stream, &end, || progress.show(report));
-            let response = response.await?;
+            let report = || progress(format_args!("revision {seen} of {last}"));
+            let response = self.next(&mut stream, &end, report).await?;
             let is_own = response.watch_id == *own_id.get_or_insert(response.watch_id);
             if is_own && response.compact_revision >= first {
                 search.cover(first..=seen);
                 return Ok(Some(response.compact_revision));
             }
             if is_own && response.canceled {
-                let why = cli::harmless(&response.cancel_reason);
-                return Err(format!("the cluster canceled the watch: {why}").into());
+                return Err(Error::Canceled(response.cancel_reason));
             }
 
             for event in response.events.iter().filter(|_| is_own) {
@@ -267,12 +274,12 @@ impl Live {
 
     async fn next(
         &self,
-        stream: &mut Stream,
+        stream: &mut Watch,
         end: &EndDetector,
         mut show_progress: impl FnMut(),
-    ) -> Result<WatchResponse, CommandError> {
+    ) -> Result<WatchResponse, Error> {
         let least = Instant::now() + SILENCE_MAX;
-        let deadline = self.session.deadline().map_or(least, |at| at.max(least));
+        let deadline = self.client.deadline().map_or(least, |at| at.max(least));
         let sender = stream.sender();
         let remind = async {
             loop {
@@ -286,17 +293,10 @@ impl Live {
 
         tokio::select! {
             biased;
-            _ = tokio::time::timeout_at(deadline, remind) => Err(silent()),
-            response = stream.next::<WatchResponse>() => {
-                response?.ok_or_else(|| "the cluster ended the watch".to_owned().into())
-            }
+            _ = tokio::time::timeout_at(deadline, remind) => Err(Error::Silent),
+            response = stream.next() => response,
         }
     }
-}
-
-fn silent() -> CommandError {
-    let why = "the watch has timed out; connect directly to a member, or raise --command-timeout";
-    why.to_owned().into()
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
@@ -344,12 +344,7 @@ impl EndDetector {
     }
 
     /// Takes each response of the stream. `is_own` is false for markers and notifications.
-    async fn is_reached(
-        &mut self,
-        stream: &Stream,
-        response: &WatchResponse,
-        is_own: bool,
-    ) -> bool {
+    async fn is_reached(&mut self, stream: &Watch, response: &WatchResponse, is_own: bool) -> bool {
         let is_current = response.header.unwrap_or_default().revision >= self.revision;
         let is_compacted =
             |(id, _): &mut (i64, bool)| *id == response.watch_id && response.compact_revision != 0;

@@ -5,11 +5,12 @@
 //! go between two probes, so those revisions stay unknown.
 
 use backup::key_history::{Query, Revisions, Search};
-use cli::Progress;
 use client::pages::{PageSize, Pages};
 use client::{Client, Error};
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
+
+use super::Progress;
 
 /// This many revisions are probed one by one, before the distance starts to double.
 const ADJACENT_PROBES: i64 = 16;
@@ -36,12 +37,12 @@ impl<'a, C: Client> Walk<'a, C> {
     pub(super) async fn run(
         &mut self,
         revisions: Revisions,
-        progress: &mut Progress,
+        progress: Progress<'_>,
     ) -> Result<(), Error> {
         let (oldest, mut newest) = revisions.into_inner();
         while let Some(run) = self.search.missing(oldest..=newest) {
             let revision = *run.end();
-            progress.show(|| format!("searching the cluster: revision {revision}"));
+            progress(format_args!("revision {revision}"));
 
             newest = if self.query.is_prefix {
                 // The keys that remain say nothing about those that were deleted beside them.
