@@ -1,7 +1,11 @@
-//! The logic of `quorate keys`. It is a client of the API, so it also works against etcd.
+//! The logic of `quorate keys` and `backup undo`, and of the console's previews and histories.
+//! It is a client of the API, so it also works against etcd.
 
 pub mod diff;
 pub mod error;
 pub mod files;
+pub mod history;
 pub mod plan;
 mod spool;
+mod temporary;
+pub mod undo;

@@ -1,12 +1,12 @@
 //! `keys history`: chooses the sources of a search, and runs it. `backup::key_history` merges them.
 
 mod cluster;
-mod live;
 mod print;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::keys::history::Live;
 use backup::key_history::{self, KeyHistory, Query, Search};
 use backup::{Failure, Refusal, RestoreContext, Store as _, Timeline};
 use clap::{Arg, ArgMatches};
@@ -17,7 +17,6 @@ use ctl::session::Session;
 use storage::disk::OsDiskUnsynced;
 
 use self::cluster::Cluster;
-use self::live::Live;
 use crate::local::connection;
 use crate::repository::source::{self, Source};
 use crate::scratch::Scratch;

@@ -29,7 +29,7 @@ const EXPENSIVE: [(&str, &[&str]); 11] = [
         "RequestedByUser",
         &[
             // `--scan`, and the console's button.
-            "program/commands/src/keys/history/live.rs",
+            "features/keys/src/history.rs",
             "features/console/src/standalone/cluster.rs",
         ],
     ),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::keys::history::{Error, Live, Watch, Watcher};
 use backup::key_history::{Query, Search};
 use cli::{CommandError, Progress};
 use client::cost::{Server, WatchPlan};
@@ -10,8 +11,6 @@ use client::{Channel, Client};
 use ctl::session::Session;
 use proto::etcdserverpb::RangeRequest;
 use tokio::time::{Instant, timeout};
-
-use super::live::{Error, Live, Watch, Watcher};
 
 /// The longest delay for a hint. A member's overview waits for its peers.
 const OVERVIEW_MAX: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout};
 
 use self::ranges::Walk;
-use ::keys::diff::printable;
+use crate::diff::printable;
 
 /// Watches go back in growing steps, because the newest revisions often suffice.
 const FIRST_STEP: i64 = 4_096;
