@@ -77,7 +77,8 @@ fn a_restored_directory_belongs_to_the_service() {
     assert_has(&machine.insist("etcdctl get key"), "value");
     assert_eq!(machine.insist("find /data ! -user etcd"), "/data\n");
 
-    // A drill elsewhere stays private.
+    // A drill elsewhere stays private. It is refused until the new timeline has its full backup.
+    machine.wait_for("quorate backup restore --from file:///backups --timeline 2 --snapshot /db2");
     machine.quorate("backup restore --from file:///backups --data-dir /drill");
     assert_eq!(machine.insist("find /drill ! -user root"), "");
 }
