@@ -23,6 +23,8 @@ pub enum Error {
     },
     #[error("cannot use a temporary file: {0}; set TMPDIR to another directory")]
     Temporary(io::Error),
+    #[error("there are too many keys for the memory limit; select fewer, or use the command")]
+    TooLarge,
     /// The user's file or directory is unsuitable.
     #[error("{}: {problem}", show_path(.path))]
     Invalid { path: PathBuf, problem: String },

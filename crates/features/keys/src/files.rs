@@ -14,9 +14,9 @@ mod source;
 
 pub use compare::{Comparison, Pair, Snapshot};
 pub use export::{Destination, Exported};
-pub use import::{Action, Import, ImportOptions, Loss};
+pub use import::{Action, Import, ImportOptions, Loss, is_same_yaml, yaml_error};
 pub use patch::{Patch, PatchStyle};
-pub use source::{Placement, Source, Tally};
+pub use source::{Placement, Source, Tally, lacks_slash};
 
 /// The largest file of one key. etcd advises against requests above 10 MiB.
 pub const VALUE_BYTES_MAX: usize = 32 << 20;

@@ -1,6 +1,8 @@
-//! Planned changes of keys, and their execution, for `keys import` and `backup undo`.
+//! Planned changes of keys, and their execution, for `keys import`, `backup undo` and the console.
 //!
 //! Each change compares its key's modification revision, so it never overwrites a concurrent one.
+//! A transaction whose keys already are as planned counts as committed, so it can be repeated after
+//! a lost response.
 
 use std::path::Path;
 
@@ -14,6 +16,7 @@ use proto::etcdserverpb::{
     AuthStatusRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, TxnResponse,
 };
+use proto::mvccpb::KeyValue;
 
 use crate::error::{Error, Result};
 use crate::spool::Spool;
@@ -52,7 +55,7 @@ impl Size {
 
     fn with(self, change: &Change) -> Size {
         Size {
-            changes: self.changes + 1,
+            changes: self.changes + change.steps().count() as u64,
             bytes: self.bytes + change.request_bytes(),
         }
     }
@@ -75,13 +78,21 @@ pub struct Change {
     pub value: Option<Bytes>,
     #[prost(int64, tag = 4)]
     pub lease: i64,
+    /// For a renamed key: the deletion of the old one, which shares this change's transaction.
+    #[prost(message, optional, boxed, tag = 5)]
+    pub source: Option<Box<Change>>,
 }
 
 impl Change {
+    fn steps(&self) -> impl Iterator<Item = &Change> {
+        std::iter::once(self).chain(self.source.as_deref())
+    }
+
     /// The comparison repeats the key.
     fn request_bytes(&self) -> usize {
         const FRAMING_BYTES: usize = 20;
-        self.key.len() + self.encoded_len() + FRAMING_BYTES
+        let repeated = self.steps().map(|step| step.key.len() + FRAMING_BYTES);
+        self.encoded_len() + repeated.sum::<usize>()
     }
 }
 
@@ -132,9 +143,10 @@ pub enum Outcome<'a> {
     Skipped(&'a Change, Rejection),
 }
 
-/// Changes of distinct keys, in a temporary file.
+/// Changes of distinct keys.
 pub struct Plan {
     changes: Spool<Change>,
+    count: u64,
     size: Size,
     largest: Change,
     /// See [`Sender::limit`].
@@ -142,10 +154,11 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `scratch` is a private directory.
-    pub fn new(scratch: &Path) -> Result<Plan> {
+    /// Keeps the changes in the private directory `scratch`, or else in memory.
+    pub fn new(scratch: Option<&Path>) -> Result<Plan> {
         Ok(Plan {
             changes: Spool::new(scratch)?,
+            count: 0,
             size: Size::default(),
             largest: Change::default(),
             limit: UNLIMITED,
@@ -155,6 +168,7 @@ impl Plan {
     /// Add all changes before the plan is tested or executed.
     pub fn add(&mut self, change: Change) -> Result<()> {
         self.changes.add(&change)?;
+        self.count += 1;
         self.size = self.size.with(&change);
         if change.request_bytes() > self.largest.request_bytes() {
             self.largest = change;
@@ -163,7 +177,7 @@ impl Plan {
     }
 
     pub fn count(&self) -> u64 {
-        self.size.changes
+        self.count
     }
 
     /// Whether a server with the default limits accepts the plan as one transaction.
@@ -171,11 +185,28 @@ impl Plan {
         self.size.fits(SERVER_DEFAULT)
     }
 
+    /// The mode of an import: one transaction if the cluster accepts it, and otherwise batches, which
+    /// must all be permitted. Changes no key. `progress` gets the number of tested changes.
+    ///
+    /// # Errors
+    /// A change is too large, or is not permitted.
+    pub async fn choose_mode(
+        &mut self,
+        client: &impl Client,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Mode> {
+        if self.fits_one_transaction(client).await? {
+            return Ok(Mode::Atomic);
+        }
+        self.check_permissions(client, progress).await?;
+        Ok(Mode::StopAtRejection)
+    }
+
     /// Whether this cluster accepts the plan as one transaction. Changes no key.
     ///
     /// # Errors
     /// The largest change is too large by itself, or a tested change is not permitted.
-    pub async fn fits_one_transaction(&mut self, client: &impl Client) -> Result<bool> {
+    async fn fits_one_transaction(&mut self, client: &impl Client) -> Result<bool> {
         if self.size.fits(ATOMIC_MAX) {
             let all = self.changes.read()?.collect::<Result<Vec<_>>>()?;
             let mut sender = self.sender(client);
@@ -201,7 +232,7 @@ impl Plan {
     ///
     /// # Errors
     /// A change is not permitted.
-    pub async fn check_permissions(
+    async fn check_permissions(
         &mut self,
         client: &impl Client,
         progress: &mut dyn FnMut(u64),
@@ -267,8 +298,9 @@ impl Plan {
             let mut size = Size::default();
             let mut belongs = |next: &Result<Change>| {
                 let Ok(change) = next else { return true };
+                let is_first = size.changes == 0;
                 size = size.with(change);
-                size.changes == 1 || limit.is_none_or(|limit| size.fits(limit))
+                is_first || limit.is_none_or(|limit| size.fits(limit))
             };
             Some(std::iter::from_fn(|| changes.next_if(&mut belongs)).collect())
         }))
@@ -344,13 +376,27 @@ impl<C: Client> Sender<'_, C> {
         if reason != Rejection::Modified {
             return Ok(self.probe(std::slice::from_ref(change)).await? == Some(reason));
         }
+        let found = self.read(change).await?;
+        Ok(found.map_or(0, |pair| pair.mod_revision) != change.mod_revision)
+    }
+
+    async fn read(&self, change: &Change) -> Result<Option<KeyValue>, client::Error> {
         let request = RangeRequest {
             key: change.key.clone(),
-            keys_only: true,
             ..RangeRequest::default()
         };
-        let found = self.client.call(&request).await?.kvs.pop();
-        Ok(found.map_or(0, |pair| pair.mod_revision) != change.mod_revision)
+        Ok(self.client.call(&request).await?.kvs.pop())
+    }
+
+    /// Whether all keys already are as planned.
+    async fn are_made(&self, changes: &[Change]) -> Result<bool> {
+        for step in changes.iter().flat_map(Change::steps) {
+            let found = self.read(step).await?.map(|pair| (pair.value, pair.lease));
+            if found != step.value.clone().map(|value| (value, step.lease)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Tests size and permissions without a change, because the API does not publish the limits of
@@ -367,7 +413,10 @@ impl<C: Client> Sender<'_, C> {
 
     async fn commit(&mut self, changes: &[Change]) -> Result<Option<Rejection>> {
         let response = self.client.call(&transaction(changes)).await;
-        self.rejection(response, changes)
+        match self.rejection(response, changes)? {
+            Some(Rejection::Modified) if self.are_made(changes).await? => Ok(None),
+            rejection => Ok(rejection),
+        }
     }
 
     fn rejection(
@@ -399,9 +448,10 @@ impl<C: Client> Sender<'_, C> {
 }
 
 fn transaction(changes: &[Change]) -> TxnRequest {
+    let steps = || changes.iter().flat_map(Change::steps);
     TxnRequest {
-        compare: changes.iter().map(comparison).collect(),
-        success: changes.iter().map(operation).collect(),
+        compare: steps().map(comparison).collect(),
+        success: steps().map(operation).collect(),
         failure: Vec::new(),
     }
 }
@@ -544,7 +594,7 @@ mod tests {
 
     /// Creates one key for each size of a value.
     fn plan_of(scratch: &Path, sizes: impl IntoIterator<Item = usize>) -> Plan {
-        let mut plan = Plan::new(scratch).unwrap();
+        let mut plan = Plan::new(Some(scratch)).unwrap();
         for (number, size) in sizes.into_iter().enumerate() {
             let change = Change {
                 key: format!("{number:04}").into(),

@@ -2,8 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
@@ -11,25 +10,18 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::error::{Error, Result};
+use crate::temporary::{Input, Temporary};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Creates a file without a name in a private directory, so that no exit leaves values on disk.
-pub(crate) fn unnamed_file(scratch: &Path) -> io::Result<File> {
-    let path = scratch.join("unnamed");
-    let file = File::create_new(&path)?;
-    std::fs::remove_file(path)?;
-    Ok(file)
-}
-
 pub(crate) struct Spool<M> {
-    file: BufWriter<File>,
+    file: BufWriter<Temporary>,
     kind: PhantomData<M>,
 }
 
 impl<M: Message + Default> Spool<M> {
-    pub(crate) fn new(scratch: &Path) -> Result<Self> {
-        let file = unnamed_file(scratch).map_err(Error::Temporary)?;
+    pub(crate) fn new(scratch: Option<&Path>) -> Result<Self> {
+        let file = Temporary::new(scratch).map_err(Error::Temporary)?;
         Ok(Spool {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
             kind: PhantomData,
@@ -47,8 +39,8 @@ impl<M: Message + Default> Spool<M> {
 
     /// Reads from the first message. Add none after this, because both share the file position.
     pub(crate) fn read(&mut self) -> Result<Reader<M>> {
-        self.file.rewind().map_err(Error::Temporary)?;
-        let file = self.file.get_ref().try_clone().map_err(Error::Temporary)?;
+        self.file.flush().map_err(Error::Temporary)?;
+        let file = self.file.get_ref().reader().map_err(Error::Temporary)?;
         Ok(Reader {
             file: BufReader::with_capacity(BUFFER_BYTES, file),
             kind: PhantomData,
@@ -57,7 +49,7 @@ impl<M: Message + Default> Spool<M> {
 }
 
 pub(crate) struct Reader<M> {
-    file: BufReader<File>,
+    file: BufReader<Box<dyn Input>>,
     kind: PhantomData<M>,
 }
 
@@ -81,7 +73,7 @@ impl<M: Message + Default> Iterator for Reader<M> {
 
 /// An external merge sort.
 pub(crate) struct Sorter<M> {
-    scratch: PathBuf,
+    scratch: Option<PathBuf>,
     run_bytes: usize,
     pending: Vec<M>,
     pending_bytes: usize,
@@ -89,10 +81,10 @@ pub(crate) struct Sorter<M> {
 }
 
 impl<M: Message + Default + Ord> Sorter<M> {
-    /// Keeps about `run_bytes` in memory, and the rest in the directory `scratch`.
-    pub(crate) fn new(scratch: PathBuf, run_bytes: usize) -> Self {
+    /// Keeps about `run_bytes` in memory, and the rest in a [`Temporary`].
+    pub(crate) fn new(scratch: Option<&Path>, run_bytes: usize) -> Self {
         Sorter {
-            scratch,
+            scratch: scratch.map(Path::to_owned),
             run_bytes,
             pending: Vec::new(),
             pending_bytes: 0,
@@ -110,7 +102,7 @@ impl<M: Message + Default + Ord> Sorter<M> {
     }
 
     fn write_run(&mut self) -> Result<()> {
-        let mut run = Spool::new(&self.scratch)?;
+        let mut run = Spool::new(self.scratch.as_deref())?;
         self.pending.sort_unstable();
         self.pending
             .drain(..)
@@ -165,7 +157,7 @@ mod tests {
     #[test]
     fn many_runs_merge_into_one_order() {
         let scratch = tempfile::tempdir().unwrap();
-        let mut sorter = Sorter::<u64>::new(scratch.path().to_owned(), 500);
+        let mut sorter = Sorter::<u64>::new(Some(scratch.path()), 500);
         for n in 0..1000 {
             sorter.add(n * 387 % 1000).unwrap();
         }

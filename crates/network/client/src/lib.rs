@@ -39,4 +39,4 @@ pub use transport::BoxFuture;
 pub use transport::tls::ToolOptions as TlsOptions;
 /// URLs as etcd accepts them.
 pub use transport::url::Url;
-pub use typed::{Client, Request, messages};
+pub use typed::{Client, Request, as_range, messages};

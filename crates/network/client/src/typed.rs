@@ -1,7 +1,10 @@
 //! Typed calls: the type of a request determines its gRPC method and the type of its response.
 
 use prost::Message;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::methods::Method;
+use transport::grpc::frame::decode;
+use transport::grpc::status::Status;
 
 use crate::cost::Server;
 use crate::{Channel, Error};
@@ -31,6 +34,18 @@ impl Client for &Channel {
     async fn server(&self) -> Server {
         Channel::server(self).await
     }
+}
+
+/// Implements [`Client::call`] for a copy of keys, which answers only ranges.
+pub fn as_range<Q: Request>(
+    request: &Q,
+    read: impl FnOnce(RangeRequest) -> Result<RangeResponse, Error>,
+) -> Result<Q::Response, Error> {
+    if Q::METHOD != Method::Range {
+        return Err(Status::internal("a copy of keys answers only ranges").into());
+    }
+    let response = read(decode(request.encode_to_vec().into())?)?;
+    Ok(decode(response.encode_to_vec().into())?)
 }
 
 /// The request of a unary call. Other crates cannot implement this trait.

@@ -34,6 +34,7 @@ pub struct Event {
     pub anchor: Option<String>,
 }
 
+#[derive(PartialEq, Eq)]
 pub enum Kind {
     DocumentStart,
     Alias,

@@ -12,6 +12,7 @@ use proto::mvccpb::KeyValue;
 
 use super::Source;
 use crate::error::Result;
+use crate::plan::Change;
 
 /// The keys of a prefix in ascending order, as they were when the snapshot was opened.
 pub struct Snapshot<'a, C> {
@@ -82,6 +83,16 @@ impl Pair {
     pub fn is_drain_marker(&self) -> bool {
         let is_marker = |value| services::is_drain_marker(&self.key, value);
         self.in_files.is_none() && self.stored_value().is_some_and(is_marker)
+    }
+
+    /// The change that makes the key equal to the files.
+    pub fn change(&self) -> Change {
+        Change {
+            key: self.key.clone(),
+            mod_revision: self.stored.as_ref().map_or(0, |stored| stored.mod_revision),
+            value: self.in_files.clone(),
+            ..Change::default()
+        }
     }
 
     pub fn differs(&self) -> bool {

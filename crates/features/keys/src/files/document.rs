@@ -8,7 +8,7 @@ mod writer;
 mod yaml;
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Seek as _};
+use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
 use base64::Engine as _;
@@ -21,7 +21,7 @@ pub(super) use self::writer::Writer;
 use super::label::Label;
 use super::source::{Collector, Kind, without_root};
 use crate::error::{Error, Result};
-use crate::spool::unnamed_file;
+use crate::temporary::{Input, Temporary};
 
 /// The only field of an encoded value.
 const BASE64_FIELD: &str = "base64";
@@ -49,17 +49,20 @@ impl Format {
         if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
             return Ok(None);
         }
-        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-        let format = match extension.to_str() {
-            Some("json") => Some(Format::Json),
-            Some("yaml" | "yml") => Some(Format::Yaml),
-            _ => None,
-        };
+        let format = Format::of_name(path);
         if path.exists() && (format.is_none() || !path.is_file()) {
             let problem = "expected a directory, or a file that ends in .json, .yaml or .yml";
             return Err(Error::invalid(path, problem));
         }
         Ok(format)
+    }
+
+    pub(super) fn of_name(name: &Path) -> Option<Format> {
+        match name.extension()?.to_ascii_lowercase().to_str()? {
+            "json" => Some(Format::Json),
+            "yaml" | "yml" => Some(Format::Yaml),
+            _ => None,
+        }
     }
 }
 
@@ -128,8 +131,20 @@ pub(super) fn read(
     parent: &[u8],
     keys: &mut Collector<'_>,
 ) -> Result<()> {
+    let file = File::open(path).map_err(Error::file("read", path))?;
+    parse(Box::new(file), path, format, parent, keys)
+}
+
+/// As [`read`], for content that is open. Errors name `path`.
+pub(super) fn parse(
+    content: Box<dyn Input>,
+    path: &Path,
+    format: Format,
+    parent: &[u8],
+    keys: &mut Collector<'_>,
+) -> Result<()> {
     let failed = Error::file("read", path);
-    let mut input = open_as_utf8(path, keys.scratch).map_err(failed)?;
+    let mut input = as_utf8(content, keys.scratch).map_err(failed)?;
     if let Some(problem) = hints::of_start(input.fill_buf().map_err(failed)?, format) {
         return Err(Error::invalid(path, problem));
     }
@@ -203,8 +218,11 @@ fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String
 }
 
 /// Skips a byte order mark. UTF-16, which PowerShell writes, is converted in a temporary file.
-fn open_as_utf8(path: &Path, scratch: &Path) -> io::Result<BufReader<File>> {
-    let mut input = BufReader::new(File::open(path)?);
+fn as_utf8(
+    content: Box<dyn Input>,
+    scratch: Option<&Path>,
+) -> io::Result<BufReader<Box<dyn Input>>> {
+    let mut input = BufReader::new(content);
     let (encoding, mark) = Encoding::for_bom(input.fill_buf()?).unwrap_or((UTF_8, 0));
     input.consume(mark);
     // The parsers reject invalid UTF-8 themselves, and report its line.
@@ -213,14 +231,13 @@ fn open_as_utf8(path: &Path, scratch: &Path) -> io::Result<BufReader<File>> {
     }
 
     let mut text = DecodingReader::new(input, encoding.new_decoder_without_bom_handling());
-    let mut output = unnamed_file(scratch)?;
+    let mut output = Temporary::new(scratch)?;
     io::copy(&mut text, &mut output).map_err(|why| match MalformedError::wrapped_in(&why) {
         Some(_) => io::Error::other("invalid UTF-16"),
         None => why,
     })?;
 
-    output.rewind()?;
-    Ok(BufReader::new(output))
+    Ok(BufReader::new(output.reader()?))
 }
 
 #[cfg(test)]

@@ -10,12 +10,13 @@ use std::path::PathBuf;
 use client::Client;
 
 use self::name_checks::NameChecks;
+pub use self::syntax::{is_same_yaml, yaml_error};
 use self::truncation::Truncation;
 pub use self::value_checks::Loss;
 use self::value_checks::ValueChecks;
 use super::{Comparison, Pair};
 use crate::error::{Error, Result};
-use crate::plan::{Change, Plan};
+use crate::plan::Plan;
 
 #[derive(Clone, Copy)]
 pub struct ImportOptions {
@@ -91,7 +92,7 @@ impl Import {
         mut comparison: Comparison<'_, impl Client>,
         options: ImportOptions,
         plan: Plan,
-        report: &mut dyn FnMut(&Pair, Action, u64),
+        report: &mut dyn FnMut(&Pair, Action, u64) -> Result<()>,
     ) -> Result<Import> {
         let path = comparison.source.path.clone();
         if comparison.source.count == 0 {
@@ -112,19 +113,14 @@ impl Import {
         while let Some(pair) = comparison.next_pair().await? {
             let action = Action::of(&pair, options.prune);
             import.counts[action as usize] += 1;
-            report(&pair, action, import.count(action));
+            report(&pair, action, import.count(action))?;
 
             names.observe(&pair, action);
             values.observe(&pair, action);
             truncation.observe(&pair, action, &comparison.source);
 
             if matches!(action, Action::Create | Action::Update | Action::Delete) {
-                import.plan.add(Change {
-                    key: pair.key,
-                    mod_revision: pair.stored.map_or(0, |stored| stored.mod_revision),
-                    value: pair.in_files,
-                    lease: 0,
-                })?;
+                import.plan.add(pair.change())?;
             }
         }
 

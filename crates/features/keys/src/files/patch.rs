@@ -42,7 +42,7 @@ impl<'a> Patch<'a> {
             style,
             prefix,
             origins,
-            empty_files: Spool::new(scratch)?,
+            empty_files: Spool::new(Some(scratch))?,
         })
     }
 

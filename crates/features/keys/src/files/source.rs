@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{BufWriter, Write as _};
+use std::fs;
+use std::io::{BufWriter, Cursor, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -16,9 +15,12 @@ use super::document::{self, Format, Outline};
 use super::{Snapshot, directory};
 use crate::diff::printable;
 use crate::error::{Error, Result, show_path};
-use crate::spool::{Sorted, Sorter, unnamed_file};
+use crate::spool::{Sorted, Sorter};
+use crate::temporary::Temporary;
 
 const SORT_BYTES: usize = 16 << 20;
+/// The memory of an entry, besides its key and value.
+const ENTRY_BYTES: usize = 128;
 
 /// Counts occurrences, and keeps the first as an example.
 #[derive(Default)]
@@ -112,6 +114,12 @@ impl Placement<'_> {
     }
 }
 
+/// Whether a prefix probably lacks its last slash. Without it, `/app` would cover `/apple`, and the
+/// name `port` would become `/appport`.
+pub fn lacks_slash(prefix: &[u8]) -> bool {
+    String::from_utf8_lossy(prefix).ends_with(char::is_alphanumeric)
+}
+
 /// Removes the leading slashes.
 pub(super) fn without_root(key: &[u8]) -> &[u8] {
     &key[key.iter().take_while(|byte| **byte == b'/').count()..]
@@ -132,7 +140,9 @@ pub(super) enum Kind {
 /// Receives the keys of a directory or document in any order.
 pub(super) struct Collector<'a> {
     pub(super) placement: Placement<'a>,
-    pub(super) scratch: &'a Path,
+    pub(super) scratch: Option<&'a Path>,
+    /// The bytes that further entries may take.
+    room: usize,
     pub(super) kind: Kind,
     pub(super) ignored: Tally,
     pub(super) leased: Tally,
@@ -140,7 +150,7 @@ pub(super) struct Collector<'a> {
     pub(super) outline: Outline,
     shortened: Option<HashSet<Bytes>>,
     entries: Sorter<Entry>,
-    values: BufWriter<File>,
+    values: BufWriter<Temporary>,
     values_bytes: u64,
     count: u64,
     progress: &'a mut dyn FnMut(u64),
@@ -150,20 +160,21 @@ impl<'a> Collector<'a> {
     fn new(
         kind: Kind,
         placement: Placement<'a>,
-        scratch: &'a Path,
+        scratch: Option<&'a Path>,
         progress: &'a mut dyn FnMut(u64),
     ) -> Result<Self> {
-        let values = unnamed_file(scratch).map_err(Error::Temporary)?;
+        let values = Temporary::new(scratch).map_err(Error::Temporary)?;
         Ok(Collector {
             placement,
             scratch,
+            room: usize::MAX,
             kind,
             ignored: Tally::default(),
             leased: Tally::default(),
             flagged: Tally::default(),
             outline: Outline::default(),
             shortened: None,
-            entries: Sorter::new(scratch.to_owned(), SORT_BYTES),
+            entries: Sorter::new(scratch, SORT_BYTES),
             values: BufWriter::new(values),
             values_bytes: 0,
             count: 0,
@@ -212,6 +223,8 @@ impl<'a> Collector<'a> {
     }
 
     fn add(&mut self, name: &[u8], mut entry: Entry) -> Result<()> {
+        let bytes = ENTRY_BYTES + self.placement.prefix.len() + name.len() + entry.length as usize;
+        self.room = self.room.checked_sub(bytes).ok_or(Error::TooLarge)?;
         self.count += 1;
         (self.progress)(self.count);
         entry.position = self.count;
@@ -240,7 +253,7 @@ pub struct Source {
     /// The entry of the last popped value is this one of the document, counting from 1.
     pub(super) position: u64,
     entries: Sorted<Entry>,
-    values: File,
+    values: Temporary,
 }
 
 impl Source {
@@ -259,7 +272,7 @@ impl Source {
             None => Kind::Directory,
         };
 
-        let mut keys = Collector::new(kind, placement, scratch, progress)?;
+        let mut keys = Collector::new(kind, placement, Some(scratch), progress)?;
         match kind {
             Kind::Document(format) => document::read(path, format, b"", &mut keys)?,
             _ => directory::read(path, b"", &mut keys)?,
@@ -270,6 +283,23 @@ impl Source {
         keys.finish(path)
     }
 
+    /// Parses the content of a document, and keeps up to `bytes_max` in memory. It opens no file:
+    /// `name` only selects the format.
+    pub fn of_document(
+        name: &Path,
+        content: Vec<u8>,
+        placement: Placement<'_>,
+        bytes_max: usize,
+    ) -> Result<Source> {
+        let problem = "expected a file that ends in .json, .yaml or .yml";
+        let format = Format::of_name(name).ok_or_else(|| Error::invalid(name, problem))?;
+        let progress = &mut |_| {};
+        let mut keys = Collector::new(Kind::Document(format), placement, None, progress)?;
+        keys.room = bytes_max;
+        document::parse(Box::new(Cursor::new(content)), name, format, b"", &mut keys)?;
+        keys.finish(name)
+    }
+
     /// Copies another prefix, with the keys that its export would have.
     pub async fn of_prefix(
         mut other: Snapshot<'_, impl Client>,
@@ -278,7 +308,7 @@ impl Source {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Source> {
         let path = Path::new(OsStr::from_bytes(other.prefix));
-        let mut keys = Collector::new(Kind::Prefix, placement, scratch, progress)?;
+        let mut keys = Collector::new(Kind::Prefix, placement, Some(scratch), progress)?;
         while let Some(pair) = other.pop().await? {
             if pair.lease != 0 {
                 keys.leased.add(&pair.key);
@@ -290,6 +320,20 @@ impl Source {
             }
         }
         keys.finish(path)
+    }
+
+    /// Describes what was left out while reading.
+    pub fn warnings(&self) -> Vec<String> {
+        let left_out = [
+            ("ignored hidden and backup files", &self.ignored),
+            ("left out keys with leases", &self.leased),
+            (
+                "left out Consul's flags, which keys cannot store",
+                &self.flagged,
+            ),
+        ];
+        let line = |(text, tally): (&str, &Tally)| Some(format!("{text}: {}", tally.summary()?));
+        left_out.into_iter().filter_map(line).collect()
     }
 
     pub(super) fn next_key(&self) -> Option<&Bytes> {

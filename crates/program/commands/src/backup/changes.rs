@@ -1,15 +1,14 @@
-//! Compares the keys of a range at two points in time, page by page.
-
-use std::collections::VecDeque;
+//! Reads keys from the running cluster or from a restored backup.
 
 use bytes::Bytes;
 use cli::CommandError;
-use client::Client as _;
-use client::pages::{self, PageSize};
+use client::Client;
+use client::cost::Server;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
 use state::{ReadError, ReadView};
+use transport::grpc::status::Status;
 
 use crate::changes::Cluster;
 
@@ -48,47 +47,18 @@ impl KeySource<'_> {
     }
 }
 
-/// The keys of a range, in their order.
-pub(super) struct Pages<'a> {
-    moment: KeySource<'a>,
-    position: pages::Pages,
-    page: VecDeque<KeyValue>,
-}
+/// A restored backup, for code that reads ranges.
+pub(super) struct Backup<'a>(pub(super) &'a ReadView);
 
-impl<'a> Pages<'a> {
-    pub(super) fn new(moment: KeySource<'a>, range: &RangeRequest) -> Self {
-        Pages {
-            moment,
-            position: pages::Pages::new(range.clone(), PageSize::BULK),
-            page: VecDeque::new(),
-        }
+impl Client for Backup<'_> {
+    async fn call<Q: client::Request>(&self, request: &Q) -> Result<Q::Response, client::Error> {
+        client::as_range(request, |range| {
+            Ok(read(self.0, &range).map_err(Status::internal)?)
+        })
     }
 
-    async fn peek(&mut self) -> Result<Option<Bytes>, CommandError> {
-        if self.page.is_empty() && self.position.has_more {
-            if let KeySource::Live(cluster, _) = self.moment {
-                self.position.fit(cluster).await;
-            }
-            let page = self.moment.range(self.position.request.clone()).await?;
-            self.position.advance(&page);
-            self.page = page.kvs.into();
-        }
-        Ok(self.page.front().map(|pair| pair.key.clone()))
-    }
-
-    /// Advances to the lowest remaining key of both sources, and returns its pair from each.
-    pub(super) async fn join(
-        &mut self,
-        other: &mut Self,
-    ) -> Result<[Option<KeyValue>; 2], CommandError> {
-        let keys = [self.peek().await?, other.peek().await?];
-        let first = keys.iter().flatten().min();
-        let take = |pages: &mut Self, key: &Option<Bytes>| {
-            (key.as_ref() == first)
-                .then(|| pages.page.pop_front())
-                .flatten()
-        };
-        Ok([take(self, &keys[0]), take(other, &keys[1])])
+    async fn server(&self) -> Server {
+        Server::Quorate
     }
 }
 

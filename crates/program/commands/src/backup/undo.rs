@@ -4,7 +4,6 @@
 mod kubernetes;
 mod selection;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,13 +13,14 @@ use cli::flags::{Given as _, switch};
 use cli::{CommandError, say};
 use client::Client as _;
 use keys::diff::printable;
-use keys::plan::{Change, Mode, Plan};
+use keys::plan::{Mode, Plan};
+use keys::undo::{self, Difference, Moment, Span, Undo};
 use proto::error;
-use proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, ResponseHeader};
+use proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use storage::disk::OsDiskUnsynced;
 
-use self::selection::{Selection, Span};
-use super::changes::{KeySource, Pages};
+use self::selection::Selection;
+use super::changes::{Backup, KeySource};
 use crate::changes::{self, Cluster, SHOWN_MAX, failure};
 use crate::local::connection;
 use crate::repository;
@@ -28,7 +28,6 @@ use crate::repository::source::{self, Source};
 use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Invocation, Row};
 
-const LEASES_MAX: usize = 100_000;
 /// Time limit for the newest changes to reach the backups.
 const UPLOAD_MAX: Duration = Duration::from_secs(3);
 
@@ -113,19 +112,10 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     };
     let spans = runtime.block_on(selection.resolve(past, KeySource::Live(&cluster, 0)))?;
 
-    let mut undo = Undo {
-        cluster: &cluster,
-        keeps_new: given.is_on("keep-new"),
-        keeps_existing: given.is_on("only-deleted"),
-        shown_max: if given.is_on("dry-run") {
-            u64::MAX
-        } else {
-            SHOWN_MAX
-        },
-        leases: BTreeMap::new(),
-    };
-    let mut plan = Plan::new(&scratch.dir).map_err(failure)?;
-    runtime.block_on(undo.compare(past, &spans, &mut plan))?;
+    let mut plan = Plan::new(Some(&scratch.dir)).map_err(failure)?;
+    runtime
+        .block_on(show_plan(given, &cluster, past, &spans, &mut plan))
+        .map_err(failure)?;
     if plan.count() == 0 || given.is_on("dry-run") {
         say!("Nothing was changed.");
         return Ok(());
@@ -259,75 +249,52 @@ fn behind(past: &Inventory, restore_target: RestoreTarget, live: &ResponseHeader
         .then_some(newest)
 }
 
-struct Undo<'a> {
-    cluster: &'a Cluster,
-    keeps_new: bool,
-    keeps_existing: bool,
-    shown_max: u64,
-    /// Whether each lease still exists.
-    leases: BTreeMap<i64, bool>,
-}
+/// Shows and plans the changes. Values are not shown: they may be secrets.
+async fn show_plan(
+    given: &ArgMatches,
+    cluster: &Cluster,
+    past: KeySource<'_>,
+    spans: &[Span],
+    plan: &mut Plan,
+) -> Result<(), keys::error::Error> {
+    const VERBS: [&str; 4] = ["restore", "revert", "delete", "skip (lease expired)"];
+    let shown_max = if given.is_on("dry-run") {
+        u64::MAX
+    } else {
+        SHOWN_MAX
+    };
+    let mut counts = [0; 4];
+    let mut report = |Difference { action, change, .. }| {
+        counts[action as usize] += 1;
+        if counts[action as usize] <= shown_max {
+            say!("  {}: {}", VERBS[action as usize], printable(&change.key));
+        }
+        if action == undo::Action::SkipExpired {
+            return Ok(());
+        }
+        plan.add(change)
+    };
 
-impl Undo<'_> {
-    async fn has_lease(&mut self, id: i64) -> Result<bool, CommandError> {
-        if id == 0 || self.leases.contains_key(&id) {
-            return Ok(id == 0 || self.leases[&id]);
+    let mut undo = Undo::new(Moment(cluster, 0));
+    undo.keeps_new = given.is_on("keep-new");
+    undo.keeps_existing = given.is_on("only-deleted");
+    match past {
+        KeySource::Live(cluster, revision) => {
+            undo.compare(Moment(cluster, revision), spans, &mut report)
+                .await?;
         }
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        let answer = self.cluster.call(&request).await?;
-        if self.leases.len() >= LEASES_MAX {
-            self.leases.clear();
+        KeySource::Restored(view) => {
+            undo.compare(Moment(&Backup(view), 0), spans, &mut report)
+                .await?;
         }
-        Ok(*self.leases.entry(id).or_insert(answer.ttl >= 0))
     }
 
-    /// Shows and plans the changes. Values are not shown: they may be secrets.
-    async fn compare(
-        &mut self,
-        past: KeySource<'_>,
-        spans: &[Span],
-        plan: &mut Plan,
-    ) -> Result<(), CommandError> {
-        const KINDS: [&str; 4] = ["restore", "revert", "delete", "skip (lease expired)"];
-        let mut counts = [0; 4];
-        for range in spans.iter().map(Span::range) {
-            let mut past = Pages::new(past, &range);
-            let mut present = Pages::new(KeySource::Live(self.cluster, 0), &range);
-            loop {
-                let [then, now] = past.join(&mut present).await?;
-                let (kind, pair) = match (&then, &now) {
-                    (None, None) => break,
-                    (_, Some(_)) if self.keeps_existing => continue,
-                    (None, Some(_)) if self.keeps_new => continue,
-                    (None, Some(now)) => (2, now),
-                    (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => continue,
-                    (Some(then), _) if !self.has_lease(then.lease).await? => (3, then),
-                    (Some(then), now) => (usize::from(now.is_some()), then),
-                };
-                counts[kind] += 1;
-                if counts[kind] <= self.shown_max {
-                    say!("  {}: {}", KINDS[kind], printable(&pair.key));
-                }
-
-                let change = Change {
-                    key: pair.key.clone(),
-                    mod_revision: now.as_ref().map_or(0, |now| now.mod_revision),
-                    value: then.as_ref().map(|then| then.value.clone()),
-                    lease: pair.lease,
-                };
-                if kind < 3 {
-                    plan.add(change).map_err(failure)?;
-                }
-            }
-        }
-
-        if counts.iter().any(|count| *count > self.shown_max) {
-            say!("  … and more; --dry-run shows all");
-        }
-        let [back, changed, deleted, skipped] = counts;
-        say!(
-            "Keys to restore: {back}. To revert: {changed}. To delete: {deleted}. To skip: {skipped}."
-        );
-        Ok(())
+    if counts.iter().any(|count| *count > shown_max) {
+        say!("  … and more; --dry-run shows all");
     }
+    let [back, changed, deleted, skipped] = counts;
+    say!(
+        "Keys to restore: {back}. To revert: {changed}. To delete: {deleted}. To skip: {skipped}."
+    );
+    Ok(())
 }

@@ -8,7 +8,9 @@ use clap::{Arg, ArgMatches};
 use cli::flags::{self, Given as _};
 use cli::{CommandError, Progress};
 use keys::diff::printable;
-use keys::files::{Comparison, Pair, Placement, Snapshot, Source, Tally, VALUE_BYTES_MAX};
+use keys::files::{
+    Comparison, Pair, Placement, Snapshot, Source, Tally, VALUE_BYTES_MAX, lacks_slash,
+};
 use tokio::runtime::Runtime;
 
 use crate::changes::{Cluster, failure};
@@ -47,10 +49,8 @@ pub(super) struct Arguments {
     strip: Option<Vec<u8>>,
 }
 
-/// Otherwise `/app` would cover `/apple`, and the file `port` would become `/appport`.
 pub(super) fn with_slash(mut prefix: Vec<u8>, given: &ArgMatches) -> Vec<u8> {
-    let is_open = String::from_utf8_lossy(&prefix).ends_with(char::is_alphanumeric);
-    if is_open && !given.is_on("exact-prefix") {
+    if lacks_slash(&prefix) && !given.is_on("exact-prefix") {
         prefix.push(b'/');
         eprintln!(
             "note: using the prefix {}; --exact-prefix omits the slash",
@@ -110,12 +110,9 @@ impl Arguments {
             &mut read_progress(),
         )
         .map_err(failure)?;
-        warn("ignored hidden and backup files", &source.ignored);
-        warn(LEASED, &source.leased);
-        warn(
-            "left out Consul's flags, which keys cannot store",
-            &source.flagged,
-        );
+        for warning in source.warnings() {
+            eprintln!("warning: {warning}");
+        }
 
         let snapshot = open(cluster, &self.prefix).await?;
         Ok(Comparison { snapshot, source })

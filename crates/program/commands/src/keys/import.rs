@@ -74,7 +74,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let (runtime, cluster) = files::connect(call)?;
     let scratch = Scratch::temporary()?;
     let comparison = runtime.block_on(arguments.compare(&cluster, &scratch))?;
-    let plan = Plan::new(&scratch.dir).map_err(failure)?;
+    let plan = Plan::new(Some(&scratch.dir)).map_err(failure)?;
 
     // The temporary files are open by now, and a closed pipe exits without cleaning up.
     drop(scratch);
@@ -92,22 +92,18 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     }
 
     let total = plan.count();
-    let is_atomic = runtime
-        .block_on(plan.fits_one_transaction(&cluster))
+    let mut progress = Progress::new();
+    let mut show =
+        |tested| progress.show(|| format!("Checked permissions: {tested} of {total} keys"));
+    let mode = runtime
+        .block_on(plan.choose_mode(&cluster, &mut show))
         .map_err(failure)?;
-    let mode = if is_atomic {
+    drop(progress);
+    if mode == Mode::Atomic {
         say!("The import is one transaction.");
-        Mode::Atomic
     } else {
-        let mut progress = Progress::new();
-        let mut show =
-            |tested| progress.show(|| format!("Checked permissions: {tested} of {total} keys"));
-        runtime
-            .block_on(plan.check_permissions(&cluster, &mut show))
-            .map_err(failure)?;
         say!("The changes do not fit in one transaction, so clients will see them in steps.");
-        Mode::StopAtRejection
-    };
+    }
     if !given.is_on("yes") {
         changes::confirm(&plan)?;
     }
@@ -153,7 +149,7 @@ async fn show_plan(
             Action::Delete => "delete",
             Action::SkipLeased => "skip (has a lease)",
             Action::SkipDrainMarker => "skip (marks a drain)",
-            Action::Unchanged | Action::Keep => return,
+            Action::Unchanged | Action::Keep => return Ok(()),
         };
 
         // Harmless updates must not push these off the list.
@@ -169,6 +165,7 @@ async fn show_plan(
         } else {
             is_abridged = true;
         }
+        Ok(())
     };
     let import = Import::prepare(comparison, options, plan, &mut report).await?;
 

@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 use serde::de::{Error as _, SeqAccess};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
-use super::{Emit, Item, MAPPING, from_base64};
+use super::{Emit, Item, MAPPING, from_base64, json::is_set};
 
 #[derive(Deserialize)]
 struct Entry {
@@ -12,7 +12,7 @@ struct Entry {
     key: String,
     /// Consul always writes this field. In other tools' lists, the values may not be base64.
     #[serde(alias = "Flags")]
-    flags: Value,
+    flags: Box<RawValue>,
     /// The HTTP API has null for an empty value.
     #[serde(alias = "Value")]
     value: Option<String>,
@@ -21,21 +21,21 @@ struct Entry {
 }
 
 pub(super) fn read<'de, A: SeqAccess<'de>>(mut list: A, emit: Emit<'_>) -> Result<(), A::Error> {
-    while let Some(element) = list.next_element::<Value>()? {
-        item(element)
+    while let Some(element) = list.next_element::<Box<RawValue>>()? {
+        item(element.get())
             .and_then(&mut *emit)
             .map_err(A::Error::custom)?;
     }
     Ok(())
 }
 
-fn item(element: Value) -> Result<Item, String> {
-    if element.is_string() {
+fn item(element: &str) -> Result<Item, String> {
+    if element.starts_with('"') {
         return Err(format!(
             "expected {MAPPING}, but found a list of names without values"
         ));
     }
-    let Ok(entry) = Entry::deserialize(element) else {
+    let Ok(entry) = serde_json::from_str::<Entry>(element) else {
         return Err(format!(
             "expected {MAPPING}. A list is accepted only from `consul kv export`, and this entry \
              lacks its fields key, flags and value"
@@ -45,7 +45,7 @@ fn item(element: Value) -> Result<Item, String> {
     Ok(Item::Consul {
         value: from_base64(&entry.key, &entry.value.unwrap_or_default())?,
         key: entry.key.into(),
-        has_flags: entry.flags != 0 && entry.flags != "0",
+        has_flags: is_set(&entry.flags),
         has_session: entry.session.is_some_and(|id| !id.is_empty()),
     })
 }

@@ -6,6 +6,7 @@ use std::io::Read;
 
 use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 
 use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, consul, from_base64};
 
@@ -117,7 +118,13 @@ struct Kv {
     key: String,
     value: Option<String>,
     /// A number, or a string from the JSON gateway.
-    lease: Option<serde_json::Value>,
+    lease: Option<Box<RawValue>>,
+}
+
+/// Whether a number, which may be in quotes, is not zero. As raw text, an unexpected value takes no
+/// more memory than in the file.
+pub(super) fn is_set(number: &RawValue) -> bool {
+    number.get().trim_matches('"') != "0"
 }
 
 struct Field<'a> {
@@ -193,7 +200,7 @@ impl<'de> Visitor<'de> for Field<'_> {
                 key: from_base64(&kv.key, &kv.key).map_err(A::Error::custom)?,
                 value: from_base64(&kv.key, &kv.value.unwrap_or_default())
                     .map_err(A::Error::custom)?,
-                has_lease: kv.lease.is_some_and(|id| id != 0 && id != "0"),
+                has_lease: kv.lease.is_some_and(|id| is_set(&id)),
             };
             (self.emit)(item).map_err(A::Error::custom)?;
         }

@@ -1,7 +1,7 @@
-//! Finds JSON and YAML values that stop parsing, by the rules of the console's `syntax.js`.
+//! Finds JSON and YAML values that stop parsing. The console's editor has its YAML checked here too.
 
 use serde::de::IgnoredAny;
-use yaml::{Kind, Parser};
+use yaml::{Event, Invalid, Kind, Parser};
 
 use crate::diff::as_text;
 use crate::files::document::Format;
@@ -50,28 +50,71 @@ fn error(value: &[u8], format: Format) -> Option<String> {
         return Some(format!("invalid JSON: {why}"));
     }
 
+    let why = yaml_error(value)?;
+    Some(format!(
+        "invalid YAML: {} at line {} column {}",
+        why.problem, why.place.line, why.place.character
+    ))
+}
+
+/// The events of a text, up to its end, its first error or [`DEPTH_MAX`].
+fn events(value: &[u8]) -> impl Iterator<Item = Result<Event, Invalid>> {
     let mut parser = Parser::from_reader(Box::new(value));
-    let mut depth = 0_usize;
-    while depth <= DEPTH_MAX {
-        match parser.event().map(|event| event.kind) {
-            Ok(Kind::StreamEnd) => break,
-            Ok(Kind::MappingStart | Kind::SequenceStart) => depth += 1,
-            Ok(Kind::Other) => depth = depth.saturating_sub(1),
-            Ok(_) => {}
-            Err(why) => {
-                return Some(format!(
-                    "invalid YAML: {} at line {} column {}",
-                    why.problem, why.place.line, why.place.character
-                ));
-            }
+    let mut depth = Some(0_usize);
+    std::iter::from_fn(move || {
+        let open = depth.filter(|depth| *depth <= DEPTH_MAX)?;
+        let event = parser.event();
+        depth = match event.as_ref().map(|event| &event.kind) {
+            Ok(Kind::StreamEnd) | Err(_) => None,
+            Ok(Kind::MappingStart | Kind::SequenceStart) => Some(open + 1),
+            Ok(Kind::Other) => Some(open.saturating_sub(1)),
+            Ok(_) => Some(open),
+        };
+        Some(event)
+    })
+}
+
+/// The first syntax error.
+pub fn yaml_error(value: &[u8]) -> Option<Invalid> {
+    events(value).find_map(Result::err)
+}
+
+/// Whether both texts are certainly valid, and differ only in layout and comments.
+pub fn is_same_yaml(one: &[u8], other: &[u8]) -> bool {
+    for pair in events(one).zip(events(other)) {
+        match pair {
+            (Ok(a), Ok(b)) if (&a.kind, &a.anchor) != (&b.kind, &b.anchor) => break,
+            (Ok(a), Ok(_)) if a.kind == Kind::StreamEnd => return true,
+            (Ok(_), Ok(_)) => {}
+            _ => break,
         }
     }
-    None
+    false
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_layout_may_differ_between_the_same_yaml() {
+        let deep = "[".repeat(300) + &"]".repeat(300);
+        for (one, other, is_same) in [
+            ("a:\n    - 1\n", "a:\n  - 1 # one\n", true),
+            ("a:\n  b: 1\n", "a:\nb: 1\n", false),
+            ("a: |\n  x\n   y\n", "a: |\n  x\n  y\n", false),
+            ("a: no", "a: 'no'", false),
+            ("a: 1", "a: 1\nb: 2", false),
+            ("a: [", "a: [", false),
+            (&deep, &deep, false),
+        ] {
+            assert_eq!(
+                is_same_yaml(one.as_bytes(), other.as_bytes()),
+                is_same,
+                "{one}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_value_that_stops_parsing_is_reported() {

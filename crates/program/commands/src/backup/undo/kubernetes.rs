@@ -10,8 +10,9 @@ use clap::{Arg, ArgMatches};
 use cli::CommandError;
 use cli::flags::{Given as _, list, text};
 use client::concurrency::end_of_prefix;
+use keys::undo::Span;
 
-use super::selection::Span;
+use super::selection::has_keys;
 use crate::backup::changes::KeySource;
 use crate::shared_flags::is_given;
 
@@ -87,7 +88,7 @@ impl Namespaces {
                 .map(|resource| Span::prefix([&resource[..], name.as_bytes(), b"/"].concat()));
             let mut existed = false;
             for span in std::iter::once(self.object(name)).chain(contents) {
-                existed = existed || span.has_keys(past).await?;
+                existed = existed || has_keys(&span, past).await?;
                 spans.insert(span);
             }
             if !existed {
