@@ -109,6 +109,14 @@ table! {
     ConsoleSearch   Exact("/console/api/search")   []                                 [Keys],
     ConsoleUsage    Exact("/console/api/usage")    []                                 [Keys],
     ConsoleServices Exact("/console/api/services") []                                 [Keys V2],
+    ConsoleHosts    Exact("/console/api/hosts")    []                                 [Keys],
+    ConsoleLeases   Exact("/console/api/leases")   []                                 [Leases LeasedKeys],
+    // One preview at a time, within `Share::ConsoleCall`.
+    ConsoleImport   Exact("/console/api/import")   []                                 [Keys],
+    ConsoleUndo     Exact("/console/api/undo")     []                                 [Keys],
+    // Its changes are ordinary transactions of the caller.
+    ConsoleApply    Exact("/console/api/apply")    [OfMethod]                         [],
+    ConsoleYaml     Exact("/console/api/yaml")     []                                 [],
     ConsoleTop      Exact("/console/api/top")      []                                 [],
     // One search at a time, with a result of bounded size.
     ConsoleHistory  Exact("/console/api/history")  []                                 [] Snapshot,

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! browser --> guard --> files                      the pages
-//!                   `-> keys::{level, scan} --> Ranges --> a member's own calls, or a cluster by gRPC
+//!                   `-> keys, calls --> Client --> a member's own calls, or a cluster by gRPC
 //! ```
 //!
 //! A member serves it from `api::http::console`, and `quorate console` from [`standalone`]. It knows no
-//! member: it reads keys as any client does, with the user's permissions. `docs/operate/console.md` has the routes.
+//! member: it reads keys as any client does, with the user's permissions. `docs/reference/http-api.md` has the routes.
 
+pub mod calls;
 pub mod files;
 pub mod guard;
 pub mod keys;

@@ -135,6 +135,7 @@ shares! {
     ServicePage 1/16, 8 * MIB, 32 * MIB, FIXED, "One page of service keys";
     ServiceV2Keys 1/32, 256 * KIB, 32 * MIB, FIXED, "The response with all service keys of the v2 API";
     ServiceListing 1/2, 0, ANY, FIXED, "The limit from which those shares are calculated for the console";
+    ConsoleCall 1/64, 3 * MIB, 128 * MIB, FIXED, "One request of the console, and one preview of its changes";
 
     // Other programs.
     ProxyStreams 3/4, 0, ANY, FIXED, "gRPC proxy: usage above which new streams are rejected";

@@ -4,8 +4,10 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use client::Client;
 use config::Console;
+use console::calls;
 use console::keys::PAGE_BYTES;
 use console::{API, HOME, files, guard};
 use contain::core_async;
@@ -30,10 +32,13 @@ use transport::url::Url;
 
 use super::routes::Exchange;
 use super::{admin, not_found, top, v2, v3};
-use crate::admission::{Cost, admit, body_limit};
+use crate::admission::{Anonymous, Cost, admit, body_limit};
 use crate::call::Call;
 use crate::shard::Shard;
-use crate::{grpc, invoke, message};
+use crate::{access, grpc, invoke, message};
+
+/// In low memory, keys can still be deleted.
+const CALL_BYTES_MIN: u64 = 256 << 10;
 
 /// Redirects a browser from `/` to the console. Other clients get 404, as in etcd.
 pub(super) fn welcome(exchange: &Exchange) -> Response<Body> {
@@ -144,6 +149,11 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
         },
         Err(why) => return v3::refuse(&why),
     };
+    if let Some(call) = calls::Call::named(name) {
+        return Box::pin(answer_call(call, exchange, visitor))
+            .await
+            .unwrap_or_else(|why| transport::json::refuse(&why));
+    }
     let answer = match name {
         "session" => Ok(visitor.session()),
         "overview" => visitor.overview().await,
@@ -252,7 +262,47 @@ async fn list_services(exchange: Exchange<'_>, visitor: Visitor) -> Result<Respo
     }
     let text = listing.to_json();
     drop((listing, turn));
+    admitted_json(client, text).await
+}
 
+/// Answers a call that `quorate console` has too. It needs a user, before it takes a turn or memory.
+async fn answer_call(
+    call: calls::Call,
+    exchange: Exchange<'_>,
+    visitor: Visitor,
+) -> Result<Response<Body>, Status> {
+    let as_reader = visitor.begin(Method::Range);
+    let is_user = core_async(access::authorize_locally(&as_reader)).await;
+    is_user.map_err(grpc::status)?;
+
+    let client = exchange.client;
+    let member = &client.shard.member;
+    let memory = &member.settings().memory;
+    let usual = &client.shard.settings.services_prefix;
+    let request = calls::Request {
+        is_post: exchange.request.method() == http::Method::POST,
+        query: exchange.request.uri().query(),
+        prefixes: Prefixes::in_query(None, usual).map_err(Status::internal)?,
+        limits: service_limits(&client.shard),
+        // A preview holds about five copies at its peak.
+        bytes_max: memory
+            .share(limits::Share::ConsoleCall)
+            .min(memory.headroom() / 8)
+            .max(CALL_BYTES_MIN) as usize,
+        boundary: member.metrics.console.clone(),
+    };
+    let read_body = async move |bytes_max| match exchange.body {
+        Some(body) => {
+            let read = body_limit::read(body, client, bytes_max);
+            core_async(read).await.map_err(grpc::status)
+        }
+        None => Ok(Some(Bytes::new())),
+    };
+    let text = call.answer(&visitor, &request, read_body).await?;
+    admitted_json(client, text).await
+}
+
+async fn admitted_json(client: &Anonymous, text: String) -> Result<Response<Body>, Status> {
     let bytes = text.len();
     let kept = bytes;
     let permit = core_async(async { admit(client, Cost::Response { bytes, kept }).await }).await;
@@ -280,6 +330,7 @@ impl Visitor {
         let view = self.shard.member.view.load();
         json!({
             "hasUsers": view.auth().is_enabled(),
+            "hasQuorum": contain::core(|| self.shard.member.raft.has_leader()),
             "hasBackupHistory": self.may_search_backups(),
             "user": self.user(),
             "isManaged": self.shard.member.settings().managed.is_some(),

@@ -50,6 +50,7 @@ fn served(route: Route) -> (Served, Handler) {
         Version         => (Served::ToClients, |x| Box::pin(get(x, async |x| version(&x.client.shard.member)))),
         Variables       => (Served::ToClients, |x| Box::pin(get(x, async |x| variables(&x.client.shard)))),
         Console | ConsoleGateway | ConsoleV2Keys | ConsoleOverview | ConsoleLevel | ConsoleSearch | ConsoleUsage | ConsoleServices | ConsoleTop | ConsoleHistory
+        | ConsoleHosts | ConsoleLeases | ConsoleImport | ConsoleUndo | ConsoleApply | ConsoleYaml
                         => (Served::ToClients, |x| Box::pin(console::answer(x))),
         Root            => (Served::ToClients, |x| Box::pin(async move { console::welcome(&x) })),
         Profiles | LogLevel

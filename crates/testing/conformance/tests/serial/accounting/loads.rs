@@ -437,6 +437,11 @@ async fn request(client: &Client, route: Route, data: Data, number: u64) -> Outc
             send("PUT", &format!("/{name}?lease={LEASE}"), "v".into()).await
         }
         (Route::Text, Data::History) => send("PUT", "/text", "v".into()).await,
+        (Route::ConsoleApply, _) => {
+            let change = json!({ "key": STANDARD.encode(item), "value": "" });
+            let request = json!({ "changes": [change], "mode": "skip-rejected" });
+            send("POST", "", request.to_string()).await
+        }
         (_, Data::OfMethod) => {
             send(
                 "POST",

@@ -189,6 +189,15 @@ async fn request(client: &Client, route: Route) -> Outcome {
         Route::GatewayBeta | Route::GatewayAlpha | Route::ConsoleGateway => {
             post("auth/role/list", json!({})).await
         }
+        Route::ConsoleImport => {
+            // `{"a":""}`, which deletes the loads' keys.
+            let file = json!({ "name": "a.json", "content": "eyJhIjoiIn0=", "prefix": "Lw==", "prune": true });
+            post("", file).await
+        }
+        Route::ConsoleUndo => {
+            let all = json!({ "key": "", "prefix": true });
+            post("", json!({ "selection": [all], "revision": 1, "past": [] })).await
+        }
         Route::ConsoleSearch => get("?text=0").await,
         Route::V2Members
         | Route::V2Machines
@@ -198,6 +207,8 @@ async fn request(client: &Client, route: Route) -> Outcome {
         | Route::ConsoleOverview
         | Route::ConsoleLevel
         | Route::ConsoleUsage
+        | Route::ConsoleHosts
+        | Route::ConsoleLeases
         | Route::ConsoleServices => get("").await,
         _ => panic!("the response of {route:?} grows: add a request for the largest one"),
     }

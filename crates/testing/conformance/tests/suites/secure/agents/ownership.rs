@@ -170,6 +170,12 @@ fn harmful_over_http(route: Route) -> Vec<(&'static str, String, String, u16)> {
         Route::V2Keys | Route::V2Users | Route::V2Roles | Route::V2NewList => {
             vec![("PUT", format!("/{INSTANCE}?value=x"), String::new(), 404)]
         }
+        Route::ConsoleApply => {
+            let change = json!({ "key": STANDARD.encode(INSTANCE), "value": null });
+            let request = json!({ "changes": [change], "mode": "atomic" });
+            // Its response lists the change as denied.
+            vec![("POST", String::new(), request.to_string(), 200)]
+        }
         Route::ConsoleV2Keys => vec![("PUT", format!("{INSTANCE}?value=x"), String::new(), 404)],
         _ => {
             let changes = changes_keys_or_leases(route.growth().resident);
