@@ -110,7 +110,18 @@ export async function cluster(count, flags = []) {
 export async function open(test, url, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1360, height: 860 }, locale: 'en-GB', reducedMotion: 'reduce', ...options });
   context.setDefaultTimeout(TIMEOUT_MS);
-  const [page, errors] = [await context.newPage(), []];
+  const errors = [];
+  test.after(async () => {
+    await context.close();
+    assert.deepEqual(errors, []);
+  });
+  const page = await context.newPage();
+  const steps = stepsOf(test, page, errors);
+  await page.goto(url);
+  return steps;
+}
+
+function stepsOf(test, page, errors) {
   page.on('pageerror', (error) => errors.push(error.stack));
   page.on('console', (message) => /Content.Security|Trusted/i.test(message.text()) && errors.push(message.text()));
   // A page that cannot load a module otherwise shows only as a timeout.
@@ -118,12 +129,14 @@ export async function open(test, url, options = {}) {
     const { errorText } = request.failure();
     if (errorText !== 'net::ERR_ABORTED') test.diagnostic(`${request.url()}: ${errorText}`);
   });
-  test.after(async () => {
-    await context.close();
-    assert.deepEqual(errors, []);
-  });
   const front = page.locator('dialog:last-of-type, body:not(:has(dialog))');
-  const steps = {
+  return {
+    page,
+    /** Opens another tab, which gets a copy of this one's session storage. */
+    async duplicate() {
+      const [other] = await Promise.all([page.context().waitForEvent('page'), page.evaluate(() => void open(location.href))]);
+      return stepsOf(test, other, errors);
+    },
     sees: (text) => page.getByText(text).filter({ visible: true }).first().waitFor(),
     press: (name) => front.getByRole('button', { name, exact: true }).first().click(),
     /** Presses a button of the dialog that is about to open. */
@@ -160,6 +173,4 @@ export async function open(test, url, options = {}) {
       }
     },
   };
-  await page.goto(url);
-  return { page, ...steps };
 }

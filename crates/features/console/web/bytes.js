@@ -14,8 +14,10 @@ export function toArray(bytes) {
 }
 
 /** @param {string} text */
-export function fromText(text) {
-  const array = new TextEncoder().encode(text);
+export const fromText = (text) => fromArray(new TextEncoder().encode(text));
+
+/** @param {Uint8Array} array */
+export function fromArray(array) {
   let bytes = '';
   for (let at = 0; at < array.length; at += 8192) bytes += String.fromCharCode(...array.subarray(at, at + 8192));
   return bytes;
@@ -41,6 +43,12 @@ export function show(bytes) {
     return text === null || HIDDEN.test(text) ? character.replace(/[^]/g, (byte) => `\\x${hex(byte)}`) : text;
   });
 }
+
+/** Drops the parts of characters that a cut has left at both ends. @param {string} bytes */
+export const clip = (bytes) => bytes.replace(/^[\x80-\xbf]{1,3}|(?:[\xc2-\xdf]|[\xe0-\xef][\x80-\xbf]?|[\xf0-\xf4][\x80-\xbf]{0,2})$/g, '');
+
+/** A part of a value, on one line. Show it with `show`. @param {string} bytes cut anywhere */
+export const excerpt = (bytes) => clip(bytes).replace(/[\t\n\r]+/g, ' ');
 
 /** The reverse of `show`. @param {string} text */
 export function typed(text) {

@@ -1,9 +1,12 @@
 // The building blocks of all views. Text only ever becomes text nodes.
 
-import { show } from './bytes.js';
+import { clip, show } from './bytes.js';
+import { explain, isAbort } from './errors.js';
 import { t } from './i18n.js';
 
 /** @typedef {Node | string | false | null | undefined} Child */
+
+export const NAME_BYTES = 600;
 
 /**
  * An element. Attributes named `on…` are listeners; `false` and `undefined` leave one out.
@@ -25,38 +28,52 @@ export function fill(element, ...children) {
   element.replaceChildren(...children.flat().flatMap((child) => (child ? [child] : [])));
 }
 
-/** Replaces the content, and keeps the focus and the scrolling. @param {HTMLElement} element @param {Child[]} content */
+/** Replaces the content, and keeps the focus, the scrolling and what is unfolded. @param {HTMLElement} element @param {Child[]} content */
 export function update(element, content) {
-  const stops = () => [...element.querySelectorAll('a, button, .scroll')];
-  const before = stops().map((stop) => ({ hasFocus: stop === document.activeElement, left: stop.scrollLeft, label: stop.ariaLabel ?? stop.textContent }));
+  const nodes = content.filter(Boolean);
+  if (nodes.length === element.childNodes.length && nodes.every((node, at) => node === element.childNodes[at])) return;
+
+  /** The parts with a state, by their labels. Equal labels are numbered. */
+  const stops = () => {
+    const counts = new Map();
+    return new Map([...element.querySelectorAll('a, button, input, select, textarea, summary, pre, .scroll')].map((stop) => {
+      const label = `${stop.tagName} ${stop.ariaLabel ?? stop.getAttribute('href') ?? (stop.tagName === 'PRE' ? '' : stop.textContent)}`;
+      counts.set(label, (counts.get(label) ?? 0) + 1);
+      return [`${counts.get(label)} ${label}`, /** @type {HTMLElement} */ (stop)];
+    }));
+  };
+  const before = [...stops()].map(([label, stop]) => ({ label, hasFocus: stop === document.activeElement, left: stop.scrollLeft, top: stop.scrollTop, isOpen: stop.matches('[open] > summary') }));
   fill(element, content);
-  stops().forEach((stop, at) => {
-    if (before[at]?.label !== (stop.ariaLabel ?? stop.textContent)) return;
-    stop.scrollLeft = before[at].left;
-    if (before[at].hasFocus) /** @type {HTMLElement} */ (stop).focus({ preventScroll: true });
-  });
+  const after = stops();
+  for (const { label, hasFocus, left, top, isOpen } of before) {
+    const stop = after.get(label);
+    if (isOpen) stop?.parentElement?.setAttribute('open', '');
+    if (left || top) stop?.scrollTo(left, top);
+    if (hasFocus) stop?.focus({ preventScroll: true });
+  }
 }
 
 /** The name of a key, cut if it is very long. @param {string} bytes */
 export function name(bytes) {
   if (!bytes) return h('i', {}, t('(no name)'));
-  return h('bdi', { class: 'name' }, show(bytes.slice(0, 600)) + (bytes.length > 600 ? '…' : ''));
+  return h('bdi', { class: 'name' }, bytes.length > NAME_BYTES ? `${show(clip(bytes.slice(0, NAME_BYTES)))}…` : show(bytes));
 }
 
 /** A button that reports the failure of its action. @param {string} text @param {() => unknown} act */
 export function button(text, act, kind = '') {
-  let isBusy = false;
   const onclick = async () => {
-    if (isBusy) return;
-    isBusy = true;
+    if (element.classList.contains('busy')) return;
+    element.classList.add('busy');
     try {
       await act();
     } catch (error) {
       if (!isAbort(error)) toast(explain(error));
     }
-    isBusy = false;
+    element.classList.remove('busy');
   };
-  return h('button', { type: 'button', class: kind, onclick }, text);
+  /** @type {HTMLButtonElement} */
+  const element = h('button', { type: 'button', class: kind, onclick }, text);
+  return element;
 }
 
 /** @param {string} label @param {HTMLElement} input */
@@ -107,32 +124,38 @@ export const empty = (title, ...rest) => h('div', { class: 'empty' }, h('strong'
 /** @param {...Child} content */
 export const note = (...content) => h('p', { class: 'note' }, ...content);
 
-/** @param {unknown} error */
-export const isAbort = (error) => error instanceof DOMException && error.name === 'AbortError';
-
-/** What has happened, and what to do. @param {unknown} error */
-export function explain(error) {
-  const text = error instanceof Error ? error.message : String(error);
-  if (text.includes('has been compacted')) return t('This revision has been compacted. Choose a later one.');
-  if (text.includes('future revision')) return t('The cluster has not reached this revision.');
-  if (text.includes('permission denied')) return t('Permission denied. See the Access page for details.');
-  if (/too large|larger than max/.test(text)) return t('The request exceeds the size limit (--max-request-bytes).');
-  if (/no leader|timed out/.test(text)) return t('The request timed out. See the Cluster page for the cause. ({0})', text);
-  return text;
-}
+/** @param {...Child} content */
+export const warning = (...content) => h('p', { class: 'problem warn' }, h('span', {}, ...content));
 
 /** @param {unknown} error @param {() => unknown} [retry] */
 export const failure = (error, retry) => h('div', { class: 'problem bad', role: 'alert' }, h('span', {}, explain(error)), retry && button(t('Try again'), retry));
 
-/** Fills an element when its content has arrived. @param {HTMLElement} element @param {() => Promise<Child | Child[]>} make */
-export async function load(element, make) {
-  element.setAttribute('aria-busy', 'true');
-  try {
-    fill(element, await make());
-  } catch (error) {
-    if (!isAbort(error)) fill(element, failure(error, () => load(element, make)));
-  }
-  element.removeAttribute('aria-busy');
+/**
+ * Shortens long lists. The result takes a list's name and items, and returns those to show, and a button for more.
+ * @param {() => unknown} redraw
+ * @returns {<Item>(id: string, items: Item[]) => [Item[], Child]}
+ */
+export function pager(redraw, first = 50) {
+  /** @type {Map<string, number>} */
+  const counts = new Map();
+  return (id, items) => {
+    const count = counts.get(id) ?? first;
+    const text = items.length <= 10 * count ? t('Show all {0}', items.length) : t('Show {0} of {1}', 10 * count, items.length);
+    return [items.slice(0, count), items.length > count && h('div', {}, button(text, () => counts.set(id, 10 * count) && redraw()))];
+  };
+}
+
+/** A list in a dialog, of which every row can be reached. @template Item @param {Item[]} items @param {(item: Item) => Child | Child[]} itemOf */
+export function list(items, itemOf) {
+  const [rows, end] = [h('ul', { class: 'preview', tabindex: 0 }), h('div')];
+  const draw = () => {
+    const [shown, more] = limit('', items);
+    for (const item of shown.slice(rows.children.length)) rows.append(h('li', {}, itemOf(item)));
+    fill(end, more);
+  };
+  const limit = pager(draw, 100);
+  draw();
+  return h('div', { class: 'stack' }, rows, end);
 }
 
 export const toasts = h('div', { class: 'toasts', role: 'status' });
@@ -141,41 +164,6 @@ export const toasts = h('div', { class: 'toasts', role: 'status' });
 export function toast(text) {
   const line = toasts.appendChild(h('p', {}, text));
   setTimeout(() => line.remove(), 6000);
-}
-
-/**
- * A form in front of the page. After a failure it stays open, with all that was typed.
- * @param {{ title: string, content: (Child | Child[])[], action?: string, isDangerous?: boolean, act?: (signal: AbortSignal) => unknown }} form
- * @returns {Promise<boolean>} whether the action was done
- */
-export function ask({ title, content, action, isDangerous, act }) {
-  const [problem, ended] = [h('div'), new AbortController()];
-  const submit = h('button', { class: isDangerous ? 'danger' : 'primary' }, action);
-  /** @type {Promise<unknown>} */
-  let acting = Promise.resolve();
-  let wasStarted = false;
-  const onsubmit = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    submit.disabled = wasStarted = true;
-    try {
-      await (acting = (async () => act?.(ended.signal))());
-      dialog.close();
-    } catch (error) {
-      fill(problem, !isAbort(error) && failure(error));
-    }
-    submit.disabled = false;
-  };
-  const buttons = h('div', { class: 'row end' }, button(action ? t('Cancel') : t('Close'), () => dialog.close()), action && submit);
-  /** @type {HTMLDialogElement} */
-  const dialog = h('dialog', { 'aria-label': title }, h('form', { onsubmit }, h('h2', {}, title), ...content, problem, buttons));
-  document.body.appendChild(dialog).showModal();
-  addEventListener('hashchange', () => dialog.close(), { signal: ended.signal });
-  return new Promise((resolve) => dialog.addEventListener('close', () => {
-    ended.abort();
-    dialog.remove();
-    // A call that is under way can't be taken back, so its outcome counts.
-    acting.then(() => resolve(wasStarted), () => resolve(false));
-  }));
 }
 
 /** @param {string} file @param {BlobPart[]} parts */

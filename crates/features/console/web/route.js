@@ -19,3 +19,9 @@ export function current() {
   const params = Object.fromEntries(pairs.flatMap((pair) => (pair ? [[pair[1], unescape(pair[2])]] : [])));
   return { view, params };
 }
+
+/** Puts a filter into the URL, without showing the view again. @param {Params} params */
+export function remember(params) {
+  const now = current();
+  history.replaceState(null, '', link(now.view, { ...now.params, ...params }));
+}
