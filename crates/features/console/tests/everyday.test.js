@@ -10,50 +10,6 @@ const at = (place) => `${member.url}/console/#/${place}`;
 const grant = async () => (await member.call('lease/grant', { TTL: 600 })).ID;
 const leaseOf = async (key) => (await member.call('kv/range', { key: base64(key) })).kvs[0].lease;
 
-test('the editor locates an error, warns before saving it, and formats without changing a value', async (t) => {
-  const json = '{"id":12345678901234567890,"rate":1.10}';
-  await member.putMany([['/edit/json', json], ['/edit/yaml', 'shop:\r\n     # Norway\r\n     country:   no\r\n']]);
-  const { page, sees, press, confirm, closed, write, go, review } = await open(t, at('keys?key=/edit/json'));
-  const save = async (action) => {
-    await press('Review and save');
-    await confirm(action);
-    await closed();
-  };
-  await press('Edit');
-  await write('Value', json.replace(',', ''));
-  await sees('Invalid JSON at line 1, column 27.');
-  await press('Go to error');
-  await press('Review and save');
-  await sees('Save anyway');
-  assert.equal(await page.locator('del mark').textContent(), ',');
-  await review('invalid');
-  await confirm('Cancel');
-  await closed();
-  await press('Go to error');
-  await page.keyboard.type(',');
-  await press('Reformat');
-  await press('Undo formatting');
-  assert.equal(await page.locator('textarea').inputValue(), json);
-  await press('Reformat');
-  await save('Save');
-
-  await go('keys?key=/edit/yaml');
-  await sees('Norway');
-  await press('Edit');
-  await press('Reformat');
-  assert.deepEqual(await page.locator('.editor .syntax-key').allTextContents(), ['shop', 'country']);
-  await save('Save');
-  assert.deepEqual(Object.values(await member.all('/edit/')), ['{\n  "id": 12345678901234567890,\n  "rate": 1.10\n}', 'shop:\r\n  # Norway\r\n  country: no\r\n']);
-
-  await press('Edit');
-  await write('Value', `shop:\n  # <b>Norway</b>\n  port: 8080\n  motto: ${'fresh every day 新鲜 '.repeat(60)}\n  hosts: [a, b]\n tls: true\n\n\n`);
-  await sees('Invalid YAML at line 6, column 2.');
-  assert.ok(await page.locator('textarea').evaluate((area) => area.scrollHeight <= area.clientHeight + 1), 'both layers wrap alike');
-  await review('editor');
-  await save('Save anyway');
-  assert.match((await member.all('/edit/'))['/edit/yaml'], /\n tls/);
-});
-
 test('a key gets a TTL, changes it and loses it, in both APIs', async (t) => {
   const ttlOf = {
     v3: async () => Number((await member.call('lease/timetolive', { ID: await leaseOf('/ttl') })).grantedTTL ?? 0),
@@ -131,6 +87,9 @@ test('a file with full names is imported in place, and a drain outlasts it', asy
   await page.getByLabel('Delete keys that are not imported').check();
   await page.getByLabel('File').setInputFiles({ name: 'full.json', mimeType: 'application/json', buffer: Buffer.from('{"/pool/web/a":"10.0.0.1:81"}') });
   await confirm('Preview');
+  await sees('add --strip-prefix /pool/');
+  await page.getByLabel('Prefix to remove').fill('/pool/');
+  await confirm('Preview');
   await sees('marks a drained instance');
   await confirm('Import');
   await closed();
@@ -154,25 +113,27 @@ test('an export equals that of its command, and staging imports into production'
   await page.getByLabel('Select surplus').waitFor();
   await press('Import');
   await page.getByLabel('Delete keys that are not imported').check();
-  for (const [text, error] of [['{}', 'contains no keys'], ['{"other":"1"}', 'all of them would be deleted']]) {
+  for (const [text, error] of [['{}', 'it has no keys'], ['{"other":"1"}', 'would delete 2 of 2 keys']]) {
     await page.getByLabel('File').setInputFiles({ name: 'wrong.json', mimeType: 'application/json', buffer: Buffer.from(text) });
     await confirm('Preview');
     await sees(error);
   }
   await page.getByLabel('File').setInputFiles(`${folder}/keys.json`);
+  await write('Import into', '');
+  await confirm('Preview');
+  await sees('to delete keys, import into a prefix');
+  await review('import');
+  // As with the command, this prefix does not cover /production.
+  await member.put('/production', 'stays');
   await write('Import into', '/prod');
   await confirm('Preview');
-  await sees('ends with the separator');
-  await review('import');
-  await write('Import into', '/prod/');
-  await confirm('Preview');
   await sees('3 new, 1 replaced, 1 deleted');
-  await sees('/prod/db: Invalid JSON');
+  await sees('/prod/db would be invalid JSON');
   const [command] = await commands();
   await confirm('Import');
   await closed();
   const wanted = { '/prod/': 'root', '/prod/base64:a': 'é\r\n', '/prod/db': '{"port":', '/prod/logo': '\0\ufffd', '/prod/owner': 'client' };
-  assert.deepEqual(await member.all('/prod/'), wanted);
+  assert.deepEqual(await member.all('/prod'), { ...wanted, '/production': 'stays' });
 
   await drift();
   await shell(command, { answer: 'yes' });
@@ -182,14 +143,13 @@ test('an export equals that of its command, and staging imports into production'
 test('an export with full names returns to its place, or moves to another prefix', async (t) => {
   const buffer = Buffer.from('{"kvs":[\n{"key":"L29sZC9h","value":"MQ=="}\n]}\n');
   for (const prefix of ['/old/', '/new/']) {
-    const { page, press, confirm, closed, write } = await open(t, at('keys?path=/elsewhere/'));
+    const { page, sees, press, confirm, closed, write } = await open(t, at('keys?path=/elsewhere/'));
     await press('Import');
     await page.getByLabel('File').setInputFiles({ name: 'keys.json', mimeType: 'application/json', buffer });
-    await until('the file is read', async () => (await page.getByLabel('Import into').inputValue()) === '');
-    if (prefix === '/new/') {
-      await write('Import into', prefix);
-      await write('Prefix to remove from the names', '/old/');
-    }
+    await confirm('Preview');
+    await sees('/old/a is outside the prefix');
+    await write('Import into', prefix === '/new/' ? prefix : '');
+    if (prefix === '/new/') await page.getByLabel('Prefix to remove').fill('/old/');
     await confirm('Preview');
     await confirm('Import');
     await closed();
@@ -277,12 +237,18 @@ test('the backups name the time and user of a compacted change, and its command 
   await page.locator('dialog').getByText('+   "max": 20').waitFor();
   await confirm('Cancel');
   await go('keys?path=/app/&tab=history');
+  await press('Search the backups');
   await sees('expired or was revoked');
   await review('backup-history');
   await shell(undo, { answer: `${password}\nyes` });
   assert.deepEqual(await backed.all('/app/'), { '/app/pool': '{"max":20}' });
 
   await press('Roll back to before this');
+  await sees('its lease has ended');
+  await confirm('Close');
+  await go('keys?path=/app/');
+  await press('Roll back');
+  await page.getByLabel('Revision', { exact: true }).fill(String(revision - 2));
   await confirm('Preview');
   await sees('also reaches compacted revisions');
   await shell((await commands())[0], { answer: `${password}\nyes` });

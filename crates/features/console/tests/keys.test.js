@@ -133,7 +133,7 @@ test('folders and selections are copied, renamed, exported, imported and deleted
   const choose = (buffer) => page.getByLabel('File').setInputFiles({ name: 'keys.json', mimeType: 'application/json', buffer });
   await choose(file.subarray(0, 500));
   await confirm('Preview');
-  await sees('may be truncated');
+  await sees('invalid JSON: EOF');
   await choose(Buffer.concat([Buffer.from('\ufeff'), file]));
   await confirm('Preview');
   await confirm('Import');
@@ -160,7 +160,7 @@ test('an action stops when its dialog is closed, and says how far it has come', 
   const { page, sees, press, confirm, closed } = await open(t, at('keys?path=/stop/'));
   await page.getByLabel('Select all shown').check();
   await press('Delete');
-  const held = new Promise((resolve) => page.route('**/kv/txn', resolve, { times: 1 }));
+  const held = new Promise((resolve) => page.route('**/api/apply', resolve, { times: 1 }));
   await sees('Delete 3 keys');
   await confirm('Delete 3 keys');
   const call = await held;
@@ -222,11 +222,10 @@ test('history shows differences across a deletion, brings a value back, and ends
   const newest = await member.put('/past/a', '{"image":"shop:1.4","replicas":3}');
   const { page, sees, press, confirm, closed, go, review, offers } = await open(t, at('keys?key=/past/a&tab=history'));
   await sees('+   "replicas": 3');
-  await press('Find an earlier key with this name');
   await sees('+   "replicas": 1');
   await review('history');
   await page.getByRole('button', { name: 'Restore' }).last().click();
-  await confirm('Save');
+  await confirm('Restore');
   await closed();
   assert.equal((await member.all('/past/a'))['/past/a'], '{"replicas":1}');
   await go(`keys?path=/past/&revision=${second}`);

@@ -6,7 +6,7 @@ import { readFileSync, readdirSync } from 'node:fs';
 import { test } from 'node:test';
 
 Object.defineProperty(globalThis, 'navigator', { value: { languages: ['en'] } });
-const [{ escape, fromText, show, typed, unescape }, { formatsOf, kubernetes, render }, permissions, { WRITERS, parse }, { default: zh }] =
+const [{ escape, excerpt, fromText, show, typed, unescape }, { formatsOf, kubernetes, render }, permissions, { WRITERS }, { default: zh }] =
   await Promise.all(['bytes', 'formats', 'permissions', 'transfer', 'zh'].map((name) => import(`../web/${name}.js`)));
 
 /** The same strings of bytes in each run. */
@@ -52,24 +52,19 @@ test('JSON keeps its numbers and its order, and no value breaks a format', () =>
   }
 });
 
-test('files are read as people save them, and tables have no formulas', () => {
-  const items = [{ key: '\xff/a', value: '\0' }, { key: '=1+1', value: ' @x "y"' }];
+test('an export names the lease of a key, and tables have no formulas', () => {
+  const items = [{ key: '\xff/a', value: '\0', lease: '7587869753155676930' }, { key: '=1+1', value: ' @x "y"' }];
   const written = (write) => write(items).join('');
-  const text = written(WRITERS.etcdctl);
-  for (const saved of [Buffer.from(text), Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`), Buffer.from(`\ufeff${text}`, 'utf16le')]) assert.deepEqual(parse(saved), { items, hasFullNames: true });
-  for (const wrong of ['', text.slice(0, -9)]) assert.throws(() => parse(Buffer.from(wrong)), /truncated/);
-  for (const wrong of ['null', '["a"]', '"a"', '{"kvs":[{"key":"?"}]}', '{"kvs":[{}]}']) assert.throws(() => parse(Buffer.from(wrong)), /neither an export/);
+  assert.equal(written(WRITERS.etcdctl), '{"kvs":[\n{"key":"/y9h","value":"AA==","lease":7587869753155676930},\n{"key":"PTErMQ==","value":"IEB4ICJ5Ig=="}\n]}\n');
   assert.ok(written(WRITERS.csv).endsWith('"\'=1+1","\' @x ""y"""\r\n'));
 });
 
-test('a readable export keeps any name and value, and an import converts no number', () => {
-  const words = [...new Set(samples(3000, ['base64:', 'kvs', '__proto__', '"', '\\', '1', '\0', '\r\n', ...['键', '\ufeff'].map(fromText)]))];
-  const items = words.map((key, at) => ({ key, value: words.at(at - 1) }));
-  const read = (text) => parse(Buffer.from(text)).items;
-  assert.deepEqual(read(WRITERS.json(items).join('')), items);
-  assert.deepEqual(read('{"a":12345678901234567890,"b":true}').map(({ value }) => value), ['12345678901234567890', 'true']);
-  for (const value of ['1.10', 'null', '[]', '["x"]', '{"b":"c"}', '{"base64":"?"}', '"\\ud800"']) assert.throws(() => read(`{"a":${value}}`), /value of "a"/);
-  assert.throws(() => read('{"a":"1","a":"2"}'), /Duplicate key: a/);
+test('an excerpt has only whole characters, on one line', () => {
+  const bytes = fromText('aé\n键😀\r\nz');
+  for (let start = 0; start <= bytes.length; start++) {
+    for (let end = start; end <= bytes.length; end++) assert.doesNotMatch(show(excerpt(bytes.slice(start, end))), /\\x/);
+  }
+  assert.equal(show(excerpt(bytes)), 'aé 键😀 z');
 });
 
 test('the ranges of all roles count together', () => {

@@ -10,7 +10,7 @@ export const SHOWN_BYTES = 200_000;
 const DEPTH_MAX = 64;
 
 /** @param {string} text valid JSON @returns {Tree | null} null if it is nested too deeply */
-export function parseJson(text) {
+function parseJson(text) {
   const tokens = text.match(/"(?:[^"\\]+|\\.)*"|[{}[\]]|[^\s{}[\],:"]+/g) ?? [];
   let at = 0;
   /** @type {(depth: number) => Tree} */

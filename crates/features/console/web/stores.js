@@ -1,25 +1,34 @@
 // The keys of the v3 API and those of the v2 API, behind the same methods.
 
-import { get, keysOf, send, stream, v3 } from './api.js';
+import { FOREVER, change as write, get, keysOf, send, stream, v3 } from './api.js';
 import { escape, fromText } from './bytes.js';
 import { curl, curlV2, etcdctl } from './commands.js';
+import { Refusal, isRefusal } from './errors.js';
 import { t } from './i18n.js';
 import { prefixOf } from './permissions.js';
 import { query } from './route.js';
 import { may, session } from './session.js';
 
-/** @typedef {{ key: string, value: string, created: number, modified: number, version?: number, lease?: string, ttl?: number }} Pair */
+/** @typedef {{ key: string, value: string, created: number, modified: number, version?: number, lease?: string, ttl?: number, isInTimedFolder?: boolean }} Pair */
+/** @typedef {Pick<Pair, 'value' | 'modified' | 'lease' | 'ttl'>} Version */
 /** @typedef {{ key: string, isFolder: boolean, count?: number, isLeased?: boolean, preview?: string, size?: number }} Entry */
 /**
  * It is made only if the key is still `before`, and `source` is unchanged too. Then `source` is deleted.
- * @typedef {{ key: string, before: Pair | null, value: string | null, lease?: string, ttl?: number, source?: Pair }} Change
+ * @typedef {{ key: string, before: Version | null, value: string | null, lease?: string, ttl?: number, source?: Pair }} Change
  */
-/** @typedef {{ key: string, before: Pair | null, value: string }} Put */
+/** @typedef {{ key: string, before: Version | null, value: string }} Put */
+/** The effect of a rejected change on the others, as in the crate `keys`. @typedef {'atomic' | 'stop-at-rejection' | 'skip-rejected'} Mode */
+/** @typedef {{ key: string, reason: string }} Skipped */
+/** @typedef {{ changed: number, skipped: Skipped[] }} Applied */
 /** @typedef {{ hits: { key: string, excerpt: string }[], scanned: number, total: number, next?: string }} Found */
+/** Only the v2 API stores a `directory`. @typedef {{ entries: Entry[], next?: string, directory?: { ttl?: number } }} Level */
 /** @typedef {V3 | V2} Store */
 
+/** The changes of one call. The server divides them into transactions. */
+const CALL_CHANGES = 512;
+const CALL_BYTES = 1_500_000;
+/** The longest transaction of an equivalent command. */
 const TXN_CHANGES = 40;
-const TXN_BYTES = 700_000;
 const PREVIEW_BYTES = 160;
 
 /** @param {any} kv @returns {Pair} */
@@ -31,7 +40,13 @@ export function pairOf(kv) {
 /** The seconds that a lease has left; negative if it has ended. @param {string} lease @param {AbortSignal} [signal] */
 export const timeToLive = async (lease, signal) => Number((await v3('lease/timetolive', { ID: lease }, signal)).TTL ?? 0);
 
-/** @param {Change[]} changes */
+/** @param {Version & { isInTimedFolder?: boolean } | Change | null} pair */
+export const expires = (pair) => !!(pair?.lease || pair?.ttl || (pair && 'isInTimedFolder' in pair));
+
+/** @param {any[]} skipped as the server has them @returns {Skipped[]} */
+export const skippedOf = (skipped) => skipped.map(({ key, reason }) => ({ key: atob(key), reason }));
+
+/** For an equivalent command. @param {Change[]} changes */
 function txnOf(changes) {
   const same = (/** @type {string} */ key, modified = 0) => ({ key: btoa(key), target: 'MOD', mod_revision: modified });
   const remove = (/** @type {string} */ key) => ({ request_delete_range: { key: btoa(key) } });
@@ -45,6 +60,9 @@ function txnOf(changes) {
 }
 
 export class V3 {
+  /** The longest lease that etcd grants, in seconds. */
+  ttlMax = 9_000_000_000;
+
   /** @param {string} separator @param {number} revision 0 for the newest */
   constructor(separator = '/', revision = 0) {
     this.separator = separator;
@@ -60,7 +78,7 @@ export class V3 {
   /** @param {string} key */
   mayWrite = (key, isFolder = false) => !this.revision && may('WRITE', key, isFolder);
 
-  /** @param {string} prefix @param {string} [from] @returns {Promise<{ entries: Entry[], next?: string }>} */
+  /** @param {string} prefix @param {string} [from] @returns {Promise<Level>} */
   async level(prefix, from, withValues = false) {
     if (!prefix && !this.mayRead('', true)) return { entries: await this.#readable() };
     const page = await get(`level?${query({ prefix, from, values: String(withValues), separator: this.separator, revision: String(this.revision) })}`);
@@ -82,14 +100,14 @@ export class V3 {
   /** @param {object} request @param {AbortSignal} [signal] */
   #range = (request, signal) => v3('kv/range', { revision: this.revision, serializable: true, ...request }, signal);
 
-  /** @param {string} key @returns {Promise<Pair | null>} */
-  async get(key) {
-    return (await this.#range(keysOf(key))).kvs?.map(pairOf)[0] ?? null;
+  /** @param {string} key @param {AbortSignal} [signal] @returns {Promise<Pair | null>} */
+  async get(key, signal) {
+    return (await this.#range(keysOf(key), signal)).kvs?.map(pairOf)[0] ?? null;
   }
 
   /** @param {string} prefix @returns {Promise<{ count: number, revision: number, first: string[] }>} */
-  async count(prefix) {
-    const { count = 0, header, kvs = [] } = await this.#range({ ...keysOf(prefix, true), keys_only: true, limit: 10 });
+  async count(prefix, listed = 1) {
+    const { count = 0, header, kvs = [] } = await this.#range({ ...keysOf(prefix, true), keys_only: true, limit: listed });
     return { count: Number(count), revision: Number(header.revision), first: kvs.map((/** @type {any} */ kv) => atob(kv.key)) };
   }
 
@@ -97,7 +115,7 @@ export class V3 {
   async* all(prefix, signal) {
     const request = { ...keysOf(prefix, true), revision: this.revision, limit: 8 };
     for (;;) {
-      const page = await this.#range(request, signal).catch((error) => (request.limit > 1 && /larger than max/.test(error.message) ? null : Promise.reject(error)));
+      const page = await this.#range(request, signal).catch((error) => (request.limit > 1 && isRefusal(error, 'larger than max') ? null : Promise.reject(error)));
       if (!page) {
         request.limit = 1;
         continue;
@@ -121,32 +139,29 @@ export class V3 {
     }
   }
 
-  /** The first changes, as many as fit into one transaction. @param {Change[]} changes */
-  batch(changes) {
+  /** The changes of the next call. @param {Change[]} changes @param {number} first */
+  batch(changes, first) {
     let bytes = 0;
-    const fits = (/** @type {Change} */ change, /** @type {number} */ at) => (bytes += 4 * change.key.length + (change.value?.length ?? 0)) < TXN_BYTES || at === 0;
-    return changes.slice(0, TXN_CHANGES).filter(fits);
+    const fits = (/** @type {Change} */ change, /** @type {number} */ at) => (bytes += 2 * change.key.length + (change.value?.length ?? 0)) < CALL_BYTES || at === 0;
+    return changes.slice(first, first + CALL_CHANGES).filter(fits);
   }
 
-  /** Makes the first of the changes. @param {Change[]} changes @returns {Promise<boolean[]>} for each of these, whether it was made */
-  async apply(changes) {
-    const batch = this.batch(changes);
-    // A key whose lease has ended is gone, and so has changed.
-    const answer = await v3('kv/txn', txnOf(batch)).catch((error) => (error.message.includes('lease not found') ? {} : Promise.reject(error)));
-    const isMade = !!answer.succeeded;
-    if (isMade || batch.length === 1) return batch.map(() => isMade);
-    const made = [];
-    for (const change of batch) made.push(...(await this.apply([change])));
-    return made;
+  /** A key that already is as planned counts as changed, so a call can be repeated. @param {Change[]} changes @param {Mode} mode @returns {Promise<Applied>} */
+  async apply(changes, mode = 'skip-rejected') {
+    const encoded = changes.map(({ key, before, value, lease, source }) => ({
+      key: btoa(key), before: before && { modified: before.modified }, value: value && btoa(value), lease, source: source && { key: btoa(source.key), modified: source.modified },
+    }));
+    const { changed, skipped } = await write('apply', { changes: encoded, mode });
+    return { changed, skipped: skippedOf(skipped) };
   }
 
   /** Writes a key with a new lease, or with none if `ttl` is 0. @param {Put} put @param {number} ttl in seconds */
   async putWithTtl(put, ttl) {
     const lease = ttl ? (await v3('lease/grant', { TTL: ttl })).ID : undefined;
     // After an error the key may have been written, so the lease is then left to expire.
-    const [isMade] = await this.apply([{ ...put, lease }]);
-    if (lease && !isMade) await v3('lease/revoke', { ID: lease }).catch(() => {});
-    return isMade;
+    const applied = await this.apply([{ ...put, lease }]);
+    if (lease && !applied.changed) await v3('lease/revoke', { ID: lease }).catch(() => {});
+    return applied;
   }
 
   /** @param {Put} put @param {number} ttl */
@@ -190,63 +205,73 @@ export function pairOfV2(node) {
 /** Errors of the v2 API for a key that is not as expected: missing, changed, or there already. */
 const V2_MISMATCHES = [100, 101, 105];
 
-/** @param {string} verb @param {string} key @param {string} asked @param {RequestInit} [init] @returns {Promise<any>} null after a mismatch */
-export async function v2(verb, key, asked, init) {
+/** A name as the v2 API stores it. A slash at its end stays. @param {string} key */
+export function cleanV2(key) {
+  const names = key.split('/').reduce((path, name) => (name === '..' ? path.slice(0, -1) : name && name !== '.' ? [...path, name] : path), /** @type {string[]} */ ([]));
+  return `/${names.join('/')}${key.endsWith('/') && names.length ? '/' : ''}`;
+}
+
+/** @param {string} verb @param {string} key @param {string} asked @param {import('./api.js').Options} [options] @returns {Promise<any>} null after a mismatch */
+export async function v2(verb, key, asked, options) {
   const headers = { 'Content-Type': 'application/x-www-form-urlencoded' };
-  const response = await send(`v2/keys/${escape(key).replace(/^\/+/, '')}?${asked}`, { method: verb, headers, ...init });
-  const text = await response.text();
-  const answer = text.startsWith('{') ? JSON.parse(text) : { message: text.trim() };
-  if (response.ok) return { ...answer, index: Number(response.headers.get('X-Etcd-Index')) };
-  if (response.status === 404 && !answer.errorCode) throw new Error(t('This cluster does not serve the v2 API.'));
-  if (V2_MISMATCHES.includes(answer.errorCode)) return null;
-  throw new Error([answer.message, answer.cause].filter(Boolean).join(': '), { cause: answer });
+  const { response, body } = await send(`v2/keys${escape(cleanV2(key))}?${asked}`, { method: verb, headers, isChange: verb !== 'GET', ...options });
+  if (response.ok) return { ...body, index: Number(response.headers.get('X-Etcd-Index')), cluster: response.headers.get('X-Etcd-Cluster-Id') };
+  if (response.status === 404 && !body.errorCode) throw new Error(t('This cluster does not serve the v2 API.'));
+  if (V2_MISMATCHES.includes(body.errorCode)) return null;
+  throw new Refusal([body.message, body.cause].filter(Boolean).join(': '), { cause: body });
 }
 
 /** @param {Change} change */
 const conditionOf = ({ before, ttl }) => (before ? `prevIndex=${before.modified}` : 'prevExist=false') + (ttl ? `&ttl=${ttl}` : '');
 
+/** @param {boolean} exists @param {number} ttl */
+const directoryQuery = (exists, ttl) => `dir=true&prevExist=${exists}&ttl=${ttl || ''}`;
+
+/** @param {string} key @param {boolean} isMade @returns {Applied} */
+const outcome = (key, isMade) => ({ changed: Number(isMade), skipped: isMade ? [] : [{ key, reason: 'modified' }] });
+
 /** This API has neither pages nor a search. Its keys all fit into a member's memory, and so into the browser's. */
 export class V2 {
   separator = '/';
   revision = 0;
+  /** A hundred years. A time of expiry after the year 2262 would be stored as none. */
+  ttlMax = 3_153_600_000;
+  clean = cleanV2;
   mayRead = () => true;
   mayWrite = () => true;
 
-  /** @param {string} key */
-  clean(key) {
-    const names = key.split('/').reduce((path, name) => (name === '..' ? path.slice(0, -1) : name && name !== '.' ? [...path, name] : path), ['']);
-    return `/${names.filter(Boolean).join('/')}${key.endsWith('/') && names.length > 1 ? '/' : ''}`;
-  }
-
-  /** @param {string} prefix @param {string} [from] @returns {Promise<{ entries: Entry[], next?: string }>} */
+  /** @param {string} prefix @param {string} [from] @returns {Promise<Level>} */
   async level(prefix, from = '') {
+    const folder = (await v2('GET', prefix, 'sorted=true'))?.node;
     /** @type {any[]} */
-    const nodes = (await v2('GET', prefix, 'sorted=true'))?.node.nodes ?? [];
+    const nodes = folder?.nodes ?? [];
     const rest = nodes.filter((node) => fromText(node.key) >= from);
     const entry = (/** @type {any} */ node) => {
       const { key, value, ttl } = pairOfV2(node);
       return { isLeased: !!ttl, ...(node.dir ? { key: `${key}/`, isFolder: true } : { key, isFolder: false, preview: value.slice(0, PREVIEW_BYTES), size: value.length }) };
     };
-    return { entries: rest.slice(0, 200).map(entry), next: rest[200] && fromText(rest[200].key) };
+    return { entries: rest.slice(0, 200).map(entry), next: rest[200] && fromText(rest[200].key), directory: folder?.dir && folder.key ? { ttl: folder.ttl } : undefined };
   }
 
-  /** @param {string} key @returns {Promise<Pair | null>} */
-  async get(key) {
-    const node = (await v2('GET', key, ''))?.node;
+  /** @param {string} key @param {AbortSignal} [signal] @returns {Promise<Pair | null>} */
+  async get(key, signal) {
+    const node = (await v2('GET', key, '', { signal }))?.node;
     return node && !node.dir ? pairOfV2(node) : null;
   }
 
   /** @param {string} prefix @param {AbortSignal} [signal] */
   async #pairs(prefix, signal) {
-    /** @type {(node: any) => Pair[]} */
-    const leaves = (node) => (node.dir ? (node.nodes ?? []).flatMap(leaves) : [pairOfV2(node)]);
-    return leaves((await v2('GET', prefix, 'recursive=true&sorted=true', { signal }))?.node ?? { dir: true });
+    /** @type {(node: any, isTimed: boolean) => Pair[]} */
+    const leaves = (node, isTimed) => (node.dir
+      ? (node.nodes ?? []).flatMap((/** @type {any} */ child) => leaves(child, isTimed || !!node.ttl))
+      : [{ ...pairOfV2(node), ...(isTimed && { isInTimedFolder: true }) }]);
+    return leaves((await v2('GET', prefix, 'recursive=true&sorted=true', { signal }))?.node ?? { dir: true }, false);
   }
 
   /** @param {string} prefix */
-  async count(prefix) {
+  async count(prefix, listed = 1) {
     const pairs = await this.#pairs(prefix);
-    return { count: pairs.length, revision: pairs.reduce((newest, pair) => Math.max(newest, pair.modified), 0), first: pairs.slice(0, 10).map((pair) => pair.key) };
+    return { count: pairs.length, revision: pairs.reduce((newest, pair) => Math.max(newest, pair.modified), 0), first: pairs.slice(0, listed).map((pair) => pair.key) };
   }
 
   /** @param {string} prefix @param {AbortSignal} signal @returns {AsyncGenerator<Pair>} */
@@ -266,30 +291,43 @@ export class V2 {
     yield { hits: hits.slice(0, 1000), scanned: pairs.length, total: pairs.length, next: hits[1000]?.key };
   }
 
-  /** @param {Change[]} changes */
-  batch = (changes) => changes.slice(0, 1);
+  /** @param {Change[]} changes @param {number} first */
+  batch = (changes, first) => [changes[first]];
 
-  /** @param {Change[]} changes */
-  async apply([change]) {
+  /** @param {Change[]} changes one of them */
+  apply = async ([change]) => outcome(change.key, await this.#make(change));
+
+  /** As in the v3 API, a key that already is as planned counts as changed. @param {Change} change */
+  async #make(change) {
     const { key, value, source } = change;
-    if (value === null) return [!!(await v2('DELETE', key, conditionOf(change)))];
+    const isMade = async () => {
+      const now = await this.get(key, FOREVER);
+      return (now?.value ?? null) === value && (!now || !now.ttl === !change.ttl);
+    };
+    if (value === null) return !!(await v2('DELETE', key, conditionOf(change))) || isMade();
+
     // Without transactions, a look at the source is the nearest to a condition on it.
-    const timed = source || change.ttl ? await this.get(source?.key ?? key) : null;
-    if (source && timed?.modified !== source.modified) return [false];
-    const made = await v2('PUT', key, conditionOf({ ...change, ttl: timed?.ttl ?? change.ttl }), { body: `value=${escape(value)}` });
-    if (made && source) await v2('DELETE', source.key, `prevIndex=${source.modified}`);
-    return [!!made];
+    const timed = source || change.ttl ? await this.get(source?.key ?? key, FOREVER) : null;
+    if (source && timed?.modified !== source.modified) return !timed && isMade();
+    const isPut = !!(await v2('PUT', key, conditionOf({ ...change, ttl: timed?.ttl ?? change.ttl }), { body: `value=${escape(value)}` })) || (await isMade());
+    return isPut && (!source || !!(await v2('DELETE', source.key, `prevIndex=${source.modified}`)));
   }
 
   /** @param {Put} put @param {number} ttl in seconds, or 0 */
-  putWithTtl = async (put, ttl) => !!(await v2('PUT', put.key, conditionOf({ ...put, ttl }), { body: `value=${escape(put.value)}` }));
+  putWithTtl = async (put, ttl) => outcome(put.key, !!(await v2('PUT', put.key, conditionOf({ ...put, ttl }), { body: `value=${escape(put.value)}` })));
+
+  /** Creates a directory, or sets the TTL of one. @param {string} key @param {boolean} exists @param {number} ttl in seconds, or 0 */
+  putDirectory = async (key, exists, ttl) => !!(await v2('PUT', key, directoryQuery(exists, ttl)));
+
+  /** @param {string} key @param {boolean} exists @param {number} ttl */
+  directoryCommand = (key, exists, ttl) => curlV2('PUT', key, directoryQuery(exists, ttl));
 
   /** @param {Put} put @param {number} ttl */
   ttlCommands = (put, ttl) => this.changeCommands([{ ...put, ttl }]);
 
   /** @param {string} prefix @param {number} revision */
   async removeFolder(prefix, revision) {
-    return (await this.count(prefix)).revision <= revision && !!(await v2('DELETE', prefix, 'recursive=true'));
+    return (await this.count(prefix)).revision <= revision && v2('DELETE', prefix, 'recursive=true').then(() => true);
   }
 
   /** @param {string} key @param {boolean} isFolder */
@@ -303,4 +341,15 @@ export class V2 {
     const isPut = !second && change.value !== null && !change.source;
     return isPut ? [`${curlV2('PUT', change.key, conditionOf(change))} -d value=${escape(change.value ?? '')}`] : [];
   }
+}
+
+/** The first pages of a level. @param {Store} store @param {string} prefix @param {number} pages */
+export async function levelOf(store, prefix, pages, withValues = false) {
+  const level = await store.level(prefix, undefined, withValues);
+  for (let count = 1; count < pages && level.next; count++) {
+    const { entries, next } = await store.level(prefix, level.next, withValues);
+    level.entries.push(...entries);
+    level.next = next;
+  }
+  return level;
 }

@@ -1,15 +1,17 @@
 // One folder: its entries, and actions on it or on those that are selected.
 
-import { copy, exportKeys, importKeys, remove, rollBack } from '../changes.js';
+import { clip } from '../bytes.js';
+import { copy, exportKeys, remove } from '../changes.js';
 import { commands } from '../commands.js';
 import { badge, button, card, empty, fill, h, name, note, row, table } from '../dom.js';
 import { readable } from '../formats.js';
-import { size, t } from '../i18n.js';
+import { duration, size, t } from '../i18n.js';
+import { load } from '../load.js';
+import { importKeys, rollBack } from '../plans.js';
 import { link } from '../route.js';
-import { session } from '../session.js';
-import { V2, V3 } from '../stores.js';
-import { backupHistory } from './backup-history.js';
-import { create } from './key.js';
+import { V2, V3, levelOf } from '../stores.js';
+import { history, tabs } from './history.js';
+import { create, putDirectory } from './key-forms.js';
 import { otherApiNotice } from './other-api.js';
 
 /** @typedef {import('../stores.js').Entry} Entry */
@@ -18,8 +20,7 @@ import { otherApiNotice } from './other-api.js';
 function previewOf({ preview = '', size: bytes }) {
   if (bytes === undefined) return null;
   const isCut = bytes > preview.length;
-  // The cut may have split the last character.
-  const text = readable(isCut ? preview.replace(/[\xc2-\xf4][\x80-\xbf]{0,2}$/, '') : preview);
+  const text = readable(isCut ? clip(preview) : preview);
   if (!text) return h('i', { class: 'note' }, text === null ? t('binary') : t('empty'));
   return h('bdi', { class: 'excerpt' }, text, isCut && '…');
 }
@@ -30,65 +31,91 @@ function sizeOf({ count, size: bytes }) {
   return bytes !== undefined && size(bytes);
 }
 
-/** @param {import('./keys.js').Place} place @param {string} prefix @param {string} [tab] */
-export async function folder(place, prefix, tab) {
-  const { store, href, title, refresh } = place;
-  const tabTo = (/** @type {string | undefined} */ to, /** @type {string} */ text) => h('a', { href: href({ path: prefix, tab: to }), 'aria-current': to === tab && 'page' }, text);
-  const tabs = session.hasBackupHistory && store instanceof V3 && h('div', { class: 'tabs' }, tabTo(undefined, t('Entries')), tabTo('history', t('History')));
-  if (tabs && tab === 'history') return card(title(prefix, true), [], tabs, backupHistory(place, { key: prefix, isFolder: true }));
+/** A key and a folder can have the same name. @param {Entry} entry */
+const idOf = ({ key, isFolder }) => `${isFolder} ${key}`;
 
-  const present = new V3(store.separator);
+/** @param {HTMLElement} element @param {import('./keys.js').Place} place @param {string} prefix @param {string} [tab] */
+export function folder(element, place, prefix, tab) {
+  const { store, href, title, refresh, signal, everyMs } = place;
+  const [isV2, mayRead, mayWrite] = [store instanceof V2, store.mayRead(prefix, true), store.mayWrite(prefix, true)];
+  const whole = { key: prefix, isFolder: true };
+  const historyLink = href({ path: prefix, tab: 'history' });
+  const toPresent = () => refresh({ path: prefix, revision: undefined });
+  const tabBar = mayRead && tabs(place, { path: prefix }, t('Entries'), tab);
+  if (tabBar && tab === 'history') return fill(element, card(title(prefix, true), [], tabBar, history(place, { ...whole, onchange: toPresent })));
+
+  /** @type {Set<string>} */
+  const selected = new Set();
+  let pages = 1;
+  const action = (/** @type {string} */ text, /** @type {() => Promise<boolean>} */ act) => button(text, async () => (await act()) && refresh());
+
   /** @param {Entry[]} entries */
-  const rollBackButton = (entries) => store instanceof V3 && entries.every(({ key, isFolder }) => present.mayRead(key, isFolder) && present.mayWrite(key, isFolder))
-    && button(t('Roll back'), async () => (await rollBack(present, entries, store.revision)) && refresh({ path: prefix, revision: undefined }), store.revision ? 'primary' : '');
-  const [rows, actions, more] = [h('tbody'), h('div', { class: 'row actions' }), h('div')];
-  /** @type {Map<HTMLInputElement, Entry>} */
-  const boxes = new Map();
-  const [isV2, mayWrite] = [store instanceof V2, store.mayWrite(prefix, true)];
+  const rollBackButton = (entries) => !isV2 && entries.every(({ key, isFolder }) => store.mayRead(key, isFolder) && new V3().mayWrite(key, isFolder))
+    && button(t('Roll back'), async () => (await rollBack(entries, store.revision, historyLink)) && toPresent(), store.revision ? 'primary' : '');
 
-  const offer = () => {
-    const chosen = [...boxes].flatMap(([box, entry]) => (box.checked ? entry : []));
-    const entries = chosen.length ? chosen : [{ key: prefix, isFolder: true }];
+  /** @param {Entry[]} chosen */
+  const actions = (chosen) => {
+    // A selection whose keys have vanished must not turn into the whole folder.
+    const entries = selected.size ? chosen : [whole];
     const from = chosen.length === 1 ? chosen[0].key : prefix || (isV2 ? '/' : '');
     const mayChange = (chosen.length > 0 || !!prefix) && entries.every(({ key, isFolder }) => store.mayWrite(key, isFolder));
-    const action = (/** @type {string} */ text, /** @type {() => Promise<boolean>} */ act) => button(text, async () => (await act()) && refresh());
-    fill(actions,
-      note(chosen.length ? t('{0} selected:', chosen.length) : t('Entire folder:')),
+    const buttons = !entries.length ? [button(t('Clear the selection'), () => choose([], false))] : [
       entries.every(({ key, isFolder }) => store.mayRead(key, isFolder)) && action(t('Export'), () => exportKeys(store, entries, prefix)),
       rollBackButton(entries),
-      mayChange && [action(t('Duplicate'), () => copy(store, entries, from, false)), action(t('Rename'), () => copy(store, entries, from, true)), action(t('Delete'), () => remove(store, entries))]);
-    actions.hidden = actions.children.length === 1;
+      ...(mayChange ? [action(t('Duplicate'), () => copy(store, entries, from, false)), action(t('Rename'), () => copy(store, entries, from, true)), action(t('Delete'), () => remove(store, entries))] : []),
+    ];
+    return buttons.some(Boolean) && h('div', { class: 'row actions' }, note(selected.size ? t('{0} selected:', chosen.length) : t('Entire folder:')), buttons);
   };
 
-  /** @param {string} [from] */
-  const add = async (from) => {
-    const { entries, next } = await store.level(prefix, from, true);
-    for (const entry of entries) {
-      const { key, isFolder, isLeased } = entry;
-      const anchor = h('a', { href: href(isFolder ? { path: key } : { key }), class: isFolder ? 'folder' : 'leaf' }, name(key.slice(prefix.length)));
-      const box = h('input', { type: 'checkbox', 'aria-label': t('Select {0}', anchor.textContent ?? ''), onchange: offer });
-      boxes.set(box, entry);
-      rows.append(row(box, [anchor, ' ', isLeased && badge(t('expires'))], previewOf(entry), sizeOf(entry)));
-    }
-    fill(more, next && button(t('Show more'), () => add(next)));
+  const bar = h('div');
+  /** @type {Entry[]} */
+  let shown = [];
+  const chosen = () => shown.filter((entry) => selected.has(idOf(entry)));
+  /** @param {Entry[]} entries @param {boolean} isOn */
+  const choose = (entries, isOn) => {
+    const kept = chosen().filter((entry) => !entries.includes(entry));
+    selected.clear();
+    for (const entry of isOn ? [...kept, ...entries] : kept) selected.add(idOf(entry));
+    fill(bar, actions(chosen()));
   };
-
-  await add();
-  offer();
-  const all = h('input', { type: 'checkbox', 'aria-label': t('Select all shown') });
-  all.addEventListener('change', () => {
-    for (const box of boxes.keys()) box.checked = all.checked;
-    offer();
+  /** @param {string} label @param {Entry[]} entries */
+  const box = (label, entries) => h('input', {
+    type: 'checkbox', 'aria-label': label, checked: entries.every((entry) => selected.has(idOf(entry))),
+    onchange: (/** @type {Event} */ { target }) => {
+      choose(entries, /** @type {HTMLInputElement} */ (target).checked);
+      if (entries === shown) redraw();
+    },
   });
-  const mayRead = store.mayRead(prefix, true);
-  const head = [
-    mayRead && h('a', { class: 'button', href: link('live', { api: isV2 ? 'v2' : undefined, prefix }) }, t('Watch')),
-    !boxes.size && rollBackButton([{ key: prefix, isFolder: true }]),
-    mayWrite && button(t('Import'), async () => (await importKeys(store, prefix)) && refresh()),
-    mayWrite && button(t('New key'), () => create(place, prefix || (isV2 ? '/' : '')), 'primary'),
-  ];
-  const content = boxes.size
-    ? [actions, h('div', { class: 'entries' }, table(t('Entries'), [all, t('Name'), t('Value'), t('Size')], rows)), more]
-    : [otherApiNotice(store, prefix, true), isV2 && actions, mayRead ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.')) : empty(t('You have no permission to read any folder.'), t('The Access page lists your permissions.'))];
-  return card(title(prefix, true), head, tabs, content, mayRead && commands(...store.readCommands(prefix, true)));
+
+  /** @param {Entry} entry */
+  const line = (entry) => {
+    const { key, isFolder, isLeased } = entry;
+    const anchor = h('a', { href: href(isFolder ? { path: key } : { key }), class: isFolder ? 'folder' : 'leaf' }, name(key.slice(prefix.length)));
+    return row(box(t('Select {0}', anchor.textContent ?? ''), [entry]), [anchor, ' ', isLeased && badge(t('expires'))], previewOf(entry), sizeOf(entry));
+  };
+
+  /** @param {import('../stores.js').Level} level */
+  const draw = ({ entries, next, directory }) => {
+    shown = entries;
+    fill(bar, actions(chosen()));
+    const head = [
+      mayRead && h('a', { class: 'button', href: link('live', { api: isV2 ? 'v2' : undefined, prefix }) }, t('Watch')),
+      !entries.length && rollBackButton([whole]),
+      mayWrite && action(t('Import'), () => importKeys(store, prefix)),
+      store instanceof V2 && directory && action(t('Set TTL'), () => putDirectory(store, prefix, true)),
+      store instanceof V2 && action(t('New folder'), () => putDirectory(store, prefix || '/', false)),
+      mayWrite && button(t('New key'), () => create(place, prefix || (isV2 ? '/' : '')), 'primary'),
+    ];
+    const nothing = () => (mayRead
+      ? empty(t('There are no keys here.'), mayWrite && t('Create one, or import a file.'), !isV2 && h('a', { href: historyLink }, t('Deleted keys are in the history.')))
+      : empty(t('You have no permission to read any folder.'), t('The Access page lists your permissions.')));
+    const content = entries.length
+      ? [bar, h('div', { class: 'entries' }, table(t('Entries'), [box(t('Select all shown'), entries), t('Name'), t('Value'), t('Size')], entries.map(line)))]
+      : [otherApiNotice(store, prefix, true), directory && bar, nothing()];
+    const more = next && h('div', {}, button(t('Show more'), () => ++pages && reload()));
+    const expiry = !!directory?.ttl && note(t('This folder and all its keys expire in {0}.', duration(directory.ttl)));
+    return card(title(prefix, true), head, tabBar, expiry, content, more, mayRead && commands(...store.readCommands(prefix, true)));
+  };
+  /** @type {import('../load.js').Loader} */
+  const { refresh: reload, redraw } = load(element, { read: () => levelOf(store, prefix, pages, true), draw, signal, everyMs });
 }

@@ -1,7 +1,7 @@
 // The page of keys: the tree, and beside it a folder, a key or a search.
 
 import { show as shown, typed } from '../bytes.js';
-import { button, field, fill, h, inline, input, load, name, select } from '../dom.js';
+import { button, field, fill, h, inline, input, name, select, warning } from '../dom.js';
 import { t } from '../i18n.js';
 import { link } from '../route.js';
 import { session } from '../session.js';
@@ -15,8 +15,10 @@ import { tree } from './tree.js';
 /**
  * What the parts of the page share. Links keep the API, the separator and the revision.
  * @typedef {{ store: import('../stores.js').Store, href: (params: Params) => string, title: (key: string, isFolder: boolean) => HTMLElement,
- *   refresh: (params?: Params) => void, signal: AbortSignal }} Place
+ *   refresh: (params?: Params) => void, signal: AbortSignal, everyMs?: number }} Place
  */
+
+const EVERY_MS = 5000;
 
 /** A name whose folders are links. @param {Pick<Place, 'store' | 'href'>} place @param {string} key @param {boolean} isFolder */
 function title({ store, href }, key, isFolder) {
@@ -51,13 +53,8 @@ export function show(element, first, signal) {
   const [bar, side, pane] = [h('div'), h('div', { class: 'card side' }), h('div', { class: 'pane' })];
   fill(element, bar, h('div', { class: 'split' }, side, pane));
   let running = new AbortController();
-  /** @type {{ scope: string, reveal: (key: string, isFolder: boolean) => void } | undefined} */
+  /** @type {{ scope: string, ended: AbortController, reveal: (key: string, isFolder: boolean) => unknown } | undefined} */
   let shownTree;
-  addEventListener('keydown', (event) => {
-    if (event.key !== '/' || /** @type {Element} */ (event.target).closest('input, textarea, select, dialog')) return;
-    event.preventDefault();
-    bar.querySelector('input')?.focus();
-  }, { signal });
 
   /** @param {Params} params */
   const follow = (params) => {
@@ -67,27 +64,29 @@ export function show(element, first, signal) {
     const store = scope.api === 'v2' ? new V2() : new V3(scope.separator, Number(scope.revision) || 0);
     const href = (/** @type {Params} */ more) => link('keys', { ...scope, ...more });
     const refresh = (to = params) => {
-      shownTree = undefined;
       // The user has gone elsewhere meanwhile.
       if (place.signal.aborted) return;
       if (href(to) === href(params)) follow(params);
       else location.hash = href(to);
     };
     /** @type {Place} */
-    const place = { store, href, refresh, title: (key, isFolder) => title(place, key, isFolder), signal: AbortSignal.any([signal, running.signal]) };
+    const place = { store, href, refresh, title: (key, isFolder) => title(place, key, isFolder), signal: AbortSignal.any([signal, running.signal]), everyMs: store.revision ? undefined : EVERY_MS };
     const go = (/** @type {Params} */ to) => { location.hash = link('keys', to); };
-    const past = store.revision > 0 && h('p', { class: 'problem warn' }, h('span', {}, t('Showing the keys as of revision {0}.', String(store.revision))), button(t('Back to latest'), () => go({ ...params, revision: undefined })));
+    const past = store.revision > 0 && warning(t('Showing the keys as of revision {0}.', String(store.revision)), ' ', button(t('Back to latest'), () => go({ ...params, revision: undefined })));
     const focused = [...bar.querySelectorAll('input, select, button')].findIndex((control) => control === document.activeElement);
     fill(bar, toolbar(params, go), past);
     /** @type {HTMLElement | undefined} */ (bar.querySelectorAll('input, select, button')[focused])?.focus();
-    if (shownTree?.scope !== href({})) shownTree = { scope: href({}), reveal: tree(side, place) };
+    if (shownTree?.scope !== href({})) {
+      shownTree?.ended.abort();
+      const ended = new AbortController();
+      shownTree = { scope: href({}), ended, reveal: tree(side, { ...place, signal: AbortSignal.any([signal, ended.signal]) }) };
+    }
     shownTree.reveal(params.key ?? params.path ?? '', params.key === undefined);
     const content = h('div');
     fill(pane, content);
-    load(content, async () => {
-      if (params.text) return search(place, params.path ?? '', params.text, params.in === 'values');
-      return params.key ? key(place, params.key, params.tab) : folder(place, params.path ?? '', params.tab);
-    });
+    if (params.text) fill(content, search(place, params.path ?? '', params.text, params.in === 'values'));
+    else if (params.key) key(content, place, params.key, params.tab);
+    else folder(content, place, params.path ?? '', params.tab);
   };
   follow(first);
   return follow;

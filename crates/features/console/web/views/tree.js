@@ -1,74 +1,83 @@
-// The keys as a tree. It asks for one level when its folder is opened. The arrow keys move in it.
+// The keys as a tree. It reads the levels that are open. The arrow keys move in it.
 
-import { button, failure, fill, h, name } from '../dom.js';
+import { button, h, name } from '../dom.js';
 import { number, t } from '../i18n.js';
+import { load } from '../load.js';
+import { levelOf } from '../stores.js';
 
-/** @typedef {{ key: string, isFolder: boolean, anchor: HTMLElement, open: () => Promise<Item[]> }} Item */
+/** @typedef {import('../stores.js').Entry} Entry */
+/** @typedef {{ entries: (Entry & { below?: Branch })[], next?: string }} Branch */
 
-/** @param {HTMLElement} element @param {import('./keys.js').Place} place @returns {(key: string, isFolder: boolean) => void} opens the way to a key */
-export function tree(element, { store, href }) {
-  /** Adds a page of a level. @param {HTMLElement} list @param {Item[]} items @param {string} prefix @param {string} [from] */
-  const page = async (list, items, prefix, from) => {
-    const more = (/** @type {HTMLElement} */ control) => list.appendChild(h('li', { class: 'more' }, control));
-    const again = (/** @type {string | undefined} */ next) => async () => {
-      const [last, count] = [list.lastElementChild, items.length];
-      await page(list, items, prefix, next);
-      last?.remove();
-      items[count]?.anchor.focus();
-    };
-    try {
-      const { entries, next } = await store.level(prefix, from);
-      for (const entry of entries) items.push(item(list, entry, prefix));
-      if (next) more(button(t('Show more'), again(next), 'quiet'));
-    } catch (error) {
-      more(failure(error, again(from)));
+/** @param {HTMLElement} element @param {import('./keys.js').Place} place @returns {(key: string, isFolder: boolean) => unknown} opens the way to a key */
+export function tree(element, { store, href, signal, everyMs }) {
+  /** The number of pages of each open folder. */
+  const open = new Map([['', 1]]);
+  let current = { key: '', isFolder: true };
+  let isRevealing = false;
+
+  /** @param {string} prefix @param {AbortSignal} ended @returns {Promise<Branch>} */
+  const branch = async (prefix, ended) => {
+    /** @type {Branch} */
+    const { entries, next } = await levelOf(store, prefix, open.get(prefix) ?? 1);
+    for (const entry of entries.filter(({ isFolder }) => isFolder)) {
+      ended.throwIfAborted();
+      if (isRevealing && current.key.startsWith(entry.key) && !open.has(entry.key)) open.set(entry.key, 1);
+      if (open.has(entry.key)) entry.below = await branch(entry.key, ended);
     }
-    return items;
+    return { entries, next };
+  };
+  /** @param {AbortSignal} ended */
+  const read = async (ended) => {
+    const root = await branch('', ended);
+    ended.throwIfAborted();
+    isRevealing = false;
+    return root;
   };
 
-  /** @param {HTMLElement} list @param {import('../stores.js').Entry} entry @param {string} prefix @returns {Item} */
-  const item = (list, { key, isFolder, count }, prefix) => {
-    const anchor = h('a', { href: href(isFolder ? { path: key } : { key }), tabindex: -1 }, name(key.slice(prefix.length)), count !== undefined && h('small', {}, number(count)));
-    const children = h('ul', { hidden: true });
-    /** @type {Promise<Item[]> | undefined} */
-    let loaded;
-    const set = (/** @type {boolean} */ isOpen) => {
-      children.hidden = !isOpen;
-      toggle.ariaExpanded = String(isOpen);
-    };
-    const open = () => (set(true), (loaded ??= page(children, [], key)));
-    const onclick = () => (children.hidden ? open() : set(false));
-    const toggle = h('button', { class: 'toggle', tabindex: -1, 'aria-expanded': 'false', 'aria-label': t('Expand or collapse'), onclick });
-    anchor.addEventListener('keydown', (event) => {
-      if (event.key === 'ArrowRight' && isFolder) open();
-      else if (event.key === 'ArrowLeft' && !children.hidden) set(false);
-      else if (event.key === 'ArrowLeft') list.parentElement?.querySelector('a')?.focus();
-    });
-    list.append(h('li', {}, h('div', {}, isFolder ? toggle : h('span', { class: 'toggle' }), anchor), isFolder && children));
-    return { key, isFolder, anchor, open };
+  /** @param {string} prefix @param {number} pages 0 closes it */
+  const setPages = (prefix, pages) => {
+    if (pages) open.set(prefix, pages);
+    else open.delete(prefix);
+    redraw();
+    return pages && refresh();
   };
 
-  const [root, top] = [h('ul'), h('a', { href: href({}), class: 'top' }, t('All keys'))];
+  /** @param {Branch} level @param {string} prefix @returns {HTMLElement} */
+  const list = ({ entries, next }, prefix) => h('ul', {},
+    entries.map(({ key, isFolder, count, below }) => {
+      const isOpen = isFolder && open.has(key);
+      const onkeydown = (/** @type {KeyboardEvent} */ event) => {
+        if (event.key === 'ArrowRight' && isFolder && !isOpen) setPages(key, 1);
+        else if (event.key === 'ArrowLeft' && isOpen) setPages(key, 0);
+        else if (event.key === 'ArrowLeft') anchor.closest('ul')?.parentElement?.querySelector('a')?.focus();
+      };
+      const isCurrent = key === current.key && isFolder === current.isFolder;
+      /** @type {HTMLElement} */
+      const anchor = h('a', { href: href(isFolder ? { path: key } : { key }), tabindex: -1, 'aria-current': isCurrent && 'true', onkeydown }, name(key.slice(prefix.length)), count !== undefined && h('small', {}, number(count)));
+      const toggle = isFolder
+        ? h('button', { class: 'toggle', tabindex: -1, 'aria-expanded': String(isOpen), 'aria-label': t('Expand or collapse'), onclick: () => setPages(key, isOpen ? 0 : 1) })
+        : h('span', { class: 'toggle' });
+      return h('li', {}, h('div', {}, toggle, anchor), isOpen && below && list(below, key));
+    }),
+    next && h('li', { class: 'more' }, button(t('Show more'), () => setPages(prefix, (open.get(prefix) ?? 0) + 1), 'quiet')));
+
   const onkeydown = (/** @type {KeyboardEvent} */ event) => {
-    const stops = /** @type {HTMLElement[]} */ ([...element.querySelectorAll('a, .more button')].filter((stop) => !stop.closest('[hidden]')));
+    const stops = /** @type {HTMLElement[]} */ ([...element.querySelectorAll('a, .more button')]);
     const at = stops.findIndex((stop) => stop === event.target);
     const to = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: stops.length - 1 }[event.key];
     if (to === undefined) return;
     event.preventDefault();
     stops[to]?.focus();
   };
-  fill(element, h('nav', { class: 'tree', 'aria-label': t('Key tree'), onkeydown }, top, root));
-  const first = page(root, [], '');
-  let turn = 0;
-  return async (key, isFolder) => {
-    const own = ++turn;
-    let [anchor, items] = [key ? undefined : /** @type {HTMLElement} */ (top), await first];
-    while (items.length && own === turn) {
-      anchor = items.find((one) => one.key === key && one.isFolder === isFolder)?.anchor ?? anchor;
-      items = (await items.find((one) => one.isFolder && key.startsWith(one.key))?.open()) ?? [];
-    }
-    if (own !== turn) return;
-    element.querySelector('[aria-current]')?.removeAttribute('aria-current');
-    anchor?.setAttribute('aria-current', 'true');
+  /** @param {Branch} root */
+  const draw = (root) => h('nav', { class: 'tree', 'aria-label': t('Key tree'), onkeydown },
+    h('a', { href: href({}), class: 'top', 'aria-current': !current.key && 'true' }, t('All keys')), list(root, ''));
+
+  const { refresh, redraw } = load(element, { read, draw, signal, everyMs });
+  return (key, isFolder) => {
+    current = { key, isFolder };
+    isRevealing = true;
+    redraw();
+    return refresh();
   };
 }
