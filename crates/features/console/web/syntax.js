@@ -1,23 +1,18 @@
-// Recognizes, checks and formats JSON and YAML. Formatting only changes white space between tokens.
+// Recognizes JSON and YAML, and checks JSON. The server checks YAML.
 
-import { formatJson, readable } from './formats.js';
 import { t } from './i18n.js';
-import { analyzeYaml, formatYaml } from './yaml.js';
 
 /** @typedef {'text' | 'json' | 'yaml'} Language */
 /** @typedef {{ start: number, end: number, kind: 'key' | 'string' | 'literal' | 'comment' | 'meta' }} Token */
 /** @typedef {{ at: number, message: string }} ParseError */
 /** @typedef {{ tokens: Token[], error?: ParseError }} Analysis The tokens end at the first error. */
 
-/** Longer texts are not checked. This is above the default request limit. */
-export const CHECKED_MAX = 2_000_000;
-
 const SPACE = /[ \t\n\r]*/y;
 const CHARACTERS = /[ !#-[\]-\uffff]+|\\(?:["\\/bfnrt]|u[\da-fA-F]{4})/y;
 const LITERAL = /true|false|null|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 
 /** Accepts what `JSON.parse` does, whose errors lack a position in some browsers. @param {string} text @returns {Analysis} */
-function analyzeJson(text) {
+export function analyzeJson(text) {
   /** @type {Token[]} */
   const tokens = [];
   /** @type {string[]} */
@@ -69,18 +64,6 @@ function analyzeJson(text) {
   }
 }
 
-/** @param {string} text @param {Language} language @returns {Analysis} */
-export function analyze(text, language) {
-  if (language === 'text' || text.length > CHECKED_MAX) return { tokens: [] };
-  return language === 'json' ? analyzeJson(text) : analyzeYaml(text);
-}
-
-/** @param {string} text @param {Language} language @returns {string | null} null unless the result has the same meaning */
-export function format(text, language) {
-  if (language === 'text' || text.length > CHECKED_MAX) return null;
-  return language === 'json' ? formatJson(text) : formatYaml(text);
-}
-
 /** Guesses from the key's extension, and then from the beginning of the text. @param {string} key @param {string} text @returns {Language} */
 export function languageOf(key, text) {
   if (/\.json$/i.test(key)) return 'json';
@@ -88,25 +71,25 @@ export function languageOf(key, text) {
   if (/\.(?:txt|md|properties|ini|toml)$/i.test(key)) return 'text';
 
   // An INI file and an IPv6 address also begin with a bracket.
-  if (/^\s*(?:\{\s*["}]|\[\s*["{])/.test(text) || (/^\s*\[/.test(text) && !analyze(text, 'json').error)) return 'json';
+  if (/^\s*(?:\{\s*["}]|\[\s*["{])/.test(text) || (/^\s*\[/.test(text) && !analyzeJson(text).error)) return 'json';
 
   // Almost any sentence is valid YAML, so only a mapping or a sequence counts.
-  const lines = text.split('\n', 200).filter((line) => !/^\s*(?:#|$)/.test(line));
-  const isEntry = (line = '') => /^\s*(?:---|-|["']?[\p{L}\d_./-]+["']?:)(?:\s|$)/u.test(line);
-  return isEntry(lines[0]) && (isEntry(lines[1]) || !analyze(text, 'yaml').error) ? 'yaml' : 'text';
+  const [first = '', second] = text.split(/\r?\n/, 200).filter((line) => !/^\s*(?:#|$)/.test(line));
+  const isEntry = (/** @type {string} */ line) => /^\s*(?:---|-|["']?[\p{L}\d_./-]+["']?:)(?:\s|$)/u.test(line);
+  // One line with two colons is rather a message, such as "error: open: denied".
+  const fits = second ? isEntry(second) || /^\s/.test(second) : !/^[^:]*: [^"'[{#]*: /.test(first);
+  return isEntry(first) && fits ? 'yaml' : 'text';
 }
 
-/** @param {string} text @param {Language} language @param {ParseError} error */
-export function describeError(text, language, { at, message }) {
+/** Lines and columns count from 1, and a column is one character. @param {string} text @param {number} at */
+export function positionOf(text, at) {
   const lines = text.slice(0, at).split('\n');
-  const column = [...lines[lines.length - 1]].length + 1;
-  return t('Invalid {0} at line {1}, column {2}. {3}', language.toUpperCase(), String(lines.length), String(column), message);
+  return { line: lines.length, column: [...lines[lines.length - 1]].length + 1 };
 }
 
-/** Describes the error if a value that parsed would stop doing so. @param {string} key @param {string} before @param {string} after */
-export function regression(key, before, after) {
-  const [old, text] = [before, after].map((value) => (readable(value) ?? value).replaceAll('\r\n', '\n'));
-  const language = languageOf(key, old);
-  const { error } = analyze(text, language);
-  return error && !analyze(old, language).error ? describeError(text, language, error) : undefined;
+/** The reverse of `positionOf`, for a position from libyaml, which knows more line breaks. @param {string} text @param {{ line: number, column: number }} position */
+export function offsetOf(text, { line, column }) {
+  const lines = text.split(/[\n\x85\u2028\u2029]/, line);
+  const start = lines.slice(0, line - 1).reduce((sum, one) => sum + one.length + 1, 0);
+  return Math.min(text.length, start + [...(lines[line - 1] ?? '')].slice(0, column - 1).join('').length);
 }
