@@ -199,7 +199,7 @@ pub(super) const SERVICES: &[Row] = &[
     Row::new("dns-domain", Text, "quorate", "", Works,
         "DNS domain for services: NAME.service.DOMAIN.").shared(Equal),
     Row::new("dns-ttl", Duration, "5s", "", Works,
-        "Maximum TTL of service records; capped by the remaining time of the lease."),
+        "TTL of service records; less for a v2 key that is about to expire."),
     Row::new("dns-recursor", List, "", "", Works,
         "Upstream resolvers (IP[:PORT]) for instance host names and CNAME targets in other zones."),
     Row::new("dns-skydns-zone", Strings, "", "", Works,
