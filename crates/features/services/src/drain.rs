@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::{Client, Error};
-use hosts::{Host, State};
+use hosts::{Host, HostId, State};
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -18,9 +18,10 @@ use proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 use transport::grpc::status::Status;
 
-use crate::calls::{delete, get, if_unchanged};
+use crate::calls::{delete, get, if_unchanged, operations, unchanged};
 use crate::directory::{Directory, Entry};
 use crate::follow::{Source, is_refusal, read};
+use crate::host_records::read_hosts;
 use crate::layout::Prefixes;
 use crate::limits::Limits;
 use crate::marker::{self, Marker};
@@ -71,12 +72,6 @@ impl Source {
         if !matches!(&outcome, Err(Error::Status(why)) if why.code == Code::NotFound) {
             return outcome;
         }
-        if request.drained && self.drain_stranded(prefixes, request).await? {
-            return Ok(DrainOutcome {
-                changed: true,
-                warnings: Vec::new(),
-            });
-        }
 
         // A drain reads only v3 keys, but `service list` also shows the instances of the v2 API.
         if let Ok(listing) = self.list(prefixes, Some(&request.name)).await
@@ -85,42 +80,6 @@ impl Source {
             return Err(request.in_v2_api(key));
         }
         outcome
-    }
-
-    /// Drains an instance that has vanished with its host's lease, because agents may still serve it.
-    /// Returns whether there is one.
-    async fn drain_stranded(
-        &self,
-        prefixes: &Prefixes,
-        request: &DrainRequest,
-    ) -> Result<bool, Error> {
-        let mut found = None;
-        let keep = |host: Host| {
-            let is_named = |(service, id): &(&str, &str)| {
-                service.eq_ignore_ascii_case(&request.name) && *id == request.id
-            };
-            if host.state() == State::Failed
-                && let Some((service, id)) = host.instances().find(is_named)
-            {
-                found = Some((prefixes.key(service, id), host.id.clone()));
-            }
-        };
-        match self.read_hosts(keep).await {
-            Err(why) if !is_refusal(&why) => return Err(why),
-            _ => {}
-        }
-        let Some((key, host)) = found else {
-            return Ok(false);
-        };
-        let key = Bytes::from(key + marker::SUFFIX);
-        let marker = Marker {
-            host: Some(host),
-            ..Marker::new(&request.reason)
-        };
-        match if_unchanged(self, &key, 0, vec![put_marker(&key, &marker)]).await? {
-            true => Ok(true),
-            false => Err(conflict()),
-        }
     }
 }
 
@@ -205,19 +164,24 @@ impl DrainRequest {
             .partition(|entry| *entry.id == *self.id || is_named(&entry.marker_keys().by_address));
         let markers: Vec<_> = directory.drain_keys().filter(|key| is_named(key)).collect();
         if targets.is_empty() && markers.is_empty() {
-            return Err(self.not_found());
+            return self.drain_stranded(client, prefixes).await;
         }
 
         let mut outcome = DrainOutcome::default();
         for target in &targets {
             let marker = marker_for(&directory, target, &others);
-            check_marker(prefixes, target, &marker)?;
+            check_marker(prefixes, &target.spelling, &marker)?;
             self.change(client, &directory, target, &marker, &mut outcome)
                 .await?;
         }
 
-        // The drain of an instance that is not running can be ended, or given another reason.
-        for key in markers.into_iter().filter(|_| targets.is_empty()) {
+        // Under a prefix where the instance is not registered, its drain can be ended, or given
+        // another reason.
+        let is_of_target = |key: &Bytes| {
+            let mut keys = targets.iter().flat_map(|one| one.marker_keys().both());
+            keys.any(|own| own == key)
+        };
+        for key in markers.into_iter().filter(|key| !is_of_target(key)) {
             if self.drained && self.reason.is_empty() {
                 continue;
             }
@@ -243,6 +207,68 @@ impl DrainRequest {
             outcome.warnings.push(text);
         }
         Ok(outcome)
+    }
+
+    /// Drains an instance that has vanished with its host's lease, because agents may still serve
+    /// it. The host's record names no prefix, so each prefix gets a marker.
+    async fn drain_stranded(
+        &self,
+        client: &impl Client,
+        prefixes: &Prefixes,
+    ) -> Result<DrainOutcome, Error> {
+        let Some((service, host)) = self.find_stranded(client).await? else {
+            return Err(self.not_found());
+        };
+        let marker = Marker {
+            host: Some(host),
+            ..Marker::new(&self.reason)
+        };
+
+        let mut refusals = Vec::new();
+        let mut outcome = DrainOutcome::default();
+        for key in prefixes.keys(&service, &self.id) {
+            match mark_stranded(client, prefixes, &service, &key, &marker).await {
+                Ok(true) => outcome.changed = true,
+                Ok(false) => return Err(conflict()),
+                Err(Error::Status(why))
+                    if matches!(why.code, Code::InvalidArgument | Code::PermissionDenied) =>
+                {
+                    outcome.warnings.push(format!(
+                        "agents may still serve it if its key was {}: {}",
+                        quoted(&key),
+                        why.message
+                    ));
+                    refusals.push(why);
+                }
+                Err(why) => return Err(why),
+            }
+        }
+        match refusals.into_iter().next() {
+            Some(why) if !outcome.changed => Err(why.into()),
+            _ => Ok(outcome),
+        }
+    }
+
+    /// The failed host whose record lists the instance to drain, and its spelling of the service.
+    async fn find_stranded(&self, client: &impl Client) -> Result<Option<(String, HostId)>, Error> {
+        if !self.drained {
+            return Ok(None);
+        }
+        let mut found = None;
+        let keep = |host: Host| {
+            let is_named = |(service, id): &(&str, &str)| {
+                service.eq_ignore_ascii_case(&self.name) && *id == self.id
+            };
+            if host.state() == State::Failed
+                && let Some((service, _)) = host.instances().find(is_named)
+            {
+                found = Some((service.to_owned(), host.id.clone()));
+            }
+        };
+        match read_hosts(client, keep).await {
+            Err(why) if !is_refusal(&why) => Err(why),
+            _ => Ok(found),
+        }
     }
 
     /// Names are case-insensitive, so the keys of a service are not one range.
@@ -415,8 +441,8 @@ fn marker_for(directory: &Directory, target: &Entry, others: &[&Entry]) -> Bytes
 }
 
 /// Refuses a marker that readers would not attribute to the instance's service.
-fn check_marker(prefixes: &Prefixes, target: &Entry, marker: &[u8]) -> Result<(), Error> {
-    if matches!(prefixes.split(marker), Some(Ok((name, _))) if *name == *target.spelling) {
+fn check_marker(prefixes: &Prefixes, service: &str, marker: &[u8]) -> Result<(), Error> {
+    if matches!(prefixes.split(marker), Some(Ok((name, _))) if name == service) {
         return Ok(());
     }
     let text = format!(
@@ -424,6 +450,27 @@ fn check_marker(prefixes: &Prefixes, target: &Entry, marker: &[u8]) -> Result<()
         quoted(marker)
     );
     Err(Status::new(Code::InvalidArgument, text).into())
+}
+
+/// Returns false if the instance has returned to `key`, or has a marker already.
+async fn mark_stranded(
+    client: &impl Client,
+    prefixes: &Prefixes,
+    service: &str,
+    key: &str,
+    marker: &Marker,
+) -> Result<bool, Error> {
+    let marker_key = Bytes::from(format!("{key}{}", marker::SUFFIX));
+    check_marker(prefixes, service, &marker_key)?;
+    let txn = pb::TxnRequest {
+        success: operations([put_marker(&marker_key, marker)]),
+        compare: vec![
+            unchanged(key.to_owned().into(), 0),
+            unchanged(marker_key, 0),
+        ],
+        ..pb::TxnRequest::default()
+    };
+    Ok(client.call(&txn).await?.succeeded)
 }
 
 fn put_marker(key: &Bytes, marker: &Marker) -> Request {

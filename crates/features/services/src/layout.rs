@@ -20,8 +20,9 @@ const PREFIXES_MAX: usize = 64;
 pub struct Prefixes {
     /// Each with a trailing slash, and no leading one.
     paths: BTreeSet<String>,
-    /// The prefix of new registrations, with a leading slash if it was given one.
-    first: String,
+    /// The prefixes in their order, each with a leading slash if it was given one. New
+    /// registrations use the first.
+    given: Vec<String>,
 }
 
 impl Prefixes {
@@ -31,7 +32,8 @@ impl Prefixes {
     /// A prefix is empty, or there are too many.
     pub fn parse(text: &str) -> Result<Prefixes, String> {
         let empty = || format!("the prefix is empty; the default is {PREFIX}");
-        let (mut paths, mut first) = (BTreeSet::new(), None);
+        let mut paths = BTreeSet::new();
+        let mut given = Vec::new();
         for item in text
             .split(',')
             .map(str::trim)
@@ -42,16 +44,18 @@ impl Prefixes {
                 path => format!("{path}/"),
             };
             let root = if item.starts_with('/') { "/" } else { "" };
-            first.get_or_insert_with(|| format!("{root}{path}"));
-            paths.insert(path);
+            let spelled = format!("{root}{path}");
+            if paths.insert(path) {
+                given.push(spelled);
+            }
         }
         if paths.len() > PREFIXES_MAX {
             return Err(format!("at most {PREFIXES_MAX} prefixes are supported"));
         }
-        Ok(Prefixes {
-            paths,
-            first: first.ok_or_else(empty)?,
-        })
+        if given.is_empty() {
+            return Err(empty());
+        }
+        Ok(Prefixes { paths, given })
     }
 
     /// The `prefix` parameters of a URL's query, or else `usual`.
@@ -73,7 +77,21 @@ impl Prefixes {
 
     /// The preferred key of a new registration.
     pub fn key(&self, service: &str, id: &str) -> String {
-        format!("{}{service}/{id}", self.first)
+        format!("{}{service}/{id}", self.given[0])
+    }
+
+    /// The keys that a registrar would prefer with each of the prefixes.
+    pub(crate) fn keys(&self, service: &str, id: &str) -> Vec<String> {
+        let given = self.given.iter();
+        given
+            .map(|prefix| format!("{prefix}{service}/{id}"))
+            .collect()
+    }
+
+    /// The value of `--services-prefix` that gives these prefixes.
+    pub fn to_flag(&self) -> String {
+        let given = self.given.iter();
+        Vec::from_iter(given.map(|prefix| prefix.trim_end_matches('/'))).join(",")
     }
 
     /// The paths that are not below another one.
