@@ -19,5 +19,5 @@ pub use listed::Listed;
 pub use owner::{Owner, is_application_host};
 pub use read::{find, list};
 pub use record::{Absence, Activity, Agent, Drain, Enrollment, RECORD_BYTES_MAX, Record};
-pub use removal::{MARKER_SUFFIX, Removal, Removed, put_if_unchanged, remove};
+pub use removal::{MARKER_SUFFIX, Removal, Removed, preview_forget, put_if_unchanged, remove};
 pub use sweep::{Expiry, note_absences};

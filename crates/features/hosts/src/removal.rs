@@ -54,7 +54,42 @@ pub async fn remove(
     if removal == Removal::Expire {
         keys.retain(|_, kvs| kvs.iter().all(|kv| is_marker(kv) || is_permanent(kv)));
     }
+    let (changes, removed) = plan(&keys, removal);
+    commit(client, changes).await?;
 
+    let owners = BTreeSet::from_iter(keys.keys().filter_map(|id| id.owner()));
+    end_leases(client, &owners, removal).await?;
+
+    let record = |id: &&HostId| match removal {
+        Removal::Revoke => delete(id.key(Part::Drain).into(), Bytes::new()),
+        Removal::Forget | Removal::Expire => {
+            let end = end_of_prefix(id.prefix().as_bytes());
+            let all = delete(id.prefix().into(), end.into());
+            match removal {
+                Removal::Expire => if_unchanged(id.key(Part::Alive).into(), 0, all),
+                _ => all,
+            }
+        }
+    };
+    commit(client, keys.keys().map(record).collect()).await?;
+    Ok(removed)
+}
+
+/// What [`Removal::Forget`] would remove now. It changes nothing.
+///
+/// # Errors
+/// A call has failed.
+pub async fn preview_forget(
+    client: &impl Client,
+    service_prefixes: &[Bytes],
+    hosts: &[HostId],
+) -> Result<Removed, Error> {
+    let keys = keys_of(client, service_prefixes, hosts).await?;
+    Ok(plan(&keys, Removal::Forget).1)
+}
+
+/// The changes of the service keys.
+fn plan(keys: &BTreeMap<&HostId, Vec<KeyValue>>, removal: Removal) -> (Vec<Request>, Removed) {
     let mut removed = Removed {
         hosts: keys.len(),
         ..Removed::default()
@@ -76,24 +111,7 @@ pub async fn remove(
         };
         changes.push(if_unchanged(kv.key.clone(), kv.mod_revision, change));
     }
-    commit(client, changes).await?;
-
-    let owners = BTreeSet::from_iter(keys.keys().filter_map(|id| id.owner()));
-    end_leases(client, &owners, removal).await?;
-
-    let record = |id: &&HostId| match removal {
-        Removal::Revoke => delete(id.key(Part::Drain).into(), Bytes::new()),
-        Removal::Forget | Removal::Expire => {
-            let end = end_of_prefix(id.prefix().as_bytes());
-            let all = delete(id.prefix().into(), end.into());
-            match removal {
-                Removal::Expire => if_unchanged(id.key(Part::Alive).into(), 0, all),
-                _ => all,
-            }
-        }
-    };
-    commit(client, keys.keys().map(record).collect()).await?;
-    Ok(removed)
+    (changes, removed)
 }
 
 /// The service keys that each host owns, or that have no owner and name it.

@@ -11,7 +11,7 @@ use transport::grpc::status::Status;
 use crate::follow::{Source, read};
 use crate::layout::Span;
 use crate::marker;
-pub use forget::{check_may_forget, forget_hosts};
+pub use forget::{check_may_forget, forget_hosts, preview_forget};
 
 /// Maximum number of names in a message.
 const NAMED_MAX: usize = 10;

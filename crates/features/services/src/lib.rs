@@ -58,7 +58,7 @@ pub use environment::Environment;
 pub use follow::{Follower, Position, Source, Subscriber};
 pub use host_records::{
     VisibleHosts, check_drain_reason, check_may_forget, enumerate, forget_hosts, needing_read,
-    read_hosts,
+    preview_forget, read_hosts,
 };
 pub use layout::{PREFIX, Prefixes, Span};
 pub use limits::{ConnectionLimits, Limits};

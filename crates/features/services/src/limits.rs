@@ -6,7 +6,7 @@ use machine::shares::Share;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The copy of the keys. Further keys are counted and not kept.
-    pub(crate) directory_bytes: usize,
+    pub directory_bytes: usize,
     /// Cached DNS answers.
     pub(crate) memo_bytes: usize,
     /// Responses of the catalog that their clients have not read yet.

@@ -40,9 +40,12 @@ pub struct Listing {
     pub left_out: Vec<IgnoredKey>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentInstance>,
-    /// Only [`Source::explain`] finds these.
+    /// Only [`Listing::read`] and [`Source::explain`] find these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vanished: Vec<VanishedInstance>,
+    /// The reason why [`Listing::read`] could not look for `vanished`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hosts_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<Staleness>,
     /// The reason why instances may be missing.
@@ -82,7 +85,7 @@ pub struct ListedInstance {
     /// `GROUP/NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The reason of its host's drain, which only [`Source::explain`] finds.
+    /// The reason of its host's drain. It is found together with [`Listing::vanished`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_drain: Option<String>,
 }
@@ -123,7 +126,7 @@ impl Listing {
     /// Reads the services that the user of `calls` may read. It needs no quorum if that is all of
     /// them, but is stale without one. `v2_bodies` are the responses to [`Prefixes::v2_targets`],
     /// and empty if the API is not served. Keys beyond `limits` are counted in the first row of
-    /// `left_out`.
+    /// `left_out`. It includes what the records of hosts add.
     ///
     /// # Errors
     /// The cluster does not answer, or the user may read no service.
@@ -134,10 +137,15 @@ impl Listing {
         limits: Limits,
     ) -> Result<Listing, Error> {
         let v2_bodies = v2_bodies.iter().cloned().map(Ok).collect();
-        Listing::read_named(calls, prefixes, None, v2_bodies, limits).await
+        let mut listing = Listing::read_named(calls, prefixes, None, v2_bodies, limits).await?;
+        let explained = listing.explain(calls, None, limits).await;
+        listing.hosts_error = explained
+            .err()
+            .map(|why| Status::from(why).message.into_owned());
+        Ok(listing)
     }
 
-    async fn read_named(
+    pub(crate) async fn read_named(
         calls: &impl Client,
         prefixes: &Prefixes,
         name: Option<&str>,
@@ -244,6 +252,7 @@ impl Listing {
             left_out: evicted.into_iter().chain(left_out).collect(),
             absent,
             vanished: Vec::new(),
+            hosts_error: None,
             stale,
             incomplete,
         }

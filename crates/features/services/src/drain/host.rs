@@ -14,6 +14,8 @@ use transport::grpc::status::Status;
 
 use crate::directory::Unknown;
 use crate::host_records::{check_drain_reason, enumerate, needing};
+use crate::layout::Prefixes;
+use crate::limits::Limits;
 use crate::listing::{ListedInstance, Listing};
 
 const BY_INSTANCE: &str = "drain each instance with `quorate service drain`";
@@ -83,6 +85,33 @@ pub struct HostDrain<'a> {
 impl<'a> HostDrain<'a> {
     /// Time for an agent to withdraw its instances.
     pub const WAIT: Duration = Duration::from_secs(10);
+
+    /// The instances of the v3 API, for [`HostDrain::of`].
+    ///
+    /// # Errors
+    /// They cannot be read, or no quorum has confirmed them.
+    pub async fn listing(
+        client: &impl Client,
+        prefixes: &Prefixes,
+        limits: Limits,
+    ) -> Result<Listing, String> {
+        let listing = Listing::read_named(client, prefixes, None, Vec::new(), limits).await;
+        HostDrain::confirmed(listing)
+    }
+
+    /// # Errors
+    /// The listing has failed or is stale, so it is no evidence.
+    pub fn confirmed(listing: Result<Listing, Error>) -> Result<Listing, String> {
+        match listing {
+            Ok(listing) if listing.stale.is_some() => Err("the cluster has no quorum".to_owned()),
+            outcome => outcome.map_err(|why| why.to_string()),
+        }
+    }
+
+    /// The message for a stored drain without a listing.
+    pub fn unconfirmed(why: &str) -> String {
+        format!("the drain is stored, but the instances cannot be read to confirm it: {why}")
+    }
 
     /// `own` is the host on which the caller runs.
     pub fn of(host: &'a Host, listing: &'a Listing, own: Option<&HostId>) -> Self {
@@ -176,6 +205,23 @@ impl<'a> HostDrain<'a> {
         }
     }
 
+    /// The registered instances of the host, each as `SERVICE/ID`.
+    pub fn instances(&self) -> impl Iterator<Item = String> {
+        let named = self.named.iter();
+        named.map(|(service, instance)| format!("{service}/{}", instance.id))
+    }
+
+    /// The services of the host that have no passing instance on another host.
+    pub fn emptied(&self) -> impl Iterator<Item = &str> {
+        let id = Some(self.host.id.to_string());
+        let emptied = self.listing.services.iter().filter(move |service| {
+            let instances = || service.instances.iter();
+            instances().any(|one| one.host == id)
+                && instances().all(|one| one.host == id || one.health != "passing")
+        });
+        emptied.map(|service| service.name.as_str())
+    }
+
     /// The warnings for a drain that has taken effect.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let foreign = (!self.nearby.is_empty()).then(|| {
@@ -185,11 +231,7 @@ impl<'a> HostDrain<'a> {
                 names(&self.nearby)
             )
         });
-        let emptied = self.listing.services.iter().filter(|service| {
-            self.named.iter().any(|(name, _)| *name == service.name)
-                && service.instances.iter().all(|one| one.health != "passing")
-        });
-        let emptied = enumerate(emptied.map(|service| service.name.clone()));
+        let emptied = enumerate(self.emptied().map(str::to_owned));
         let emptied = (!emptied.is_empty())
             .then(|| format!("these services have no passing instance now: {emptied}"));
         foreign.into_iter().chain(emptied)

@@ -36,6 +36,20 @@ pub async fn forget_hosts(
     removed.map_err(|why| needing(why, PERMISSION))
 }
 
+/// What [`forget_hosts`] would remove now. It changes nothing.
+///
+/// # Errors
+/// As [`forget_hosts`].
+pub async fn preview_forget(
+    client: &impl Client,
+    prefixes: &Prefixes,
+    hosts: &[&Host],
+) -> Result<Removed, Error> {
+    let ids = forgettable(client, hosts).await?;
+    let removed = hosts::preview_forget(client, &starts(prefixes), &ids).await;
+    removed.map_err(|why| needing(why, PERMISSION))
+}
+
 async fn forgettable(client: &impl Client, hosts: &[&Host]) -> Result<Vec<HostId>, Error> {
     check_may_forget(client)?;
     let leases = if hosts.iter().any(|host| host.id.owner().is_some()) {

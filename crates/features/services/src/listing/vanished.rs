@@ -3,12 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use client::Error;
+use client::{Client, Error};
 use hosts::{Host, State};
+use proto::error::Code;
 use serde::{Deserialize, Serialize};
+use transport::grpc::status::Status;
 
 use super::{ListedInstance, Listing};
 use crate::follow::{Source, is_refusal};
+use crate::host_records::read_hosts;
+use crate::limits::Limits;
+
+/// The memory of a host or of a vanished instance, apart from texts that the host has chosen.
+const ITEM_BYTES: usize = 512;
 
 /// An instance that is no longer registered, because its host's agent does not run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,27 +37,50 @@ impl Source {
     /// It leaves a stale listing as it is, because the records need a quorum.
     ///
     /// # Errors
-    /// A call has failed for another reason than permissions.
+    /// A call has failed for another reason than permissions, or the records exceed the memory.
     pub async fn explain(&self, listing: &mut Listing, name: Option<&str>) -> Result<(), Error> {
-        if listing.stale.is_some() {
+        listing.explain(self, name, Limits::of_process()).await
+    }
+}
+
+impl Listing {
+    pub(super) async fn explain(
+        &mut self,
+        client: &impl Client,
+        name: Option<&str>,
+        limits: Limits,
+    ) -> Result<(), Error> {
+        if self.stale.is_some() {
             return Ok(());
         }
         let mut hosts = Vec::new();
-        let keep = |host: Host| {
-            if host.drain.is_some() || host.state() != State::Alive {
+        let mut bytes = 0;
+        let keep = |mut host: Host| {
+            let is_alive = host.state() == State::Alive;
+            if is_alive && host.drain.is_none() {
+                return;
+            }
+            if let Some(agent) = &mut host.agent {
+                agent.problems = Vec::new();
+                agent.instances.retain(|_| !is_alive);
+            }
+            bytes += kept_bytes(&host);
+            if bytes <= limits.directory_bytes {
                 hosts.push(host);
             }
         };
-        match self.read_hosts(keep).await {
-            Ok(_) => listing.add_hosts(&hosts, name),
+        match read_hosts(client, keep).await {
+            Ok(_) if bytes > limits.directory_bytes => {
+                let text = "the records of absent hosts exceed the memory; raise the memory limit";
+                return Err(Status::new(Code::ResourceExhausted, text).into());
+            }
+            Ok(_) => self.add_hosts(&hosts, name),
             Err(why) if is_refusal(&why) => {}
             Err(why) => return Err(why),
         }
         Ok(())
     }
-}
 
-impl Listing {
     fn add_hosts(&mut self, hosts: &[Host], name: Option<&str>) {
         let drain_of = |host: &Host| Some(host.drain.as_ref()?.reason.clone());
         let drains = hosts
@@ -111,6 +141,16 @@ impl Listing {
         }
         by_id
     }
+}
+
+/// The memory of a host, and of the rows that it can add to a listing.
+fn kept_bytes(host: &Host) -> usize {
+    let reason = host.drain.as_ref().map_or(0, |drain| drain.reason.len());
+    let agents = host.agent.iter();
+    let texts = agents.flat_map(|agent| [&agent.version, &agent.address]);
+    let instances = host.agent.iter().flat_map(|agent| &agent.instances);
+    let rows = instances.map(|name| ITEM_BYTES + reason + 2 * name.len());
+    ITEM_BYTES + reason + texts.map(String::len).chain(rows).sum::<usize>()
 }
 
 #[cfg(test)]

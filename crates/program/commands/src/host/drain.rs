@@ -134,9 +134,8 @@ async fn drain(call: &Invocation<'_>) -> Result<(), CommandError> {
         }
     }
 
-    let listing = wait(&targets, &prefixes, patience).await.map_err(|why| {
-        format!("the drain is stored, but the instances cannot be read to confirm it: {why}")
-    })?;
+    let listing = wait(&targets, &prefixes, patience).await;
+    let listing = listing.map_err(|why| HostDrain::unconfirmed(&harmless(&why)))?;
     let mut failures = Vec::new();
     for (host, is_changed) in targets.hosts.iter().zip(changes) {
         let drain = HostDrain::of(host, &listing, targets.own.as_ref());
@@ -169,10 +168,7 @@ async fn wait(
     loop {
         sleep(pause).await;
         pause = POLL_MAX.min(2 * pause);
-        let listing = match targets.source.list(prefixes, None).await {
-            Ok(listing) if listing.stale.is_some() => Err("the cluster has no quorum".to_owned()),
-            outcome => outcome.map_err(|why| harmless(&why.to_string())),
-        };
+        let listing = HostDrain::confirmed(targets.source.list(prefixes, None).await);
 
         let is_settled = |listing: &Listing| {
             let mut hosts = targets.hosts.iter();
