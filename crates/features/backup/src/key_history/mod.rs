@@ -5,6 +5,7 @@
 //! history then fills in, and the revisions that remain are reported as gaps, or as not searched.
 
 mod report;
+mod request;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
 
 pub use report::{Attribution, Change, ChangeKind, Entry, KeyHistory, Version};
+pub use request::Request;
 pub use sources::{bytes_to_read, current_timeline};
 
 /// Further changes of one revision are only counted.

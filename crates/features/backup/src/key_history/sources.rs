@@ -20,6 +20,9 @@ use crate::{
 
 const PAGE_EVENTS: usize = 1_024;
 const PAGE_BYTES: usize = 256 << 10;
+/// The number of revisions that a view is first read for, and the factor by which it changes.
+const FIRST_WINDOW: i64 = 1_024;
+const WINDOW_FACTOR: i64 = 4;
 /// Less than in a restore, which leaves room for the result. These checkpoints need no sync.
 const CHECKPOINT_BYTES: usize = 2 << 20;
 
@@ -194,10 +197,7 @@ impl Search {
         }
 
         let compacted = view.compact_revision();
-        while let Some(run) = self.missing(first.max(compacted + 1)..=view.revision()) {
-            self.read_events(view, &run, progress)?;
-            self.cover(run);
-        }
+        self.read_revisions(view, first.max(compacted + 1)..=view.revision(), progress)?;
 
         if self.missing(first..=compacted).is_none() {
             return Ok(());
@@ -215,6 +215,38 @@ impl Search {
             progress(0)?;
             page = view.read_on(&mut cursor, PAGE_BYTES).map_err(fault)?;
         }
+    }
+
+    /// Goes back in growing windows, because the newest revisions often suffice. For few keys, the
+    /// index names their changes, and the history of other keys is not read.
+    fn read_revisions(
+        &mut self,
+        view: &ReadView,
+        revisions: Revisions,
+        progress: Progress<'_>,
+    ) -> Result<(), Fault> {
+        let range = self.query.range(0);
+        let keys = [(&range.key[..], &range.range_end[..])];
+        let mut width = FIRST_WINDOW;
+        while let Some(run) = self.missing(revisions.clone()) {
+            progress(0)?;
+            let last = *run.end();
+            let window = (last - width + 1).max(*run.start())..=last;
+            let length = last - window.start() + 1;
+
+            match view.events_in(&keys, window.clone(), PAGE_EVENTS, PAGE_BYTES)? {
+                Some(page) if page.next.main > last => self.add_events(view, &page.events)?,
+                // A page has the oldest changes, and at least one whole revision.
+                Some(_) => {
+                    width = (length / WINDOW_FACTOR).max(1);
+                    continue;
+                }
+                None => self.read_events(view, &window, progress)?,
+            }
+            self.cover(window);
+            width = width.saturating_mul(WINDOW_FACTOR);
+        }
+        Ok(())
     }
 
     fn read_events(

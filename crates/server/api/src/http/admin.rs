@@ -94,10 +94,7 @@ async fn respond(
             let request = authorize(exchange, rules, ca::protocol::REQUEST_BYTES_MAX, line).await?;
             pki::respond(request, managed, line).await
         }
-        (Route::ConsoleHistory, _) => {
-            let request = authorize(exchange, rules, key_history::REQUEST_BYTES_MAX, line).await?;
-            key_history::respond(request)
-        }
+        (Route::ConsoleHistory, _) => history(exchange, rules, line).await,
         (Route::Witness, _) => {
             witness::check(&exchange)?;
             let request = authorize(exchange, rules, witness::REQUEST_BYTES_MAX, line).await?;
@@ -105,6 +102,28 @@ async fn respond(
         }
         _ => Ok(not_found()),
     }
+}
+
+/// Only a search of the backups is administrative, and only the body tells the two kinds apart.
+async fn history(
+    mut exchange: Exchange<'_>,
+    rules: Method,
+    line: &mut Option<AuditEntry>,
+) -> Result<Response<Body>, Error> {
+    let bytes_max = key_history::REQUEST_BYTES_MAX;
+    let mut call = identify(&exchange, Method::Range, line).await?;
+    let body = read_body(&mut exchange, bytes_max).await;
+    if let Ok(body) = &body
+        && !key_history::wants_backups(body)
+    {
+        return key_history::without_backups(call, body, line);
+    }
+
+    call.method = rules;
+    access::authorize_locally(&call).await?;
+    let body = body?;
+    let by = confirm(&call).await?;
+    key_history::with_backups(Authorized { call, by, body })
 }
 
 async fn authorize(
@@ -120,28 +139,41 @@ async fn authorize(
 
 /// Reads the body, if the caller is an administrator as far as this member knows.
 async fn receive(
-    exchange: Exchange<'_>,
+    mut exchange: Exchange<'_>,
     rules: Method,
     bytes_max: usize,
     line: &mut Option<AuditEntry>,
 ) -> Result<(Call, Bytes), Error> {
+    let call = identify(&exchange, rules, line).await?;
+    // The client controls how long the body takes to arrive, so the authoritative check (`confirm`)
+    // comes afterwards.
+    Ok((call, read_body(&mut exchange, bytes_max).await?))
+}
+
+/// Begins a call, if its caller may use the method `rules` as far as this member knows.
+async fn identify(
+    exchange: &Exchange<'_>,
+    rules: Method,
+    line: &mut Option<AuditEntry>,
+) -> Result<Call, Error> {
     let client = exchange.client;
     let metadata = v3::metadata(exchange.request.headers())?;
     let call = Call::new(client.shard.clone(), client.caller.clone(), rules, metadata);
     line.iter_mut()
         .for_each(|line| audit::push_user(line, &call));
     access::authorize_locally(&call).await?;
+    Ok(call)
+}
 
-    // The client controls how long the body takes to arrive, so the authoritative check (`confirm`)
-    // comes afterwards.
-    let Some(body) = exchange.body else {
-        return Ok((call, Bytes::new()));
+async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<Bytes, Error> {
+    let Some(body) = exchange.body.as_mut() else {
+        return Ok(Bytes::new());
     };
-    let Some(body) = body_limit::read(body, client, bytes_max).await? else {
+    let body = body_limit::read(body, exchange.client, bytes_max).await?;
+    body.ok_or_else(|| {
         let text = format!("the request body is larger than {bytes_max} bytes");
-        return Err(Error::new(Code::InvalidArgument, text));
-    };
-    Ok((call, body))
+        Error::new(Code::InvalidArgument, text)
+    })
 }
 
 /// Checks the caller against everything that the cluster has committed.

@@ -1,29 +1,26 @@
-//! Searches the backups for the history of keys, on behalf of the console.
+//! Searches for the history of keys, on behalf of the console.
 //!
-//! A search replays the log into a second store, like a restore test. It runs on a thread of low
-//! priority, and ends when its caller leaves or the member needs the memory or the disk.
+//! A search of the backups replays the log into a second store, like a restore test, and ends if the
+//! member needs the memory or the disk. A search without them reads only a view. Each runs on a
+//! thread of low priority, and ends when its caller leaves.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use backup::key_history::{self, Query, Search};
+use backup::key_history::{self, Search};
+pub use backup::key_history::{Query, Request};
 use backup::{Failure, FullBackup, RestoreContext, Store as _};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use proto::error::{self, Code};
-use serde::Deserialize;
+use state::ReadView;
 use storage::disk::{Disk as _, OsDiskUnsynced};
 use storage::fault::{Fault, FaultKind};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::NICENESS;
 use super::host::{HISTORY_DIR, KEY_BYTES, check_room, replay_bytes};
 use crate::backups::{Backups, random};
-use crate::{Error, Member};
+use crate::{Error, Member, Overload};
 
-const LIMIT: usize = 20;
-const LIMIT_MAX: usize = 100;
-const RESULT_BYTES: usize = 2 << 20;
 /// Memory for the result and the next object. The margin also makes a search stop earlier than a
 /// restore test when memory runs low.
 const MEMORY_MARGIN: u64 = 16 << 20;
@@ -32,16 +29,30 @@ const ELSEWHERE: &str = "run `quorate keys history` on another machine";
 const ENCRYPTED: &str =
     "the backups are encrypted; run `quorate keys history` with the secret key in --identity";
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Request {
-    key: String,
-    #[serde(default)]
-    prefix: bool,
-    #[serde(default)]
-    revision: i64,
-    limit: Option<usize>,
+/// A result and its JSON take several times the limit of the query, in each running search.
+const HEADROOM_PER_RESULT: u64 = 64;
+const RESULT_BYTES_MIN: usize = 64 << 10;
+
+/// Single keys have their own queue, because the search for a large prefix reads the whole history.
+static KEYS: Queue = Queue::new(2);
+static PREFIXES: Queue = Queue::new(4);
+
+/// The searches without backups. Further ones wait for a turn, and are refused without a place.
+struct Queue {
+    places: Semaphore,
+    turns: Semaphore,
 }
+
+impl Queue {
+    const fn new(turns: usize) -> Queue {
+        Queue {
+            places: Semaphore::const_new(128),
+            turns: Semaphore::const_new(turns),
+        }
+    }
+}
+
+type ResultSender = oneshot::Sender<Result<String, Error>>;
 
 /// Stored bytes that a search has read, and that it may have to read.
 #[derive(Default)]
@@ -69,7 +80,7 @@ impl Drop for Running {
     }
 }
 
-/// Permit for the one search that a member runs at a time.
+/// Permit for the one search of the backups that a member runs at a time.
 struct Turn(Arc<Backups>);
 
 impl Drop for Turn {
@@ -92,41 +103,21 @@ pub fn is_available(member: &Member) -> bool {
     readable_backups(member).is_ok()
 }
 
-fn parse(body: &[u8], newest: i64) -> Result<Query, String> {
-    let request: Request = serde_json::from_slice(body).map_err(|why| why.to_string())?;
-    let key = STANDARD.decode(request.key);
-    let key = key.map_err(|_| "key must be in base64")?;
-    let limit = request.limit.unwrap_or(LIMIT);
-
-    if key.is_empty() && !request.prefix {
-        return Err("key must not be empty".to_owned());
-    }
-    if !(1..=LIMIT_MAX).contains(&limit) {
-        return Err(format!("limit must be between 1 and {LIMIT_MAX}"));
-    }
-    let revision = match request.revision {
-        0 => newest,
-        revision if (1..=newest).contains(&revision) => revision,
-        _ => return Err(format!("revision must be between 0 and {newest}")),
-    };
-
-    Ok(Query {
-        key: key.into(),
-        is_prefix: request.prefix,
-        revision,
-        since_ms: 0,
-        limit,
-        bytes_max: RESULT_BYTES,
-    })
-}
-
-/// Starts the search that the JSON in `body` describes. The caller must be root.
+/// The query that the JSON in `body` describes.
 ///
 /// # Errors
-/// The request is invalid, the member cannot read its backups, or another search is running.
-pub fn start(member: &Arc<Member>, body: &[u8]) -> Result<Running, Error> {
-    let query = parse(body, member.view.load().revision())
-        .map_err(|why| Error::new(Code::InvalidArgument, format!("invalid request: {why}")))?;
+/// The request is invalid.
+pub fn query(member: &Member, body: &[u8]) -> Result<Query, Error> {
+    let newest = member.view.load().revision();
+    let query = Request::parse(body).and_then(|request| request.query(newest));
+    query.map_err(|why| Error::new(Code::InvalidArgument, why))
+}
+
+/// Starts a search of the backups and the member's own history. The caller must be root.
+///
+/// # Errors
+/// The member cannot read its backups, or another such search is running.
+pub fn search_backups(member: &Arc<Member>, query: Query) -> Result<Running, Error> {
     let backups = readable_backups(member)?;
     if backups.is_searching.swap(true, Ordering::Acquire) {
         let why = "another history search is running on this member; try again later";
@@ -139,33 +130,92 @@ pub fn start(member: &Arc<Member>, body: &[u8]) -> Result<Running, Error> {
         turn: Turn(backups.clone()),
         member: Arc::downgrade(member),
         progress: progress.clone(),
-        sender,
     };
-    let boundary = member.metrics.console.clone();
-    let work = move || {
-        machine::process::set_thread_niceness(NICENESS);
-        let result = boundary.run(|| job.run(query));
-        let result = result.unwrap_or_else(|why| Err(Error::internal(why.to_string())));
-        machine::allocator_trim::ask();
-
-        // The caller may start the next search as soon as it has this result.
-        drop(job.turn);
-        let _ = job.sender.send(result);
-    };
-
-    let thread = std::thread::Builder::new().name("backup-history".into());
-    thread
-        .spawn(work)
-        .map_err(|why| Error::new(Code::ResourceExhausted, why.to_string()))?;
+    spawn(member, sender, move |sender| job.run(query, sender))?;
     Ok(Running { progress, result })
 }
 
+/// Starts a search of the member's own history. The caller must be allowed to read the keys.
+///
+/// # Errors
+/// Too many searches are waiting.
+pub fn search_view(member: &Arc<Member>, mut query: Query) -> Result<Running, Error> {
+    let queue = if query.is_prefix { &PREFIXES } else { &KEYS };
+    let place = queue.places.try_acquire();
+    let place = place.map_err(|_| Overload::LongCalls)?;
+
+    let (mut sender, result) = oneshot::channel();
+    let member = member.clone();
+    tokio::spawn(async move {
+        let turn = tokio::select! {
+            turn = queue.turns.acquire() => turn,
+            () = sender.closed() => return,
+        };
+
+        // In low memory, the result has fewer revisions, and names the one at which to continue.
+        let affordable = member.settings().memory.headroom() / HEADROOM_PER_RESULT;
+        query.bytes_max = (affordable as usize).clamp(RESULT_BYTES_MIN, query.bytes_max);
+        let view = member.view.load().detached();
+        // Without a thread, the caller sees that the sender is gone.
+        let _ = spawn(&member, sender, move |sender| {
+            let _held = (place, turn);
+            let mut search = Search::new(query);
+            let read = search.read_view(&view, 0, &mut |_| {
+                contain::failpoint("history");
+                check_caller(sender)
+            });
+            read.map_err(explain)?;
+            Ok(finish(search, &view))
+        });
+    });
+    let progress = Arc::default();
+    Ok(Running { progress, result })
+}
+
+/// Runs a search on its own thread. The search is dropped, with its turn, before the result is sent,
+/// because the caller may then start the next one.
+fn spawn(
+    member: &Member,
+    sender: ResultSender,
+    search: impl FnOnce(&ResultSender) -> Result<String, Error> + Send + 'static,
+) -> Result<(), Error> {
+    let boundary = member.metrics.console.clone();
+    let work = move || {
+        machine::process::set_thread_niceness(NICENESS);
+        let result = boundary.run(|| search(&sender));
+        let result = result.unwrap_or_else(|why| Err(Error::internal(why.to_string())));
+        machine::allocator_trim::ask();
+        let _ = sender.send(result);
+    };
+
+    let thread = std::thread::Builder::new().name("backup-history".into());
+    let spawned = thread.spawn(work).map(drop);
+    spawned.map_err(|why| Error::new(Code::ResourceExhausted, why.to_string()))
+}
+
+/// Fails if the caller has left.
+fn check_caller(sender: &ResultSender) -> Result<(), Fault> {
+    if sender.is_closed() {
+        return Err(Fault::new(FaultKind::NoMemory, "the search was canceled"));
+    }
+    Ok(())
+}
+
+/// The JSON of a search whose last source was `view`.
+fn finish(search: Search, view: &ReadView) -> String {
+    let command = |words: &[String]| {
+        Vec::from_iter(words.iter().map(|word| health::shell_quote(word))).join(" ")
+    };
+    let found = search.finish(Some(view.compact_revision()));
+    found.to_json(&command).to_string()
+}
+
+/// A search of the backups.
 struct Job {
     turn: Turn,
     /// Weak, so that a listing that hangs does not delay the member's stop.
     member: Weak<Member>,
     progress: Arc<Progress>,
-    sender: oneshot::Sender<Result<String, Error>>,
 }
 
 /// Removes the working directory, also after a panic.
@@ -179,7 +229,7 @@ impl Drop for Scratch {
 }
 
 impl Job {
-    fn run(&self, query: Query) -> Result<String, Error> {
+    fn run(&self, query: Query, sender: &ResultSender) -> Result<String, Error> {
         let archive = &self.turn.0.archive;
         let inventory = archive.list().map_err(|why| unavailable(why.message))?;
         // Holding the member keeps the data directory locked.
@@ -195,7 +245,7 @@ impl Job {
         let largest = history.full_backups().iter().map(index_bytes).max();
         let memory_bytes = replay_bytes(&member).max(largest.unwrap_or(0));
         let disk_bytes = member.view.load().file_bytes();
-        let fits = self.check(&member, memory_bytes, disk_bytes);
+        let fits = check(&member, sender, memory_bytes, disk_bytes);
         fits.map_err(explain)?;
 
         let scratch = Scratch(member.settings().member_dir.join(HISTORY_DIR));
@@ -211,7 +261,7 @@ impl Job {
             progress: &mut |bytes| {
                 contain::failpoint("history");
                 self.progress.bytes.fetch_add(bytes, Ordering::Relaxed);
-                self.check(&member, 0, 0)
+                check(&member, sender, 0, 0)
             },
         };
 
@@ -226,29 +276,22 @@ impl Job {
         search
             .read_view(&view, 0, context.progress)
             .map_err(explain)?;
-
-        let command = |words: &[String]| {
-            Vec::from_iter(words.iter().map(|word| health::shell_quote(word))).join(" ")
-        };
-        let found = search.finish(Some(view.compact_revision()));
-        Ok(found.to_json(&command).to_string())
+        Ok(finish(search, &view))
     }
+}
 
-    /// Fails if the caller has left, or if the member cannot spare this much memory and disk.
-    fn check(&self, member: &Member, memory_bytes: u64, disk_bytes: u64) -> Result<(), Fault> {
-        let allowed = if self.sender.is_closed() {
-            Err("the search was canceled".to_owned())
-        } else {
-            let memory_bytes = memory_bytes.saturating_add(MEMORY_MARGIN);
-            check_room(
-                member.settings(),
-                memory_bytes,
-                disk_bytes + DISK_MARGIN,
-                ELSEWHERE,
-            )
-        };
-        allowed.map_err(|why| Fault::new(FaultKind::NoMemory, why))
-    }
+/// Fails if the caller has left, or if the member cannot spare this much memory and disk.
+fn check(
+    member: &Member,
+    sender: &ResultSender,
+    memory_bytes: u64,
+    disk_bytes: u64,
+) -> Result<(), Fault> {
+    check_caller(sender)?;
+    let memory_bytes = memory_bytes.saturating_add(MEMORY_MARGIN);
+    let disk_bytes = disk_bytes + DISK_MARGIN;
+    let fits = check_room(member.settings(), memory_bytes, disk_bytes, ELSEWHERE);
+    fits.map_err(|why| Fault::new(FaultKind::NoMemory, why))
 }
 
 fn unavailable(why: impl Into<String>) -> Error {
