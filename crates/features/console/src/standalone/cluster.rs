@@ -1,15 +1,13 @@
 //! The calls of `quorate console` to its cluster, as the user of the command line or of the page.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::cost::{Allowance, Backlog, Server, WatchPlan};
 use client::http1::Http;
-use client::{Client, Credentials, Options, Relay, Relayed};
+use client::{Client, Credentials, Endpoint, Options, Relay, Relayed};
 use http::{HeaderValue, Request, Response, header};
 use prost::Message;
 use proto::error::{self, Code};
@@ -17,29 +15,36 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::methods::Method;
 use proto::routes::Route;
-use serde_json::{Value, json};
+use tokio::time::timeout;
 use transport::grpc::frame;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
 
+use super::members::Members;
+use super::session::Known;
 use crate::guard;
 
 /// Largest message from the cluster.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A login needs a quorum. Calls that need none wait for it only this long.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The start of a [`Relay`]'s error if it has no connection, and its replacement.
+const UNREACHABLE_FOR_PROXY: &str = "the proxy cannot reach any member: ";
+pub(super) const UNREACHABLE: &str = "the console cannot reach any member: ";
 
 pub(super) struct Cluster {
     pub options: Options,
     pub relay: Relay,
-    /// The ways to single members, by their client URLs.
-    pub members: RefCell<BTreeMap<Vec<String>, Rc<Relay>>>,
+    pub members: Members,
+    pub known: Known,
     pub http: Http,
     /// The token of the command line's user.
     token: RefCell<Option<HeaderValue>>,
 }
 
 impl Cluster {
-    pub(super) fn new(mut options: Options) -> Result<Cluster, String> {
+    pub(super) fn new(mut options: Options, follows_members: bool) -> Result<Cluster, String> {
         options.message_bytes_max = (ANSWER_BYTES_MAX, ANSWER_BYTES_MAX);
         options.spreads = false;
         let token = match &options.credentials {
@@ -48,7 +53,8 @@ impl Cluster {
         };
         Ok(Cluster {
             relay: Relay::new(options.clone(), false)?,
-            members: RefCell::default(),
+            members: Members::new(follows_members),
+            known: Known::default(),
             http: Http::new(options.tls.as_ref(), options.dial_timeout)?,
             token: RefCell::new(token),
             options,
@@ -61,9 +67,33 @@ impl Cluster {
         let nobody = Metadata::default();
         let status = self.relay.unary(Method::Status, &nobody, &[]).await;
         match status {
-            Err(why) if why.code == Code::Unavailable => Err(why),
+            Err(why) if why.code == Code::Unavailable => Err(reworded(why)),
             _ => Ok(()),
         }
+    }
+
+    /// A request of plain HTTP to one member.
+    pub(super) async fn send(
+        &self,
+        endpoint: &Endpoint,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, HttpFailure> {
+        match timeout(HTTP_TIMEOUT, self.http.send(endpoint, request)).await {
+            Ok(sent) => sent.map_err(|why| HttpFailure {
+                status: Status::new(Code::Unavailable, why.text),
+                may_have_arrived: why.may_have_arrived,
+            }),
+            Err(_) => Err(HttpFailure {
+                status: Status::from(&error::CONTEXT_DEADLINE_EXCEEDED),
+                may_have_arrived: true,
+            }),
+        }
+    }
+
+    /// Like [`Cluster::log_in`], with [`LOGIN_TIMEOUT`].
+    pub(super) async fn log_in_briefly(&self) -> Result<bool, Status> {
+        let login = timeout(LOGIN_TIMEOUT, self.log_in()).await;
+        login.map_err(|_| Status::from(&error::TIMEOUT))?
     }
 
     /// Returns whether there is a new token.
@@ -83,13 +113,19 @@ impl Cluster {
                 .parse()
                 .ok(),
             Err(why) if why.message == error::AUTH_NOT_ENABLED.text => None,
-            Err(why) => return Err(why),
+            Err(why) => return Err(reworded(why)),
         };
         Ok(self.token.replace(token.clone()) != token)
     }
 }
 
+pub(super) struct HttpFailure {
+    status: Status,
+    may_have_arrived: bool,
+}
+
 /// One call of a page.
+#[derive(Clone)]
 pub(super) struct Visitor {
     pub cluster: Rc<Cluster>,
     /// That of a user who has signed in on the page.
@@ -97,7 +133,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    fn metadata(&self) -> Metadata {
+    pub(super) fn metadata(&self) -> Metadata {
         let mut metadata = Metadata::default();
         metadata.token = self.token.clone().or(self.cluster.token.borrow().clone());
         metadata
@@ -110,26 +146,42 @@ impl Visitor {
         method: Method,
         request: &[u8],
     ) -> Result<Bytes, Status> {
-        let answer = relay.unary(method, &self.metadata(), request).await;
+        let mut answer = relay.unary(method, &self.metadata(), request).await;
         let is_stale = answer.as_ref().is_err_and(needs_login);
         if is_stale && self.token.is_none() && self.cluster.log_in().await? {
-            return relay.unary(method, &self.metadata(), request).await;
+            answer = relay.unary(method, &self.metadata(), request).await;
         }
-        answer
+        answer.map_err(reworded)
+    }
+
+    /// The endpoint of a member that responds. A gRPC call finds it, because only those leave a
+    /// member that has failed. It also renews the token, for calls that cannot be repeated.
+    pub(super) async fn reach(&self) -> Result<Endpoint, Status> {
+        let relay = &self.cluster.relay;
+        match relay.unary(Method::Status, &self.metadata(), &[]).await {
+            Err(why) if why.code == Code::Unavailable => return Err(reworded(why)),
+            // If the call needs a user, it reports that itself.
+            Err(why) if needs_login(&why) && self.token.is_none() => {
+                let _ = self.cluster.log_in_briefly().await;
+            }
+            _ => {}
+        }
+        Ok(relay.endpoint().await)
     }
 
     pub(super) async fn stream(&self, method: Method, request: &[u8]) -> Result<Relayed, Status> {
-        // A stream has no answer that could be repeated, so the token is renewed before.
-        self.call(&pb::StatusRequest {}).await?;
-        self.cluster
-            .relay
-            .stream(method, &self.metadata(), request)
-            .await
+        self.reach().await?;
+        self.open(method, request).await
     }
 
-    /// Opens a watch of the page, in the form that the server can afford. With `insists`, the user
-    /// has accepted the cost of an old watch.
-    pub(super) async fn watch(&self, request: &[u8], insists: bool) -> Result<Relayed, Status> {
+    async fn open(&self, method: Method, request: &[u8]) -> Result<Relayed, Status> {
+        let relay = &self.cluster.relay;
+        let opened = relay.stream(method, &self.metadata(), request).await;
+        opened.map_err(reworded)
+    }
+
+    /// Opens a watch of the page, in the form that the server can afford.
+    pub(super) async fn watch(&self, request: &[u8]) -> Result<Relayed, Status> {
         let request: pb::WatchRequest = frame::decode(Bytes::copy_from_slice(request))?;
         let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
             return Err(Status::new(
@@ -144,18 +196,19 @@ impl Visitor {
             status => status?,
         };
         let allowance = match create.start_revision {
-            _ if insists => Allowance::RequestedByUser,
             0 => Allowance::Backlog(Backlog::NONE),
             revision => Allowance::Backlog(Backlog::at_most(revision, &status)),
         };
 
-        let create = WatchPlan::of_console(create, allowance).request(self.server().await)?;
+        self.watch_as(&WatchPlan::of_console(create, allowance))
+            .await
+    }
+
+    pub(super) async fn watch_as(&self, plan: &WatchPlan) -> Result<Relayed, Status> {
+        let create = plan.request(self.server().await)?;
         let request_union = Some(RequestUnion::CreateRequest(create));
         let request = pb::WatchRequest { request_union }.encode_to_vec();
-        let relay = &self.cluster.relay;
-        relay
-            .stream(Method::Watch, &self.metadata(), &request)
-            .await
+        self.open(Method::Watch, &request).await
     }
 
     /// Builds a request with the token, if its route takes one.
@@ -180,81 +233,36 @@ impl Visitor {
             .map_err(|why| Status::internal(why.to_string()))
     }
 
-    /// A request of plain HTTP to the first endpoint that can be reached.
+    /// A request of plain HTTP. If its member fails, it is repeated at another one where that is safe.
     pub(super) async fn http(
         &self,
         method: &http::Method,
         target: &str,
         form: Bytes,
     ) -> Result<Response<Bytes>, Status> {
+        let first = self.reach().await?;
         let request = self.http_request(method, target, form)?;
-        let mut last = String::new();
-        for endpoint in self.cluster.relay.endpoints() {
-            let sent = self.cluster.http.send(&endpoint, request.clone());
-            match tokio::time::timeout(HTTP_TIMEOUT, sent).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(why)) if !why.may_have_arrived => last = why.text,
-                Ok(Err(why)) => return Err(Status::new(Code::Unavailable, why.text)),
-                Err(_) => return Err(Status::from(&error::CONTEXT_DEADLINE_EXCEEDED)),
-            }
-        }
-        Err(Status::new(Code::Unavailable, last))
-    }
+        let mut sent = self.cluster.send(&first, request.clone()).await;
 
-    /// The facts that the page needs first. The page itself knows the name of a user who has signed in there.
-    pub(super) async fn session(&self) -> Result<Value, Status> {
-        // etcd shows only root whether there are users, and only with a leader. This read needs neither.
-        let probe = pb::RangeRequest {
-            key: Bytes::from_static(&[0]),
-            serializable: true,
-            count_only: true,
-            ..pb::RangeRequest::default()
-        };
-        let read = self.call(&probe).await.map_err(Status::from);
-        if let Some(why) = read
-            .clone()
-            .err()
-            .filter(|why| why.code == Code::Unavailable)
+        if let Err(failure) = &sent
+            && (method == http::Method::GET || !failure.may_have_arrived)
+            && let next = self.reach().await?
+            && next != first
         {
-            return Err(why);
+            sent = self.cluster.send(&next, request).await;
         }
-        let status = self.call(&pb::AuthStatusRequest {});
-        let status = tokio::time::timeout(Duration::from_secs(1), status).await;
-        let has_users = read.is_err() || matches!(status, Ok(Ok(status)) if status.enabled);
-        let user = match (&self.cluster.options.credentials, &self.cluster.options.tls) {
-            _ if !has_users || read.as_ref().is_err_and(needs_login) => None,
-            (Credentials::User { name, .. }, _) => Some(name.clone()),
-            (_, Some(tls)) => tls.common_name().ok(),
-            _ => Some(String::new()),
-        };
-        let endpoints = self.cluster.relay.endpoints();
-        let endpoints: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
-        let options = &self.cluster.options;
-        Ok(json!({
-            "hasUsers": has_users,
-            "user": user,
-            "endpoints": endpoints,
-            "isManaged": super::pki::is_managed(self).await,
-            "hasBackupHistory": super::history::is_offered(self).await,
-            "hasPassword": matches!(options.credentials, Credentials::User { .. }),
-            "tls": options.tls.as_ref().map(tls_flags),
-        }))
+        sent.map_err(|failure| failure.status)
     }
 }
 
-/// The TLS flags of the equivalent commands. Paths are absolute, so they work in any directory.
-fn tls_flags(tls: &client::TlsOptions) -> Value {
-    let absolute = |path: &Path| Some(std::path::absolute(path).ok()?.display().to_string());
-    let pair = tls.certificate.as_ref();
-    json!({
-        "cacert": tls.authorities.as_deref().and_then(absolute),
-        "cert": pair.and_then(|(certificate, _)| absolute(certificate.as_path())),
-        "key": pair.and_then(|(_, key)| absolute(key.as_path())),
-        "isInsecure": tls.skips_verification,
-    })
+pub(super) fn reworded(why: Status) -> Status {
+    match why.message.strip_prefix(UNREACHABLE_FOR_PROXY) {
+        Some(cause) => Status::new(why.code, format!("{UNREACHABLE}{cause}")),
+        None => why,
+    }
 }
 
-fn needs_login(why: &Status) -> bool {
+pub(super) fn needs_login(why: &Status) -> bool {
     let texts = [error::USER_EMPTY.text, error::AUTH_OLD_REVISION.text];
     why.code == Code::Unauthenticated || texts.contains(&&*why.message)
 }

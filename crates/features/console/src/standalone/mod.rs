@@ -6,9 +6,11 @@
 
 mod cluster;
 mod history;
+mod members;
 mod overview;
 mod pki;
 mod services;
+mod session;
 mod top;
 
 use std::cell::RefCell;
@@ -19,10 +21,12 @@ use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bytes::Bytes;
+use contain::Boundary;
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
 use http::{Response, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use machine::shares::Share;
 use proto::error::Code;
 use proto::methods::{Kind, Method};
 use proto::schema;
@@ -33,6 +37,7 @@ use transport::listen::{Listener, SocketOptions};
 use transport::url::Url;
 use transport::{Caller, Handler, Incoming, Protocols, ResponseFuture, Transport, json, streams};
 
+use crate::calls::{self, Call};
 use crate::{API, HOME, files, guard, keys};
 use cluster::{Cluster, Visitor};
 
@@ -48,17 +53,24 @@ struct Server {
     address: String,
     link: RefCell<String>,
     sessions: RefCell<VecDeque<String>>,
+    boundary: Boundary,
 }
 
 /// Serves until a signal ends the process. `announce` gets each link; a used one is replaced.
+/// With `follows_members`, the cluster's other voters are added to the endpoints.
 ///
 /// # Errors
 /// The port is taken, or the cluster does not answer or refuses the credentials.
-pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<!, String> {
+pub fn run(
+    options: client::Options,
+    follows_members: bool,
+    port: u16,
+    announce: fn(&str),
+) -> Result<!, String> {
     let runtime = transport::runtime()?;
     runtime.block_on(async {
-        let checked = Cluster::new(options.clone())?.check().await;
-        checked.map_err(|why| why.message.replace("the proxy", "the console"))?;
+        let checked = Cluster::new(options.clone(), false)?.check().await;
+        checked.map_err(|why| why.message)?;
         let url = Url::parse(&format!("http://127.0.0.1:{port}"))?;
         let listener = Listener::bind(&url, SocketOptions::default()).await?;
         let limits = transport::Options {
@@ -74,15 +86,25 @@ pub fn run(options: client::Options, port: u16, announce: fn(&str)) -> Result<!,
         let shared = Arc::new((options, listener.address()));
         let transport = Transport::start(&limits, move |_| {
             let (options, address) = (*shared).clone();
+            let cluster = Cluster::new(options, follows_members).expect("the options were checked");
             let server = Server {
-                cluster: Rc::new(Cluster::new(options).expect("the options were checked")),
+                cluster: Rc::new(cluster),
                 announce,
                 address,
                 link: RefCell::default(),
                 sessions: RefCell::default(),
+                boundary: Boundary::new("console"),
             };
             server.new_link();
-            (Rc::new(server), std::future::pending::<()>())
+            let visitor = Visitor {
+                cluster: server.cluster.clone(),
+                token: None,
+            };
+            let background = async move {
+                members::follow(&visitor);
+                std::future::pending().await
+            };
+            (Rc::new(server), background)
         });
         let transport = transport.map_err(|why| format!("cannot start a thread: {why}"))?;
         transport.serve(&listener, Protocols::Both).await
@@ -151,16 +173,34 @@ impl Server {
         body: Incoming,
     ) -> Result<Response<Body>, Status> {
         let invalid = |why: String| Status::new(Code::InvalidArgument, why);
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-        let body = body.map_err(|why| invalid(why.to_string()))?.to_bytes();
         let visitor = Visitor {
             cluster: self.cluster.clone(),
             token: json::metadata(&head.headers)?.token,
         };
+        let read_body = async |bytes_max| match Limited::new(body, bytes_max).collect().await {
+            Ok(body) => Ok(Some(body.to_bytes())),
+            Err(why) if why.is::<LengthLimitError>() => Ok(None),
+            Err(why) => Err(invalid(why.to_string())),
+        };
+        if let Some(call) = Call::named(name) {
+            let request = calls::Request {
+                is_post: head.method == http::Method::POST,
+                query: head.uri.query(),
+                prefixes: ::services::Prefixes::in_query(None, ::services::PREFIX)
+                    .map_err(invalid)?,
+                limits: ::services::Limits::of_process(),
+                bytes_max: Share::ConsoleCall.usize_of(machine::memory::limit()),
+                boundary: self.boundary.clone(),
+            };
+            let text = call.answer(&visitor, &request, read_body).await?;
+            return Ok(crate::json_text(text));
+        }
+
+        let body = read_body(BODY_BYTES_MAX).await?;
+        let body = body.ok_or(&proto::error::REQUEST_TOO_LARGE)?;
         if let Some(method) = name.strip_prefix("v3/").and_then(json::method_at) {
             let request = protojson::read::message(body.trim_ascii(), schema::of(method).0);
-            let insists = head.uri.query() == Some("scan=true");
-            return gateway(&visitor, method, &request.map_err(invalid)?, insists).await;
+            return gateway(&visitor, method, &request.map_err(invalid)?).await;
         }
         if name == "usage"
             && let Some(response) = top::usage(&visitor, head.uri.query()).await
@@ -169,9 +209,9 @@ impl Server {
         }
         match name {
             "top" => top::report(&visitor).await,
-            "history" => history::forward(&visitor, &head.method, body).await,
+            "history" => history::answer(visitor, &head.method, body, &self.boundary).await,
             "pki" => pki::forward(&visitor, &head.method, body).await,
-            "session" => Ok(crate::json(&visitor.session().await?)),
+            "session" => Ok(crate::json(&session::describe(&visitor).await?)),
             "overview" => Ok(crate::json(&overview::overview(&visitor).await?)),
             "services" if head.method == http::Method::POST => {
                 services::drain(&visitor, head.uri.query(), &body).await
@@ -185,12 +225,11 @@ impl Server {
     }
 }
 
-/// A call of the JSON gateway. A stream has one request. For `insists`, see [`Visitor::watch`].
+/// A call of the JSON gateway. A stream has one request.
 async fn gateway(
     visitor: &Visitor,
     method: Method,
     request: &[u8],
-    insists: bool,
 ) -> Result<Response<Body>, Status> {
     let schema = schema::of(method).1;
     if method.info().kind == Kind::Unary {
@@ -202,13 +241,16 @@ async fn gateway(
                     .await?
             }
         };
+        if matches!(method, Method::AuthEnable | Method::AuthDisable) {
+            visitor.cluster.known.forget_auth_status();
+        }
         let mut text = Vec::new();
         json::convert(&mut text, &answer, schema)?;
         return Ok(crate::answer(StatusCode::OK, "application/json", text));
     }
 
     let call = match method {
-        Method::Watch => visitor.watch(request, insists).await?,
+        Method::Watch => visitor.watch(request).await?,
         _ => visitor.stream(method, request).await?,
     };
     let answers = stream::try_unfold(call, async |mut call| {

@@ -1,10 +1,8 @@
 //! Forwards the measurements that only a Quorate member can make.
 
 use bytes::Bytes;
-use client::Client as _;
 use http::{Method, Response, StatusCode};
 use proto::error::Code;
-use proto::etcdserverpb as pb;
 use proto::routes::Route;
 use transport::grpc::body::Body;
 use transport::grpc::status::Status;
@@ -12,8 +10,6 @@ use transport::grpc::status::Status;
 use super::cluster::Visitor;
 
 async fn get(visitor: &Visitor, target: &str) -> Result<Response<Body>, Status> {
-    // A gRPC call renews an expired token.
-    visitor.call(&pb::StatusRequest {}).await?;
     let response = visitor.http(&Method::GET, target, Bytes::new()).await?;
     Ok(crate::answer(
         response.status(),

@@ -27,11 +27,8 @@ const EXPENSIVE: [(&str, &[&str]); 11] = [
     ("fragment", &[HOME, "features/proxy/src/grpc/watch/"]),
     (
         "RequestedByUser",
-        &[
-            // `--scan`, and the console's button.
-            "features/keys/src/history.rs",
-            "features/console/src/standalone/cluster.rs",
-        ],
+        // `--scan`, and the console's button.
+        &["features/keys/src/history.rs"],
     ),
     (
         "SnapshotRequest",
