@@ -114,6 +114,12 @@ test('it moves the leader, compacts, disarms, and downloads a snapshot', async (
   await sees('The CORRUPT alarm is active');
   await sees('The cluster cannot accept writes');
   await press('Disarm alarms');
+  await page.locator('dialog').getByText('CORRUPT').waitFor();
+  await old.call('maintenance/alarm', { action: 'ACTIVATE', alarm: 'NOSPACE', memberID: '1' });
+  await until('all members have both alarms', async () => (await Promise.all(members.map((one) => one.call('maintenance/status')))).every(({ errors }) => errors.length === 2));
+  await confirm('Disarm alarms');
+  await sees('Nothing was done');
+  await page.locator('dialog').getByText('NOSPACE').waitFor();
   await confirm('Disarm alarms');
   await sees('The cluster is healthy');
 
@@ -127,14 +133,21 @@ test('it adds, promotes and removes a member', async (t) => {
   const added = new Member('node-4');
   const { page, sees, press, confirm, closed, write } = await open(t, `${members[0].url}/console/`);
   // A cluster refuses changes until its members have been connected for five seconds.
-  const insist = (name) => until(name, async () => {
+  const insist = (name) => page.getByRole('dialog', { name }).waitFor().then(() => until(name, async () => {
     if (!(await page.getByRole('dialog', { name }).count())) return true;
     await page.getByRole('dialog', { name }).getByRole('button').last().click({ timeout: 1000 });
     await sleep(500);
-  });
+  }));
+  await actOn(page, members[0], 'Remove');
+  await sees('node-1 serves this console, which will stop working.');
+  await confirm('Cancel');
   await press('Add a member');
-  await write('Name', added.name);
+  await write('Name', 'node-2');
   await write('Peer URL', added.peer);
+  await confirm('Add');
+  await sees('A member named node-2 already exists.');
+  assert.equal((await members[0].call('cluster/member/list')).members.length, 3);
+  await write('Name', added.name);
   await insist('Add a member');
   const [, list] = /ETCD_INITIAL_CLUSTER="(.*)"/.exec(await page.locator('dialog pre').textContent());
   await confirm('Close');
@@ -145,9 +158,38 @@ test('it adds, promotes and removes a member', async (t) => {
   await page.getByRole('row', { name: /^node-4 \S+ follower/ }).waitFor();
   await actOn(page, added, 'Remove');
   await sees('will then tolerate 1 failure.');
+  assert.equal(await page.getByText('serves this console').count(), 0);
   await insist('Remove node-4');
   await closed();
   await sees('3 of 3 members reachable');
+});
+
+test('while members hang, nothing looks healthy, and the page of leases holds up no other', async (t) => {
+  await Promise.all(Array.from({ length: 160 }, () => members[0].call('lease/grant', { TTL: 600 })));
+  const { page, sees, press, go, review } = await open(t, `${members[0].url}/console/`);
+  const signal = (name, ...some) => some.forEach(({ child }) => child.kill(name));
+  t.after(() => signal('SIGCONT', ...members));
+  await sees('The cluster is healthy');
+  await press('Measure');
+  await sees('Show subfolders');
+
+  signal('SIGSTOP', members[0], members[1]);
+  await page.getByText('The state of the cluster is unknown').waitFor({ timeout: 19_000 });
+  assert.doesNotMatch(await page.locator('main').innerText(), /healthy|reachable|serving|leader/);
+  assert.equal(await page.locator('main .good, main button').filter({ visible: true }).count(), 0);
+  assert.equal(await page.getByRole('link', { name: 'node-3' }).getAttribute('href'), `${members[2].url}/console/`);
+  await review('unknown');
+  signal('SIGCONT', members[0], members[1]);
+  await sees('Show subfolders');
+
+  signal('SIGSTOP', members[1], members[2]);
+  const calls = [];
+  page.on('request', (request) => /api\/.*lease/.test(request.url()) && calls.push(request));
+  await go('leases');
+  await until('the leases are requested', () => calls.length);
+  await go('cluster');
+  await page.getByText('1 of 3 members reachable').waitFor({ timeout: 19_000 });
+  assert.deepEqual(calls.map((call) => call.failure()?.errorText), ['net::ERR_ABORTED']);
 });
 
 test('it says what to do while members die, and shows keys without a leader', async (t) => {
@@ -169,6 +211,7 @@ test('it says what to do while members die, and shows keys without a leader', as
   assert.equal(await page.getByText(/rejoin|replace/).count(), 0);
   await members[0].kill();
   await sees('The server is not responding.');
+  await sees('The state of the cluster is unknown');
   members.forEach((member) => member.start());
   await sees('The cluster is healthy');
 });

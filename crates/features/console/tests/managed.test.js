@@ -50,6 +50,17 @@ test('a browser with a certificate lists certificates, and gets commands for its
   await readsWithCommands(steps, files);
 });
 
+test('revoking the certificate of the acting user needs a warning', async (t) => {
+  await shell('quorate cert issue ops --role root --dir one');
+  const clientCertificates = [{ origin: url, certPath: `${folder}/ops/client.crt`, keyPath: `${folder}/ops/client.key` }];
+  const { page, confirm } = await open(t, `${url}/console/#/access`, { clientCertificates, ignoreHTTPSErrors: true });
+  for (const [name, isOwn] of [['reader', false], ['ops', true]]) {
+    await page.getByRole('row', { name: `${name} valid` }).getByRole('button', { name: 'Revoke' }).click();
+    assert.equal((await page.locator('dialog').textContent()).includes('it will lose its access at once'), isOwn);
+    await confirm('Cancel');
+  }
+});
+
 test('quorate console shows who wrote a key, manages certificates, and lets a member join', async (t) => {
   const steps = await standalone(t);
   const { page, sees, press, confirm, closed, write, go, commands, review } = steps;
@@ -66,9 +77,14 @@ test('quorate console shows who wrote a key, manages certificates, and lets a me
   await confirm('Close');
   await page.getByRole('row', { name: 'shop certificate' }).getByRole('button', { name: 'Password' }).click();
   await page.getByLabel('New password').fill('unused');
+  await page.getByLabel('Repeat it').fill('unused');
   await confirm('Change the password');
   await sees('can only use a certificate');
   await confirm('Close');
+  await page.getByRole('row', { name: 'reader certificate' }).getByRole('button', { name: 'Delete' }).click();
+  await sees('Its certificate stays valid');
+  await confirm('Delete the user');
+  await page.getByRole('row', { name: 'reader valid Its user no longer exists.' }).waitFor();
   await page.getByRole('row', { name: 'shop valid' }).getByRole('button', { name: 'Revoke' }).click();
   await confirm('Revoke');
   await closed();

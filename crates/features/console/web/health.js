@@ -1,5 +1,7 @@
 // The response of `overview`. The crate `health` defines it and computes its findings.
 
+import { get } from './api.js';
+
 /**
  * etcd members report only some of these fields.
  * @typedef {{ program: string, leader?: string, applied?: number, revision?: string, keys?: number, v2Keys?: number,
@@ -24,8 +26,17 @@
  *   slow?: { time: number, method: string, seconds: number, cause: string | null }[] }} Overview
  */
 
+/** @param {AbortSignal} [signal] @returns {Promise<Overview>} */
+export const readOverview = (signal) => get('overview', signal);
+
 /** @param {Member} member */
 export const nameOf = (member) => member.name || member.id;
+
+/** The first client URL that a browser can open. @param {Member} member */
+export const urlOf = (member) => (member.dialURLs ?? member.clientURLs).find((url) => /^https?:\/\//.test(url));
+
+/** @param {Member} member */
+export const consoleOf = (member) => urlOf(member) && `${urlOf(member)}/console/`;
 
 /** @param {Overview} overview */
 export const leaderOf = ({ members, leader }) => members.find(({ id }) => id === leader);

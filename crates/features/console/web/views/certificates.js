@@ -1,12 +1,14 @@
 // The client certificates and join tokens of a cluster that `quorate init` created.
 
-import { post } from '../api.js';
+import { change, post } from '../api.js';
 import { fromText, typed } from '../bytes.js';
 import { commands, connectionNote, copyable, quorate, quote } from '../commands.js';
-import { ask, badge, button, card, empty, field, fill, h, input, note, row, select, table } from '../dom.js';
+import { ask, confirm } from '../dialog.js';
+import { badge, card, empty, field, fill, h, input, note, row, select, table, warning } from '../dom.js';
 import { dateTime, number, t } from '../i18n.js';
+import { session } from '../session.js';
 
-/** @typedef {{ name: string, serial: string, expires: number, state: string, is_proxy: boolean, connections: number, pending: string | null }} Certificate */
+/** @typedef {{ name: string, serial: string, key: string, expires: number, state: string, is_proxy: boolean, connections: number, pending: string | null }} Certificate */
 
 /** Stores the records of tokens and certificates. Nobody may edit or grant it. */
 export const INTERNAL_ROLE = 'quorate-pki';
@@ -27,10 +29,10 @@ const PENDING = {
   unconfirmed: t('renewed, but a member is down, outdated or has just started'),
 };
 
-/** @returns {Promise<Certificate[]>} */
-export const listCertificates = () => post('pki', { command: 'cert-list' });
+/** @param {AbortSignal} [signal] @returns {Promise<Certificate[]>} */
+export const listCertificates = (signal) => post('pki', { command: 'cert-list' }, signal);
 
-const hasEnded = (/** @type {Certificate} */ { state }) => state === 'revoked' || state === 'expired';
+export const hasEnded = (/** @type {Certificate} */ { state }) => state === 'revoked' || state === 'expired';
 
 /** Says whether a user can still connect with a certificate. @param {Certificate[]} certificates @param {string} user */
 export function certificateBadge(certificates, user) {
@@ -59,35 +61,57 @@ function issue() {
 }
 
 /** @param {Certificate} certificate */
-function revoke({ name, serial }) {
-  const content = [note(t('This permanently revokes this certificate of {0} and its renewals with the same key, and closes their connections.', name)), commands(quorate('cert revoke', serial))];
-  return ask({ title: t('Revoke the certificate'), content, action: t('Revoke'), isDangerous: true, act: () => post('pki', { command: 'cert-revoke', target: serial }) });
+function revoke({ name, serial, key, is_proxy: isProxy }) {
+  return confirm({
+    title: t('Revoke the certificate'),
+    action: t('Revoke'),
+    isDangerous: true,
+    async read() {
+      const live = (await listCertificates()).filter((one) => !hasEnded(one));
+      const serials = live.filter((one) => one.key === key).map((one) => one.serial).sort();
+      if (!serials.includes(serial)) throw new Error(t('This certificate has expired or was revoked.'));
+      return serials;
+    },
+    describe: (serials) => [
+      note(t('This permanently revokes this certificate of {0} and its renewals with the same key, and closes their connections.', name)),
+      h('ul', { class: 'plain' }, serials.map((one) => h('li', {}, h('code', {}, one)))),
+      !isProxy && name === session.user && warning(t('You are acting as {0}. If this console connects with this certificate, it will lose its access at once.', name)),
+    ],
+    fields: [commands(quorate('cert revoke', serial))],
+    act: () => change('pki', { command: 'cert-revoke', target: serial }),
+  });
 }
 
-/** @param {Certificate[]} certificates @param {() => unknown} refresh */
-export function certificatesCard(certificates, refresh) {
-  const rows = certificates.map((one) => {
+/**
+ * @param {Certificate[]} certificates @param {string[]} users
+ * @param {import('./access.js').Controls} controls
+ */
+export function certificatesCard(certificates, users, { isCurrent, action, limit }) {
+  const [some, more] = limit('certificates', certificates);
+  const rows = some.map((one) => {
+    const lacksUser = !one.is_proxy && !hasEnded(one) && !users.includes(one.name);
+    const hint = lacksUser && h('small', { class: 'wrapped' }, t('Its user no longer exists. Revoke it, or it will work for a new user with this name.'));
     const [state, tone] = STATES[one.state] ?? [one.state, ''];
     return row(
-      h('strong', {}, one.name), [badge(state, tone), one.pending && h('small', {}, PENDING[one.pending] ?? one.pending)],
+      h('strong', {}, one.name), [badge(state, lacksUser ? 'warn' : isCurrent ? tone : ''), hint, one.pending && h('small', {}, PENDING[one.pending] ?? one.pending)],
       dateTime(one.expires * 1000), number(one.connections), h('code', {}, one.serial),
-      !hasEnded(one) && h('div', { class: 'row end' }, button(t('Revoke'), async () => (await revoke(one)) && refresh(), 'quiet')));
+      !hasEnded(one) && h('div', { class: 'row end' }, action(t('Revoke'), () => revoke(one))));
   });
   const heads = [t('Name'), t('State'), t('Expires'), t('Connections'), t('Serial number'), ''];
-  return card(t('Client certificates'), [button(t('Issue a certificate'), () => issue().then(refresh))],
-    rows.length ? table(t('Client certificates'), heads, rows) : empty(t('No client certificates have been issued.')), commands(quorate('cert list')));
+  return card(t('Client certificates'), [action(t('Issue a certificate'), () => issue().then(() => true), '')],
+    rows.length ? table(t('Client certificates'), heads, rows) : empty(t('No client certificates have been issued.')), more, commands(quorate('cert list')));
 }
 
 /** Leaves the membership alone: `quorate join` adds the member, after it has checked the connections. */
 export async function createJoinToken() {
   let token = '';
-  const act = async () => { token = await post('pki', { command: 'token-create', ttl: TOKEN_SECONDS }); };
+  const act = async () => { token = await change('pki', { command: 'token-create', ttl: TOKEN_SECONDS }); };
   const content = [note(t('A new member joins with a token, and receives its certificates and settings from the cluster.')), commands(quorate('token create'))];
   if (!(await ask({ title: t('Add a member'), content, action: t('Create a join token'), act }))) return;
 
   await ask({ title: t('Join the cluster'), content: [
     note(t('Install Quorate on the new machine, and run this command there as root. Without systemd, add --dir DIR.')),
     copyable(`quorate join ${quote(token)}`),
-    h('p', { class: 'problem warn' }, t('The token works once, within an hour. Keep it secret: it gives full control of the cluster.')),
+    warning(t('The token works once, within an hour. Keep it secret: it gives full control of the cluster.')),
   ] });
 }

@@ -1,11 +1,12 @@
 // The first page: the cluster's health, and the remedy for each problem.
 
-import { get } from '../api.js';
 import { copyable, etcdctl } from '../commands.js';
-import { badge, card, failure, fill, h, isAbort, note, row, sleep, table, update } from '../dom.js';
+import { badge, card, fill, h, note, row, table } from '../dom.js';
 import { graph } from '../graph.js';
-import { leaderOf, nameOf } from '../health.js';
+import { consoleOf, leaderOf, nameOf, readOverview } from '../health.js';
 import { clock, duration, findingTexts, number, size, t } from '../i18n.js';
+import { load } from '../load.js';
+import { session } from '../session.js';
 import { clusterActions, membersCard } from './members.js';
 import { usageCard } from './usage.js';
 
@@ -48,6 +49,15 @@ function summary(overview) {
     overview.findings.map(findingRow));
 }
 
+/** Takes the place of the summary while the data is old. @param {Overview} overview */
+function unknownSummary({ members, self }) {
+  const others = session.isStandalone ? [] : members.filter(({ id }) => id !== self);
+  const links = others.filter(consoleOf).map((member) => h('a', { class: 'button', href: consoleOf(member) }, nameOf(member)));
+  return h('section', { class: 'card verdict warn' },
+    h('h2', {}, t('The state of the cluster is unknown')),
+    links.length > 0 && h('div', { class: 'row' }, note(t('Try the console of another member:')), links));
+}
+
 /** @param {Overview} overview */
 function hourCard({ hour, members, self }) {
   const own = members.find((member) => member.id === self);
@@ -86,26 +96,14 @@ function slowCard({ slow }) {
 
 /** @param {HTMLElement} element @param {unknown} _ @param {AbortSignal} signal */
 export function show(element, _, signal) {
-  const [problem, state] = [h('div'), h('div', { class: 'page' })];
-  fill(element, problem, state);
-  (async () => {
-    for (let isFirst = true; !signal.aborted; await sleep(EVERY_MS, signal)) {
-      if (!isFirst && (document.hidden || document.querySelector('dialog') || state.querySelector(':active'))) continue;
-      try {
-        /** @type {Overview} */
-        const overview = await get('overview', signal);
-        const leader = leaderOf(overview);
-        // A graph stays while somebody points at it.
-        const hour = state.querySelector('.card:has(svg:hover)') ?? hourCard(overview);
-        update(state, [summary(overview), membersCard(overview), backupsCard(leader), hour, slowCard(overview), clusterActions(overview, !!leader)]);
-        if (isFirst) element.append(usageCard(signal));
-        isFirst = false;
-        fill(problem);
-      } catch (error) {
-        if (isAbort(error)) return;
-        if (!problem.firstChild) fill(problem, failure(error));
-      }
-      state.classList.toggle('stale', !!problem.firstChild);
-    }
-  })();
+  const [state, usage] = [h('div'), h('div', { hidden: true }, usageCard(signal))];
+  fill(element, state, usage);
+
+  /** @param {Overview} overview @param {boolean} isCurrent @returns {import('../dom.js').Child[]} */
+  const draw = (overview, isCurrent) => {
+    usage.hidden = !isCurrent;
+    if (!isCurrent) return [unknownSummary(overview), membersCard(overview, null), hourCard(overview)];
+    return [summary(overview), membersCard(overview, refresh), backupsCard(leaderOf(overview)), hourCard(overview), slowCard(overview), clusterActions(overview, refresh)];
+  };
+  const { refresh } = load(state, { read: readOverview, draw, everyMs: EVERY_MS, signal });
 }

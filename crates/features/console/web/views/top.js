@@ -1,8 +1,9 @@
 // The busiest clients and prefixes, and space by prefix: the report of `quorate top`.
 
 import { get } from '../api.js';
-import { badge, button, card, empty, failure, fill, h, isAbort, note, row, sleep, table, update } from '../dom.js';
+import { badge, button, card, empty, fill, h, note, row, table, warning } from '../dom.js';
 import { duration, number, size, t } from '../i18n.js';
+import { load } from '../load.js';
 import { session } from '../session.js';
 
 /** @typedef {Record<string, any>} Fields */
@@ -58,26 +59,22 @@ function gap({ id, name, state, error }) {
   const text = state === 'unsupported'
     ? t('Requests to {0} are not counted: it runs etcd.', name || id)
     : t('Requests to {0} are not counted: {1}', name || id, error);
-  return h('div', { class: 'problem warn' }, text);
+  return warning(text);
 }
 
 /** @param {HTMLElement} element @param {unknown} _ @param {AbortSignal} signal */
 export function show(element, _, signal) {
   if (!session.isRoot) return fill(element, empty(t('This page requires the root role.')));
-  const [problem, state] = [h('div'), h('div', { class: 'page' })];
-  fill(element, problem, state);
   /** The chosen column of each table. @type {Record<string, string>} */
   const order = {};
-  /** @type {Fields} */
-  let report;
 
-  /** @param {string} title @param {string} subject @param {typeof prefixCell} cell @param {Column[]} columns @param {Fields[]} rows @param {string} text */
+  /** @param {string} title @param {string} subject @param {typeof prefixCell} cell @param {Column[]} columns @param {Fields[]} rows @param {string | false} text */
   const ranking = (title, subject, cell, columns, rows, text) => {
     const by = order[title];
     const heads = columns.map(([field, label]) => {
       const sort = button(label, () => {
         order[title] = field === by ? '' : field;
-        draw();
+        redraw();
       }, 'quiet');
       sort.ariaPressed = String(field === by);
       return sort;
@@ -87,34 +84,20 @@ export function show(element, _, signal) {
     return card(title, [], lines.length > 0 && table(title, [subject, ...heads], lines), note(text));
   };
 
-  const draw = () => {
+  /** @param {Fields} report @param {boolean} isCurrent */
+  const draw = (report, isCurrent) => {
     const { members, clients, prefixes, space, total } = report;
-    const load = t('{0} requests in the last {1}. Watchers are those open now.', total.requests, duration(report.seconds));
+    const requests = t('{0} requests in the last {1}. Watchers are those open now.', total.requests, duration(report.seconds));
     const leases = ` ${t('Active leases: {0}.', report.activeLeases)}`;
     const used = space
       ? t('{0} of {1} used. History includes deleted keys, and lasts until a compaction.', size(space.sizeBytes), size(report.quotaBytes))
       : t('The measurement is still running.');
-    update(state, [
+    return [
       ...members.map(gap),
-      ranking(t('Busiest clients'), t('Client'), clientCell, CLIENTS, clients, load + leases),
+      ranking(t('Busiest clients'), t('Client'), clientCell, CLIENTS, clients, isCurrent && requests + leases),
       ranking(t('Busiest prefixes'), t('Prefix'), prefixCell, TRAFFIC, prefixes, t('A subfolder or key that stands out has its own row.')),
-      ranking(t('Space by prefix'), t('Prefix'), prefixCell, SPACE, space?.prefixes ?? [], used),
-    ]);
+      ranking(t('Space by prefix'), t('Prefix'), prefixCell, SPACE, space?.prefixes ?? [], isCurrent && used),
+    ];
   };
-
-  (async () => {
-    for (; !signal.aborted; await sleep(EVERY_MS, signal)) {
-      const isInUse = state.querySelector(':active') || getSelection()?.type === 'Range';
-      if (state.firstChild && (document.hidden || isInUse)) continue;
-      try {
-        report = await get('top', signal);
-        draw();
-        fill(problem);
-      } catch (error) {
-        if (isAbort(error)) return;
-        if (!problem.firstChild) fill(problem, failure(error));
-      }
-      state.classList.toggle('stale', !!problem.firstChild);
-    }
-  })();
+  const { redraw } = load(element, { read: (ended) => get('top', ended), draw, everyMs: EVERY_MS, signal });
 }

@@ -1,8 +1,9 @@
 // The folders with the most keys, bytes and writes. It reads all data, so it waits to be asked.
 
 import { stream } from '../api.js';
-import { button, card, fill, h, load, name, note, row, table } from '../dom.js';
+import { button, card, fill, h, name, note, row, table } from '../dom.js';
 import { number, size, t } from '../i18n.js';
+import { load } from '../load.js';
 import { link, query } from '../route.js';
 import { may } from '../session.js';
 
@@ -11,15 +12,19 @@ const SHOWN = 15;
 /** @param {AbortSignal} signal */
 export function usageCard(signal) {
   if (!may('READ', '', true)) return '';
-  const body = h('div', {}, note(t('Scans all keys once without blocking clients.')));
+  const body = h('div', { class: 'stack' }, note(t('Scans all keys once without blocking clients.')));
   let running = new AbortController();
+  let by = 'size';
 
-  /** @param {string} prefix @param {Record<string, any>[]} folders @param {string} by */
-  const results = (prefix, folders, by) => {
+  /** @param {string} prefix @param {Record<string, any>[]} folders @param {() => void} redraw */
+  const results = (prefix, folders, redraw) => {
     const top = folders.toSorted((a, b) => b[by] - a[by]).slice(0, SHOWN);
     const hasHistory = folders.some((one) => 'historyBytes' in one);
     const head = (/** @type {string} */ column, /** @type {string} */ text) => {
-      const sort = button(text, () => fill(body, results(prefix, folders, column)), 'quiet');
+      const sort = button(text, () => {
+        by = column;
+        redraw();
+      }, 'quiet');
       sort.ariaPressed = String(column === by);
       return sort;
     };
@@ -37,16 +42,25 @@ export function usageCard(signal) {
   const measure = (prefix) => {
     running.abort();
     running = new AbortController();
-    const [ended, progress] = [AbortSignal.any([signal, running.signal]), h('progress', { 'aria-label': t('Progress') })];
-    fill(body, progress, button(t('Stop'), () => (running.abort(), fill(body))));
-    load(body, async () => {
-      for await (const line of stream(`usage?${query({ prefix })}`, null, ended)) {
-        progress.value = line.scanned / (line.total || 1);
-        for (const one of line.folders) one.size = one.bytes + (one.historyBytes ?? 0);
-        if (line.end) return results(prefix, line.folders, 'size');
+    const [progress, output] = [h('progress', { 'aria-label': t('Progress') }), h('div')];
+    const scanning = h('div', { class: 'stack' }, progress, h('div', {}, button(t('Stop'), () => (running.abort(), fill(body)))));
+    fill(body, scanning, output);
+
+    const read = async (/** @type {AbortSignal} */ ended, /** @type {() => void} */ onProgress) => {
+      [scanning.hidden, progress.value] = [false, 0];
+      try {
+        for await (const { scanned, total, folders, end } of stream(`usage?${query({ prefix })}`, null, ended)) {
+          onProgress();
+          progress.value = scanned / (total || 1);
+          if (end) return folders.map((/** @type {any} */ one) => ({ ...one, size: one.bytes + (one.historyBytes ?? 0) }));
+        }
+        throw new Error(t('The measurement is incomplete.'));
+      } finally {
+        if (!ended.aborted) scanning.hidden = true;
       }
-      return null;
-    });
+    };
+    /** @type {import('../load.js').Loader} */
+    const loaded = load(output, { read, draw: (folders) => results(prefix, folders, loaded.redraw), signal: AbortSignal.any([signal, running.signal]) });
   };
   return card(t('Largest folders'), [button(t('Measure'), () => measure(''))], body);
 }
