@@ -19,10 +19,10 @@ macro_rules! files {
 #[rustfmt::skip]
 const FILES: &[(&str, &[u8])] = &files![
     "index.html" "icon.svg" "style.css"
-    "api.js" "bytes.js" "changes.js" "commands.js" "dialog.js" "diff.js" "dom.js" "editor.js" "errors.js" "formats.js" "graph.js" "health.js" "i18n.js" "load.js" "main.js"
+    "api.js" "bytes.js" "changes.js" "commands.js" "dialog.js" "diff.js" "dom.js" "editor.js" "errors.js" "filter.js" "formats.js" "graph.js" "health.js" "i18n.js" "load.js" "main.js"
     "permissions.js" "plans.js" "review.js" "route.js" "session.js" "stores.js" "syntax.js" "transfer.js" "yaml.js" "zh.js"
     "views/access.js" "views/certificates.js" "views/cluster.js" "views/folder.js" "views/history.js"
-    "views/hosts.js" "views/key.js" "views/key-forms.js" "views/keys.js" "views/leases.js" "views/live.js" "views/members.js" "views/other-api.js" "views/search.js"
+    "views/hosts.js" "views/key.js" "views/key-forms.js" "views/keys.js" "views/leases.js" "views/live.js" "views/live-feeds.js" "views/members.js" "views/other-api.js" "views/search.js"
     "views/services.js" "views/top.js" "views/tree.js" "views/usage.js"
 ];
 

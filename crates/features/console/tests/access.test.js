@@ -65,6 +65,7 @@ test('users, roles and permissions are made, and a denial is explained', async (
     await form(named('Add a user'), 'Add a user', async (dialog) => {
       await write('Name', user);
       await dialog.getByLabel('Password').fill(`${user}-secret`);
+      await dialog.getByLabel('Repeat it').fill(`${user}-secret`);
     });
     await form(named('Grant a role', rowOf(user)), 'Grant a role', (dialog) => dialog.getByRole('combobox').selectOption(role));
   }

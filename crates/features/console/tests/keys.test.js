@@ -220,7 +220,7 @@ test('history shows differences across a deletion, brings a value back, and ends
   const second = await member.put('/past/a', '{"image":"shop:1.4","replicas":2}');
   await member.put('/past/b', 'later');
   const newest = await member.put('/past/a', '{"image":"shop:1.4","replicas":3}');
-  const { page, sees, press, confirm, closed, go, review, offers } = await open(t, at('keys?key=/past/a&tab=history'));
+  const { page, sees, confirm, closed, go, review, offers } = await open(t, at('keys?key=/past/a&tab=history'));
   await sees('+   "replicas": 3');
   await sees('+   "replicas": 1');
   await review('history');

@@ -66,6 +66,7 @@ test('quorate console shows who wrote a key, manages certificates, and lets a me
   const { page, sees, press, confirm, closed, write, go, commands, review } = steps;
   await readsWithCommands(steps, '/');
   await go('keys?path=/shop/&tab=history');
+  await press('Show times and users');
   await sees('User root');
   assert.match(await shell(`${(await commands())[0]} --dry-run`), /\/shop\/title/);
 

@@ -2,7 +2,7 @@
 
 import { get } from './api.js';
 import { escape, fromText, hex, toText } from './bytes.js';
-import { button, h, note, toast } from './dom.js';
+import { button, fill, h, note, toast } from './dom.js';
 import { t } from './i18n.js';
 import { session } from './session.js';
 
@@ -101,4 +101,15 @@ export function commands(...lines) {
   const usable = lines.flatMap((line) => (line && line.length < BYTES_MAX ? [line] : []));
   const withLogin = (/** @type {string} */ line) => [...(line.includes(TOKEN_HEADER) ? [note(t('For curl, sign in first:')), copyable(curlLogin())] : []), copyable(line)];
   return usable.length > 0 && h('details', {}, h('summary', {}, t('Equivalent command')), usable.flatMap(withLogin), connectionNote());
+}
+
+/** A flag of an equivalent command, after a space. @param {string} name @param {string} value @param {string} usual needs no flag */
+export const flag = (name, value, usual = '') => (value === usual ? '' : ` --${name}=${quote(fromText(value))}`);
+
+/** Fields, and below them the equivalent commands for their values. @param {import('./dom.js').Child[]} fields @param {() => string | null | (string | null)[]} linesOf */
+export function withCommand(fields, linesOf) {
+  const command = h('div');
+  const oninput = () => fill(command, commands(...[linesOf()].flat()));
+  oninput();
+  return [h('div', { class: 'stack', oninput }, fields), command];
 }

@@ -1,6 +1,6 @@
 // Forms in front of the page, and confirmations.
 
-import { button, failure, fill, h } from './dom.js';
+import { button, failure, fill, h, warning } from './dom.js';
 import { isAbort } from './errors.js';
 import { t } from './i18n.js';
 
@@ -70,3 +70,6 @@ export async function confirm({ title, action = title, isDangerous, read, descri
   };
   return ask({ title, content: [effect, ...fields], action, isDangerous, act: checkAndAct });
 }
+
+/** Shows the warnings of a change, if it has any. @param {string[]} warnings */
+export const report = (warnings, title = t('Done')) => warnings.length > 0 && ask({ title, content: warnings.map((text) => warning(text)) });

@@ -76,6 +76,11 @@ export function button(text, act, kind = '') {
   return element;
 }
 
+/** A button in a row, whose label names its target. @param {string} text @param {string} target @param {() => unknown} act */
+export function rowButton(text, target, act) {
+  return Object.assign(button(text, act, 'quiet'), { ariaLabel: `${text} ${target}` });
+}
+
 /** @param {string} label @param {HTMLElement} input */
 export const field = (label, input) => h('label', { class: 'field' }, h('span', {}, label), input);
 

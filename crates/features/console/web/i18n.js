@@ -23,8 +23,13 @@ export function findingTexts({ kind, message, remedy, advice, values, largestPre
     (findings[name] ? t(findings[name], ...values) + suffix : english));
 }
 
+// A long table formats thousands of values, and creating a format takes far longer than using it.
+const [WHOLE, TENTHS] = [0, 1].map((digits) => new Intl.NumberFormat(language, { maximumFractionDigits: digits }));
+const CLOCK = new Intl.DateTimeFormat(language, { timeStyle: 'medium', hourCycle: 'h23' });
+const DATE_TIME = new Intl.DateTimeFormat(language, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
+
 /** @param {number} value */
-export const number = (value) => value.toLocaleString(language, { maximumFractionDigits: value < 10 ? 1 : 0 });
+export const number = (value) => (value < 10 ? TENTHS : WHOLE).format(value);
 
 /** @param {number} bytes */
 export function size(bytes) {
@@ -41,7 +46,7 @@ export function duration(seconds) {
 }
 
 /** @param {number} seconds since 1970 */
-export const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString(language, { hour12: false });
+export const clock = (seconds) => CLOCK.format(seconds * 1000);
 
 /** In the browser's time zone, which it names. @param {number} ms since 1970 */
-export const dateTime = (ms) => new Date(ms).toLocaleString(language, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
+export const dateTime = (ms) => (Number.isNaN(new Date(ms).getTime()) ? '–' : DATE_TIME.format(ms));

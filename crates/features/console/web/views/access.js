@@ -2,7 +2,7 @@
 
 import { keysOf, post, v3 } from '../api.js';
 import { fromText, typed } from '../bytes.js';
-import { commands, curl, etcdctl } from '../commands.js';
+import { commands, curl, etcdctl, withCommand } from '../commands.js';
 import { ask, confirm } from '../dialog.js';
 import { badge, button, card, empty, failure, field, fill, h, inline, input, list, name, note, pager, row, select, table, warning } from '../dom.js';
 import { explain, isRefusal } from '../errors.js';
@@ -74,17 +74,16 @@ async function readOwn(signal) {
 }
 
 /** @param {Call} call */
-const equivalent = ([method, request, line]) => commands(line, 'password' in request ? null : curl(method, request));
+const equivalent = ([method, request, line]) => [line, 'password' in request ? null : curl(method, request)];
 
 /** A form for one call. Its command follows what is typed. @param {string} title @param {Child[]} content @param {() => Call} call @param {() => void} [check] throws for wrong input */
 function form(title, content, call, check) {
-  const command = h('div', {}, equivalent(call()));
   const act = () => {
     check?.();
     const [method, request] = call();
     return v3(method, request);
   };
-  return ask({ title, content: [h('div', { class: 'stack', oninput: () => fill(command, equivalent(call())) }, content), command], action: title, act });
+  return ask({ title, content: withCommand(content, () => equivalent(call())), action: title, act });
 }
 
 /** A form with a new password, which is typed twice. @param {string} title @param {Child[]} content @param {string} label @param {(password: string) => Call} call */
@@ -97,7 +96,7 @@ async function passwordForm(title, content, label, call) {
 }
 
 /** Confirms a call that takes access away. @template Facts @param {string} title @param {Call} call @param {() => Promise<Facts>} read @param {(facts: Facts) => Child[]} describe */
-const removal = (title, call, read, describe) => confirm({ title, isDangerous: true, read, describe, fields: [equivalent(call)], act: () => v3(call[0], call[1]) });
+const removal = (title, call, read, describe) => confirm({ title, isDangerous: true, read, describe, fields: [commands(...equivalent(call))], act: () => v3(call[0], call[1]) });
 
 const words = (/** @type {string} */ command, /** @type {string[]} */ ...names) => etcdctl(command, ...names.map(fromText));
 const isActing = (/** @type {string} */ user) => session.hasUsers && user === session.user;

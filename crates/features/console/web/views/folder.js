@@ -83,7 +83,7 @@ export function folder(element, place, prefix, tab) {
     type: 'checkbox', 'aria-label': label, checked: entries.every((entry) => selected.has(idOf(entry))),
     onchange: (/** @type {Event} */ { target }) => {
       choose(entries, /** @type {HTMLInputElement} */ (target).checked);
-      if (entries === shown) redraw();
+      if (entries === shown) loader.redraw();
     },
   });
 
@@ -112,10 +112,10 @@ export function folder(element, place, prefix, tab) {
     const content = entries.length
       ? [bar, h('div', { class: 'entries' }, table(t('Entries'), [box(t('Select all shown'), entries), t('Name'), t('Value'), t('Size')], entries.map(line)))]
       : [otherApiNotice(store, prefix, true), directory && bar, nothing()];
-    const more = next && h('div', {}, button(t('Show more'), () => ++pages && reload()));
+    const more = next && h('div', {}, button(t('Show more'), () => ++pages && loader.refresh()));
     const expiry = !!directory?.ttl && note(t('This folder and all its keys expire in {0}.', duration(directory.ttl)));
     return card(title(prefix, true), head, tabBar, expiry, content, more, mayRead && commands(...store.readCommands(prefix, true)));
   };
   /** @type {import('../load.js').Loader} */
-  const { refresh: reload, redraw } = load(element, { read: () => levelOf(store, prefix, pages, true), draw, signal, everyMs });
+  const loader = load(element, { read: () => levelOf(store, prefix, pages, true), draw, signal, everyMs });
 }

@@ -115,7 +115,7 @@ export function history({ store, href, signal }, subject) {
   const again = (text, choice, revision = null) => button(text, () => {
     Object.assign(source, choice);
     next = revision;
-    return refresh();
+    return loader.refresh();
   });
 
   /** @param {Awaited<ReturnType<typeof read>>} data */
@@ -158,8 +158,8 @@ export function history({ store, href, signal }, subject) {
   };
 
   /** @type {import('../load.js').Loader} */
-  const { refresh, redraw } = load(body, { read, draw, signal });
-  const limit = pager(redraw, 10);
+  const loader = load(body, { read, draw, signal });
+  const limit = pager(loader.redraw, 10);
   return h('div', { class: 'stack' }, status, body);
 }
 

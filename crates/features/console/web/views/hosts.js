@@ -1,13 +1,12 @@
 // The fleet at a glance, one host, and the changes of `quorate host` and `quorate cert revoke --host`.
 
-/// <reference lib="es2024" />
-
 import { change, get, post } from '../api.js';
 import { fromText, toText } from '../bytes.js';
-import { commands, quorate, quote } from '../commands.js';
-import { ask, confirm } from '../dialog.js';
-import { badge, button, card, empty, field, fill, h, inline, input, list, note, pager, row, select, sleep, table, toast, warning } from '../dom.js';
+import { commands, flag, quorate, withCommand } from '../commands.js';
+import { confirm, report } from '../dialog.js';
+import { badge, button, card, empty, field, fill, h, input, list, note, pager, row, rowButton, select, sleep, table, toast, warning } from '../dom.js';
 import { explain, isAbort } from '../errors.js';
+import { filterForm } from '../filter.js';
 import { dateTime, number, t } from '../i18n.js';
 import { load } from '../load.js';
 import { link, remember } from '../route.js';
@@ -66,39 +65,6 @@ export const readHost = (host, signal) => post('hosts', { action: 'show', host }
 
 /** @param {string} host @returns {Promise<DrainCheck>} */
 const checkDrain = (host) => post('hosts', { action: 'check-drain', host });
-
-/** A flag of an equivalent command, after a space. @param {string} name @param {string} value @param {string} usual needs no flag */
-export const flag = (name, value, usual = '') => (value === usual ? '' : ` --${name}=${quote(fromText(value))}`);
-
-/** Fields, and below them the equivalent command for their values. @param {Child[]} fields @param {() => string | null} lineOf */
-export function withCommand(fields, lineOf) {
-  const command = h('div');
-  const oninput = () => fill(command, commands(lineOf()));
-  oninput();
-  return [h('div', { class: 'stack', oninput }, fields), command];
-}
-
-/** Shows the warnings of a change, if it has any. @param {string[]} warnings */
-export const report = (warnings, title = t('Done')) => warnings.length > 0 && ask({ title, content: warnings.map((text) => warning(text)) });
-
-/** A search field whose text is in the URL. `matches` says whether one of some texts contains it. @param {string} label @param {Params} params @param {() => unknown} redraw */
-export function filterForm(label, params, redraw) {
-  const box = input({ type: 'search', value: toText(params.filter ?? '') ?? '' });
-  const wantedOf = () => box.value.trim().toLowerCase();
-  let wanted = wantedOf();
-  box.addEventListener('input', () => {
-    wanted = wantedOf();
-    remember({ filter: fromText(box.value) || undefined });
-    redraw();
-  });
-  const matches = (/** @type {(string | null | undefined)[]} */ ...texts) => !wanted || texts.some((text) => text?.toLowerCase().includes(wanted));
-  return { form: inline(redraw, field(label, box)), matches };
-}
-
-/** A button in a row, whose label names its target. @param {string} text @param {string} target @param {() => unknown} act */
-export function rowButton(text, target, act) {
-  return Object.assign(button(text, act, 'quiet'), { ariaLabel: `${text} ${target}` });
-}
 
 /** The facts of a change that withdraws the instances of a host. @param {string} id */
 async function readWithdrawal(id) {
@@ -334,7 +300,7 @@ function showFleet(element, params, signal) {
   };
 
   fill(element, form, content);
-  /** @type {ReturnType<typeof load>} */
+  /** @type {import('../load.js').Loader} */
   const loader = load(content, { read: (ended) => get('hosts', ended), draw, everyMs: EVERY_MS, signal });
 }
 
@@ -368,7 +334,7 @@ export function show(element, params, signal) {
 
   const content = h('div');
   fill(element, h('a', { href: link('hosts') }, t('All hosts')), content);
-  /** @type {ReturnType<typeof load>} */
+  /** @type {import('../load.js').Loader} */
   const loader = load(content, {
     read: (ended) => readHost(id, ended),
     draw: ({ host }, isCurrent) => hostCards({ refresh: loader.refresh, isCurrent }, host),

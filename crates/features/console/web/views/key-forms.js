@@ -1,7 +1,7 @@
 // The forms that change one key. Each change is conditional on the version that the user has seen.
 
 import { fromText, show, typed } from '../bytes.js';
-import { commands } from '../commands.js';
+import { commands, withCommand } from '../commands.js';
 import { ask } from '../dialog.js';
 import { diff } from '../diff.js';
 import { field, fill, h, input, note, toast, warning } from '../dom.js';
@@ -26,15 +26,6 @@ function isMade({ skipped: [skipped] }) {
 
 /** @param {Store} store */
 const ttlInput = (store) => input({ type: 'number', min: 1, max: store.ttlMax, placeholder: t('no expiry') });
-
-/** A command that follows what is typed. @param {HTMLElement[]} inputs @param {() => (string | null)[]} lines */
-function followingCommands(inputs, lines) {
-  const element = h('div');
-  const describe = () => fill(element, commands(...lines()));
-  for (const one of inputs) one.addEventListener('input', describe);
-  describe();
-  return element;
-}
 
 /**
  * Shows the difference and saves. After another's change it shows the difference to that, and asks again.
@@ -76,7 +67,7 @@ export async function create({ store, href, refresh }, prefix) {
     const name = store.clean(typed(key.value));
     const isLikeFolder = name === prefix || (!!store.separator && name.endsWith(store.separator));
     if (isLikeFolder && store instanceof V2) throw new Error(t('The name of a key cannot end with a slash. To create a directory, use New folder.'));
-    const doubt = [isLikeFolder && t('The name is that of a folder.'), (await check()) && t('The value has a syntax error.')].filter(Boolean).join(' ');
+    const doubt = [isLikeFolder && t('The name is that of a folder.'), await check()].filter(Boolean).join(' ');
     const attempt = JSON.stringify([name, value.value]);
     if (doubt && warnedOf !== attempt) {
       warnedOf = attempt;
@@ -100,9 +91,9 @@ export function setTtl(store, before) {
     if (!isMade(await store.putWithTtl(put, Number(ttl.value)))) throw new Error(t('Not saved: this key has changed or expired. Close this form to see its current state.'));
   };
   const content = [
-    note(t('The key is deleted after this time. Leave the field empty to keep it forever.')), field(t('TTL in seconds'), ttl),
+    note(t('The key is deleted after this time. Leave the field empty to keep it forever.')),
     before.lease && warning(t('The key will leave its current lease. A client that renews or revokes that lease will no longer affect it.')),
-    followingCommands([ttl], () => store.ttlCommands(put, Number(ttl.value))),
+    withCommand([field(t('TTL in seconds'), ttl)], () => store.ttlCommands(put, Number(ttl.value))),
   ];
   return ask({ title: t('Set TTL'), content, action: t('Set TTL'), act });
 }
@@ -116,8 +107,8 @@ export function putDirectory(store, prefix, exists) {
     if (!(await store.putDirectory(...request()))) throw new Error(exists ? t('This folder no longer exists.') : t('This key already exists.'));
   };
   const content = [
-    !exists && field(t('Name'), key), field(t('TTL in seconds'), ttl), note(t('The folder and all its keys are deleted after this time. Leave the field empty to keep it forever.')),
-    followingCommands([key, ttl], () => [store.directoryCommand(...request())]),
+    note(t('The folder and all its keys are deleted after this time. Leave the field empty to keep it forever.')),
+    withCommand([!exists && field(t('Name'), key), field(t('TTL in seconds'), ttl)], () => store.directoryCommand(...request())),
   ];
   return ask({ title: exists ? t('Set TTL') : t('New folder'), content, action: exists ? t('Set TTL') : t('Create'), act });
 }

@@ -66,7 +66,10 @@ function editing({ store, href, refresh }, pair, key) {
   const { text, toBytes, isEscaped } = coding(before?.value ?? '');
   const { area, element, check } = editor({ text: draft?.text ?? text, stored: text, isEscaped, key: () => key, onchange: (edited) => drafts.set(id, { text: edited, before }) });
   const end = () => (drafts.delete(id), refresh());
-  const review = button(t('Review and save'), async () => (await save(store, key, before, toBytes(area.value), await check())) && end(), 'primary');
+  const review = button(t('Review and save'), async () => {
+    const problem = await check();
+    if (await save(store, key, before, toBytes(area.value), problem)) end();
+  }, 'primary');
   area.addEventListener('keydown', (event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && review.click());
   const resumed = draft && (before?.modified === pair?.modified ? note(t('This is your unsaved edit.')) : warning(t('This is your unsaved edit. The key has changed since you began it.')));
   return [resumed, element, h('div', { class: 'row end' }, button(t('Discard'), end), review)];

@@ -1,13 +1,14 @@
 // Leases with their keys, and the locks and elections that are made of them.
 
 import { get, v3 } from '../api.js';
-import { excerpt, show as shown, typed } from '../bytes.js';
+import { excerpt, show as shown } from '../bytes.js';
 import { commands, curl, etcdctl } from '../commands.js';
 import { confirm } from '../dialog.js';
-import { button, card, empty, field, fill, h, input, list, name, note, pager, row, table, warning } from '../dom.js';
+import { button, card, empty, fill, h, list, name, note, pager, row, table, warning } from '../dom.js';
+import { filterForm } from '../filter.js';
 import { duration, t } from '../i18n.js';
 import { load } from '../load.js';
-import { link, remember } from '../route.js';
+import { link } from '../route.js';
 import { may } from '../session.js';
 
 /** @typedef {import('../dom.js').Child} Child */
@@ -74,24 +75,18 @@ function revoke(id) {
 }
 
 /** @param {HTMLElement} element @param {import('../route.js').Params} params @param {AbortSignal} signal */
-export function show(element, { id: only, text = '' }, signal) {
+export function show(element, params, signal) {
+  const only = params.id;
   const toAll = only !== undefined && h('a', { class: 'button', href: link('leases') }, t('All leases'));
   if (only !== undefined && !decimal(only)) {
     return fill(element, card(t('Lease'), [toAll], empty(t('This is not a lease ID.'), name(only), t('A lease ID has up to 16 hexadecimal digits, as "etcdctl lease list" prints them.'))));
   }
 
-  let wanted = text.toLowerCase();
-  const search = input({ type: 'search', value: shown(text), placeholder: t('ID, key or lock name') });
-  search.addEventListener('input', () => {
-    const bytes = typed(search.value.trim());
-    wanted = bytes.toLowerCase();
-    remember({ text: bytes || undefined });
-    redraw();
-  });
+  const { form, matches, wanted } = filterForm(t('ID, key or lock name'), params, () => redraw());
   const [limit, limitCell] = [pager(() => redraw()), pager(() => redraw(), only ? 100 : KEYS_SHOWN)];
-  const hasText = (/** @type {string} */ bytes) => bytes.toLowerCase().includes(wanted);
+  const hasText = (/** @type {string} */ bytes) => !wanted() || matches(shown(bytes));
   // etcdctl pads an ID with zeros.
-  const hasId = (/** @type {string} */ id) => id.padStart(16, '0').includes(wanted);
+  const hasId = (/** @type {string} */ id) => matches(id.padStart(16, '0'));
 
   /** @param {Lock} lock */
   const lockRow = ({ prefix, queue }) => {
@@ -114,7 +109,7 @@ export function show(element, { id: only, text = '' }, signal) {
 
   /** @param {Listing} listing */
   const locksCard = ({ locks, hasAllLocks }) => {
-    const [some, more] = limit('locks', locks.filter(({ prefix, queue }) => !wanted || hasText(prefix) || queue?.some(({ lease }) => hasId(lease))));
+    const [some, more] = limit('locks', locks.filter(({ prefix, queue }) => hasText(prefix) || queue?.some(({ lease }) => hasId(lease))));
     const none = locks.length ? t('No matches.') : hasAllLocks && t('None of the leases below holds a lock or waits for one.');
     return card(t('Locks and elections'), [],
       !hasAllLocks && warning(t('Some locks may be missing, because not all keys could be read.')),
@@ -128,9 +123,9 @@ export function show(element, { id: only, text = '' }, signal) {
     if (!total) return card(title, [toAll], only ? empty(t('This lease has expired or was revoked.')) : empty(t('There are no leases.'), t('Keys attached to a lease are deleted unless its owner renews it. Service registrations and locks use leases.')));
 
     const [some, more] = limit('leases', leases.filter(({ id, keys }) => hasId(id) || keys?.some(hasText)));
-    const unsearched = wanted ? leases.filter(unlisted).length : 0;
+    const unsearched = wanted() ? leases.filter(unlisted).length : 0;
     return [
-      !hasAllLeases && warning(t('Only {0} of {1} leases could be read. To open another one, enter its ID.', leases.length, total), ' ', decimal(wanted) && h('a', { class: 'button', href: link('leases', { id: wanted }) }, t('Open the lease {0}', wanted))),
+      !hasAllLeases && warning(t('Only {0} of {1} leases could be read. To open another one, enter its ID.', leases.length, total), ' ', decimal(wanted()) && h('a', { class: 'button', href: link('leases', { id: wanted() }) }, t('Open the lease {0}', wanted()))),
       locksCard(listing),
       card(title, [toAll],
         unsearched > 0 && warning(t('The search omits the unlisted keys of {0} lease.|The search omits the unlisted keys of {0} leases.', unsearched)),
@@ -139,6 +134,6 @@ export function show(element, { id: only, text = '' }, signal) {
   };
 
   const body = h('div');
-  fill(element, h('div', { class: 'toolbar' }, field(t('Search'), search)), body);
+  fill(element, form, body);
   const { refresh, redraw } = load(body, { read: (ended) => read(only, ended), draw, everyMs: only ? ONE_EVERY_MS : LIST_EVERY_MS, signal });
 }

@@ -2,14 +2,15 @@
 
 import { change, get } from '../api.js';
 import { fromText } from '../bytes.js';
-import { quorate } from '../commands.js';
-import { confirm } from '../dialog.js';
-import { badge, card, empty, field, fill, h, input, note, pager, row, table, warning } from '../dom.js';
+import { flag, quorate, withCommand } from '../commands.js';
+import { confirm, report } from '../dialog.js';
+import { badge, card, empty, field, fill, h, input, note, pager, row, rowButton, table, warning } from '../dom.js';
+import { filterForm } from '../filter.js';
 import { dateTime, duration, number, t } from '../i18n.js';
 import { load } from '../load.js';
 import { link } from '../route.js';
 import { may, session } from '../session.js';
-import { STATES, filterForm, flag, hostLink, readHost, report, rowButton, withCommand } from './hosts.js';
+import { STATES, hostLink, readHost } from './hosts.js';
 
 /**
  * @typedef {import('../dom.js').Child} Child
@@ -201,6 +202,6 @@ export function show(element, params, signal) {
   const page = { refresh: () => loader.refresh(), limit: pager(redraw), matches, host };
 
   fill(element, form, host && h('p', { class: 'row' }, t('Only the instances of this host:'), hostLink(host), '·', h('a', { href: link('services') }, t('All services'))), content);
-  /** @type {ReturnType<typeof load>} */
+  /** @type {import('../load.js').Loader} */
   const loader = load(content, { read: (ended) => get('services', ended), draw: (listing, isFresh) => cards(page, listing, isFresh), everyMs: EVERY_MS, signal });
 }
