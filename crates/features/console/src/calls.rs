@@ -24,6 +24,7 @@ use transport::grpc::status::Status;
 /// A preview holds its file, the keys and its response in memory, so there is one at a time.
 static PREVIEWS: Semaphore = Semaphore::const_new(1);
 static APPLIES: Semaphore = Semaphore::const_new(2);
+static LEASES: Semaphore = Semaphore::const_new(2);
 static CHECKS: Semaphore = Semaphore::const_new(1);
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The body is read during the call's turn.
@@ -55,7 +56,7 @@ pub struct Request<'a> {
     pub boundary: Boundary,
 }
 
-/// Leave to use the memory of one call.
+/// The permission to use the memory of one call.
 type Turn = SemaphorePermit<'static>;
 
 impl Call {
@@ -79,7 +80,8 @@ impl Call {
         read_body: impl AsyncFnOnce(usize) -> Result<Option<Bytes>, Status>,
     ) -> Result<String, Status> {
         let (turn, bytes_max) = match self {
-            Call::Hosts | Call::Leases => (Listing::turn().await?, SMALL_BODY_BYTES_MAX),
+            Call::Hosts => (Listing::turn().await?, SMALL_BODY_BYTES_MAX),
+            Call::Leases => (turn(&LEASES).await?, SMALL_BODY_BYTES_MAX),
             _ if !request.is_post => return Err(invalid("this call needs the method POST")),
             Call::Import | Call::Undo => (turn(&PREVIEWS).await?, request.bytes_max),
             Call::Apply => (turn(&APPLIES).await?, request.bytes_max),

@@ -390,7 +390,18 @@ impl Client for Visitor {
                     .await?;
                 return message::decode(page.encode_to_vec().into());
             }
-            invoke::typed(&self.begin(Q::METHOD), request).await
+            let call = self.begin(Q::METHOD);
+            let response = invoke::unary(&call, request.encode_to_vec().into()).await?;
+            // The keys of a lease have no pages, and a listing reads many leases at once.
+            let memory = &call.member().settings().memory;
+            if Q::METHOD == Method::LeaseTimeToLive
+                && let message::Response::Large(length, _) = response
+                && length > memory.share_usize(limits::Share::ConsoleCall) / 16
+            {
+                let text = "the lease has too many keys to list";
+                return Err(Error::new(Code::ResourceExhausted, text));
+            }
+            response.decode().await
         };
         let answer = core_async(answer).await;
         answer.map_err(|why| grpc::status(why).into())
