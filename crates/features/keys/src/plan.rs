@@ -668,6 +668,30 @@ mod tests {
     }
 
     #[test]
+    fn both_keys_of_a_rename_share_a_transaction() {
+        let cluster = Cluster::new(128, usize::MAX);
+        let mut plan = Plan::new(None).unwrap();
+        for number in 0..100 {
+            let key = |name| Bytes::from(format!("{name}/{number}"));
+            let source = Change {
+                key: key("old"),
+                ..Change::default()
+            };
+            let change = Change {
+                key: key("new"),
+                value: Some("v".into()),
+                source: Some(source.into()),
+                ..Change::default()
+            };
+            plan.add(change).unwrap();
+        }
+
+        assert_eq!(plan.count(), 100);
+        run(plan.execute(&cluster, Mode::SkipRejected, &mut |_| {})).unwrap();
+        assert_eq!(cluster.committed.take(), [128, 72]);
+    }
+
+    #[test]
     fn an_atomic_plan_is_never_divided() {
         let scratch = tempfile::tempdir().unwrap();
         let cluster = Cluster::new(2, usize::MAX);

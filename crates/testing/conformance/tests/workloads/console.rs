@@ -79,6 +79,48 @@ fn users_get_what_they_may_and_other_sites_nothing() {
 }
 
 #[test]
+fn imports_and_rollbacks_do_what_their_previews_list() {
+    run("plans", &[]);
+}
+
+#[test]
+fn a_session_has_one_user_and_ends_in_every_tab() {
+    run("session", &[]);
+}
+
+#[test]
+fn the_editor_checks_and_compares_values() {
+    run("editor", &[]);
+}
+
+#[test]
+fn live_marks_every_gap() {
+    run("live", &[]);
+}
+
+#[test]
+fn hosts_are_listed_drained_and_revoked() {
+    run("hosts", &[]);
+}
+
+#[test]
+fn leases_and_permissions_are_confirmed_on_current_facts() {
+    let etcd = need!(SUITE, programs::etcd_reference());
+    run("admin", &[("ETCD", etcd.path.display().to_string())]);
+}
+
+#[test]
+fn the_command_serves_etcd_failing_members_and_a_bucket() {
+    let etcd = need!(SUITE, programs::etcd_reference());
+    let weed = need!(SUITE, programs::peer("seaweedfs", "weed"));
+    let variables = [
+        ("ETCD", etcd.path.display().to_string()),
+        ("WEED", weed.path.display().to_string()),
+    ];
+    run("standalone", &variables);
+}
+
+#[test]
 fn certificates_work_in_the_browser_and_in_front_of_etcd() {
     let etcd = need!(SUITE, programs::etcd_reference());
     let world = World::default();

@@ -165,6 +165,11 @@ async fn request(client: &Client, route: Route) -> Outcome {
             .await
             .map(drop)
     };
+    // A preview is refused when its own limit is reached.
+    let preview = async |body| match post("", body).await {
+        Err(why) if why.contains("too many keys for the memory limit") => Ok(()),
+        outcome => outcome,
+    };
     match route {
         Route::V2Keys => get("/?recursive=true&sorted=true&quorum=true").await,
         Route::ConsoleV2Keys => get("load?recursive=true").await,
@@ -192,11 +197,11 @@ async fn request(client: &Client, route: Route) -> Outcome {
         Route::ConsoleImport => {
             // `{"a":""}`, which deletes the loads' keys.
             let file = json!({ "name": "a.json", "content": "eyJhIjoiIn0=", "prefix": "Lw==", "prune": true });
-            post("", file).await
+            preview(file).await
         }
         Route::ConsoleUndo => {
             let all = json!({ "key": "", "prefix": true });
-            post("", json!({ "selection": [all], "revision": 1, "past": [] })).await
+            preview(json!({ "selection": [all], "revision": 1, "past": [] })).await
         }
         Route::ConsoleSearch => get("?text=0").await,
         Route::V2Members
