@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { dirname } from 'node:path';
 import { createInterface } from 'node:readline';
 import { test } from 'node:test';
-import { Member, base64, open, run, shell, until } from './harness.js';
+import { Member, base64, folder, freePort, open, run, shell, until } from './harness.js';
 
 const file = (name) => `${dirname(process.env.AUTHORITY)}/${name}.pem`;
 
@@ -26,6 +26,39 @@ test('the certificate of the browser names the user', async (t) => {
   const { page, sees } = await open(t, `${member.url}/console/#/keys?key=/app/title`, { clientCertificates, ignoreHTTPSErrors: true });
   await sees('Shop');
   assert.equal(await page.locator('.who strong').textContent(), 'root');
+});
+
+test('a browser with the certificate of one prefix reads its history, imports and rolls back as that user', async (t) => {
+  const port = freePort();
+  const origin = `https://127.0.0.1:${port}`;
+  const member = run(['init', `--dir=${folder}/one`, '--address=127.0.0.1', `--client-port=${port}`, `--peer-port=${freePort()}`, `--set=ETCD_BACKUP_URL=${folder}/backups`, '--set=ETCD_BACKUP_UPLOAD_INTERVAL=100ms']);
+  t.after(() => member.kill('SIGKILL'));
+  const asRoot = (line) => shell(`export QUORATE_ETCDCTL_CONF=one/etcdctl.conf; ${line}`);
+  await until('the first backup exists', () => shell(`quorate cert list --dir one && quorate backup verify --from ${folder}/backups`));
+  await asRoot('quorate cert issue shop --readwrite /shop/ --dir one && etcdctl put /shop/title Market && etcdctl put /private hidden && etcdctl del /shop/title');
+
+  const clientCertificates = [{ origin, certPath: `${folder}/shop/client.crt`, keyPath: `${folder}/shop/client.key` }];
+  const { page, sees, press, confirm, closed, go, offers } = await open(t, `${origin}/console/#/keys?path=/shop/&tab=history`, { clientCertificates, ignoreHTTPSErrors: true });
+  await sees('- Market');
+  assert.equal(await page.locator('.who strong').textContent(), 'shop');
+  assert.equal(await offers('Show times and users'), 0);
+  await press('Roll back to before this');
+  await confirm('Roll back');
+  await closed();
+
+  await go('keys?path=/shop/');
+  await press('Import');
+  await page.getByLabel('File', { exact: true }).setInputFiles({ name: 'keys.json', mimeType: 'application/json', buffer: Buffer.from('{"color": "green"}') });
+  await confirm('Preview');
+  await sees('1 new, 0 replaced, 0 deleted');
+  await confirm('Import');
+  await closed();
+
+  const { entries } = JSON.parse(await asRoot(`quorate keys history --prefix /shop/ --from ${folder}/backups -w json`));
+  assert.deepEqual(entries.map(({ user, changes }) => `${user} ${changes[0].kind} ${atob(changes[0].key)}`), ['shop created /shop/color', 'shop created /shop/title', 'root deleted /shop/title', 'root created /shop/title']);
+  await go('keys?key=/private&tab=history');
+  await sees(/permission/i);
+  assert.equal(await page.getByText('hidden').count(), 0);
 });
 
 for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'Graphs require a Quorate member'], ['Quorate', undefined, 'Writes per second']]) {
@@ -66,6 +99,13 @@ for (const [name, program, graphs] of [['etcd', process.env.ETCD, 'Graphs requir
     await sees('10.0.0.7:80');
     await go('access');
     await sees('Why is this denied?');
+
+    // With root's certificate, no read shows whether authentication is enabled.
+    const call = (path, body) => page.evaluate(async ([to, text]) => (await fetch(to, { method: 'POST', body: text, headers: { 'x-quorate-console': localStorage.getItem('secret') } })).json(), [`api/${path}`, body]);
+    assert.equal((await call('session')).user, 'root');
+    await second.page.close();
+    await call('v3/auth/disable', '{}');
+    assert.equal((await call('session')).hasUsers, false);
   });
 }
 
@@ -75,7 +115,8 @@ test('quorate console sends etcd an old watch only after a warning', async (t) =
   await member.ready();
   await member.put('/gone', 'last words');
   await member.call('kv/deleterange', { key: base64('/gone') });
-  await member.put('/live/a', 'up');
+  // Ranges alone find a recent deletion.
+  for (let count = 0; count < 40; count++) await member.put('/live/a', 'up');
   for (let count = 0; count < 6; count++) await member.put('/large', 'v'.repeat(1e6));
   await until('the database is large', async () => (await member.call('maintenance/status')).dbSize > 5e6);
   const events = async () => Number(/^etcd_debugging_mvcc_events_total (\S+)/m.exec(await (await fetch(`${member.url}/metrics`)).text())[1]);

@@ -233,7 +233,7 @@ impl Visitor {
             .map_err(|why| Status::internal(why.to_string()))
     }
 
-    /// A request of plain HTTP. If its member fails, it is repeated at another one where that is safe.
+    /// A request of plain HTTP. If its member fails, it is repeated at another, if that is safe.
     pub(super) async fn http(
         &self,
         method: &http::Method,

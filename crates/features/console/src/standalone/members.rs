@@ -86,7 +86,7 @@ pub(super) async fn ask<Q: client::Request>(
     )
 }
 
-/// Updates the endpoints in the background, if that is due. After a failure, they stay as they are.
+/// Updates the endpoints in the background, if that is due. A failure leaves them unchanged.
 pub(super) fn follow(visitor: &Visitor) {
     let follow_at = &visitor.cluster.members.follow_at;
     if follow_at.get().is_some_and(|at| at <= Instant::now()) {
