@@ -27,6 +27,8 @@ use crate::guard;
 /// Largest message from the cluster.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Above a member's own time limit for a change, whose outcome the page needs.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A login needs a quorum. Calls that need none wait for it only this long.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The start of a [`Relay`]'s error if it has no connection, and its replacement.
@@ -78,7 +80,12 @@ impl Cluster {
         endpoint: &Endpoint,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, HttpFailure> {
-        match timeout(HTTP_TIMEOUT, self.http.send(endpoint, request)).await {
+        let limit = if request.method() == http::Method::GET {
+            HTTP_TIMEOUT
+        } else {
+            CHANGE_TIMEOUT
+        };
+        match timeout(limit, self.http.send(endpoint, request)).await {
             Ok(sent) => sent.map_err(|why| HttpFailure {
                 status: Status::new(Code::Unavailable, why.text),
                 may_have_arrived: why.may_have_arrived,

@@ -12,7 +12,7 @@ use contain::Boundary;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, Response};
 use http_body_util::{BodyExt as _, Full};
-use keys::history::{Error, Live, Watch, Watcher};
+use key_history::{Error, Live, Watch, Watcher};
 use prost::Message as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb::RangeRequest;

@@ -270,9 +270,13 @@ async fn v2(visitor: &Visitor, head: &Parts, body: Bytes) -> Result<Response<Bod
     let answer = visitor
         .http(&head.method, &target[API.len() - 1..], body)
         .await?;
-    Ok(crate::answer(
-        answer.status(),
-        "application/json",
-        answer.into_body(),
-    ))
+    let (upstream, body) = answer.into_parts();
+    let mut response = crate::answer(upstream.status, "application/json", body);
+    // Live recognizes a restored cluster by these.
+    for name in ["x-etcd-index", "x-etcd-cluster-id"] {
+        if let Some(value) = upstream.headers.get(name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    Ok(response)
 }

@@ -6,7 +6,7 @@ mod print;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::keys::history::Live;
+use ::key_history::Live;
 use backup::key_history::{self, KeyHistory, Query, Search};
 use backup::{Failure, Refusal, RestoreContext, Store as _, Timeline};
 use clap::{Arg, ArgMatches};

@@ -28,7 +28,7 @@ const EXPENSIVE: [(&str, &[&str]); 11] = [
     (
         "RequestedByUser",
         // `--scan`, and the console's button.
-        &["features/keys/src/history.rs"],
+        &["features/key-history/src/lib.rs"],
     ),
     (
         "SnapshotRequest",

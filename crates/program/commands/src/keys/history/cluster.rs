@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::keys::history::{Error, Live, Watch, Watcher};
+use ::key_history::{Error, Live, Watch, Watcher};
 use backup::key_history::{Query, Search};
 use cli::{CommandError, Progress};
 use client::cost::{Server, WatchPlan};

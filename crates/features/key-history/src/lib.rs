@@ -11,6 +11,7 @@ use backup::key_history::{Query, Revisions, Search};
 use client::cost::{self, Allowance, BACKLOG_MAX, Backlog, Server, WatchPlan};
 use client::pages::{PageSize, Pages};
 use client::{Client, Relayed, Sender, Stream};
+use keys::diff::printable;
 use prost::Message as _;
 use proto::error;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -21,7 +22,6 @@ use proto::mvccpb::KeyValue;
 use tokio::time::{Instant, timeout};
 
 use self::ranges::Walk;
-use crate::diff::printable;
 
 /// Watches go back in growing steps, because the newest revisions often suffice.
 const FIRST_STEP: i64 = 4_096;
