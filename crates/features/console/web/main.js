@@ -1,7 +1,7 @@
 // The frame of all pages. It loads a view when its link is opened.
 
 import { view } from './api.js';
-import { button, empty, failure, fill, h, toasts, warning } from './dom.js';
+import { button, empty, failure, fill, h, toasts, update, warning } from './dom.js';
 import { language, t } from './i18n.js';
 import { current, link } from './route.js';
 import { begin, session, signIn, signOut, signedIn } from './session.js';
@@ -26,7 +26,7 @@ const VIEWS = {
 };
 
 const [main, nav, footer] = [h('main', { tabindex: -1 }), h('nav', { 'aria-label': t('Pages') }), h('div', { class: 'who' })];
-const noQuorum = warning(t('This member has no quorum. What it shows may be out of date, and changes fail.'));
+const [banner, noQuorum] = [h('div', { class: 'banner', role: 'status' }), warning(t('This member has no quorum. What it shows may be out of date, and changes fail.'))];
 /** @type {{ name: string, ended: AbortController, follow?: void | ((params: Params) => void) } | undefined} */
 let shown;
 
@@ -41,7 +41,7 @@ async function show(name) {
   if (!Object.hasOwn(VIEWS, name)) return fill(main, h('h1', {}, 'Quorate'), empty(t('Page not found.')));
   const [[title, open], page] = [VIEWS[name], h('div', { class: 'page' })];
   document.title = `${title} · Quorate`;
-  fill(main, h('h1', {}, title), noQuorum, page);
+  fill(main, h('h1', {}, title), banner, page);
   if (!isFirst) main.focus();
   try {
     const module = await open();
@@ -65,7 +65,7 @@ let [identity, rights] = ['', ''];
 /** The frame names the user who is acting, and a view offers what that user may do. */
 function followSession() {
   const { endpoint, user, needsUser, hasUsers, isRoot, permissions, hasQuorum } = session;
-  noQuorum.hidden = hasQuorum;
+  update(banner, [!hasQuorum && noQuorum]);
   const before = { identity, rights };
   identity = JSON.stringify([endpoint, user, needsUser, !!signedIn()]);
   if (!needsUser) rights = JSON.stringify([hasUsers, user, isRoot, permissions]);
