@@ -246,6 +246,54 @@ test('v2 directories are created and timed, and an import spares keys that expir
   await page.locator('.value').getByText('new').waitFor();
 });
 
+test('a v2 plan foresees directories, their TTLs and values that it cannot copy', async (t) => {
+  await v2('/q/timed', { dir: true, ttl: 600 });
+  await Promise.all([v2('/q/empty', { dir: true }), v2('/q/timed/out', { value: '1' }), v2('/q/stays', { value: '1' }), v2('/q/db/host', { value: '1' })]);
+  await fetch(`${member.url}/v2/keys/q/binary?value=%89PNG`, { method: 'PUT' });
+  const steps = await open(t, at('keys?api=v2&path=/q/'));
+  const { page, sees, press, confirm, closed, write, go } = steps;
+  const cancel = () => confirm('Cancel').then(closed);
+  for (const [file, name] of [['{"a":"1","db":"url"}', '/q/db'], ['{"a":"1","stays/x":"1"}', '/q/stays'], ['{"x":"1","x/y":"1"}', '/q/x']]) {
+    await preview(steps, file);
+    await sees(`${name} would be both a key and a directory`);
+    await cancel();
+  }
+  await press('Delete');
+  await page.locator('.preview').getByText('/q/empty/').waitFor();
+  await v2('/q/stays', { value: '2' });
+  await confirm('Delete 4 keys');
+  await sees('Nothing was deleted in 1 folder');
+  await confirm('Close');
+  await press('Export');
+  assert.deepEqual(JSON.parse(await steps.downloaded(() => confirm('Export'))), { 'db/host': '1', stays: '2' });
+  await sees('its value may be binary');
+  await confirm('Close');
+
+  for (const [key, to, expected] of [['/q/timed/out', '/q/out', 'loses its expiry'], ['/q/stays', '/q/timed/stays', /^expires$/], ['/q/binary', '/q/moved', 'may be binary']]) {
+    await go(`keys?api=v2&key=${key}`);
+    await page.locator('h2').getByText(key.split('/').pop()).waitFor();
+    if (key === '/q/timed/out') await sees('A directory above this key expires');
+    await press('Rename');
+    await write('New name', to);
+    await confirm('Preview');
+    await page.locator('dialog').getByText(expected).waitFor();
+    await cancel();
+  }
+});
+
+test('a rename names the key that it has skipped, and names show their spaces', async (t) => {
+  await member.putMany([['/from/a', '1'], ['/from/a ', '1']]);
+  const { sees, press, confirm, write } = await open(t, at('keys?path=/from/'));
+  await press('Rename');
+  await write('New name', '/to/');
+  await confirm('Preview');
+  await sees('2 new');
+  await member.put('/from/a ', '2');
+  await confirm('Rename');
+  for (const text of ['1 of 2 keys were changed', '/from/a\\x20 → /to/a\\x20']) await sees(text);
+  assert.deepEqual([await member.all('/from/'), await member.all('/to/')], [{ '/from/a ': '2' }, { '/to/a': '1' }]);
+});
+
 test('a plan has only the access of its user', async () => {
   await member.putMany([['/mine/a', 'own'], ['/read/a', 'shown'], ['/secret/a', 'hidden']]);
   await member.call('auth/role/add', { name: 'app' });

@@ -35,12 +35,15 @@ export function toText(bytes) {
 /** @param {string} byte */
 export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
 
+/** @param {string} bytes */
+export const escaped = (bytes) => bytes.replace(/[^]/g, (byte) => `\\x${hex(byte)}`);
+
 /** A name as people see and type it: what is not visible text becomes `\xNN`. @param {string} bytes */
 export function show(bytes) {
   return bytes.replace(CHARACTER, (character) => {
     if (character === '\\') return '\\\\';
     const text = character >= ' ' && character <= '~' ? character : toText(character);
-    return text === null || HIDDEN.test(text) ? character.replace(/[^]/g, (byte) => `\\x${hex(byte)}`) : text;
+    return text === null || HIDDEN.test(text) ? escaped(character) : text;
   });
 }
 

@@ -6,7 +6,7 @@ import { ask } from './dialog.js';
 import { download, field, fill, h, input, list, name, note, select, toast, warning } from './dom.js';
 import { t } from './i18n.js';
 import { review, tellSkipped } from './review.js';
-import { V2, V3, expires } from './stores.js';
+import { V2, V3, expires, mayBeAltered } from './stores.js';
 import { WRITERS } from './transfer.js';
 
 /** @typedef {import('./stores.js').Store} Store */
@@ -42,7 +42,7 @@ async function read(store, entries, progress, signal) {
 /** @param {Store} store @param {Entry[]} entries */
 const isV2Folder = (store, entries) => store instanceof V2 && entries.some((entry) => entry.isFolder);
 
-/** Adds what the keys are now. @param {Store} store @param {Omit<Change, 'before'>[]} wanted @param {HTMLElement} progress @param {AbortSignal} signal */
+/** Adds what the keys are now. @param {Store} store @param {Change[]} wanted @param {HTMLElement} progress @param {AbortSignal} signal */
 async function compared(store, wanted, progress, signal) {
   /** @type {Change[]} */
   const changes = [];
@@ -75,12 +75,12 @@ export async function remove(store, entries) {
       signal.throwIfAborted();
       const [{ key, isFolder, revision, before }] = looked;
       if (!isFolder) skipped.push(...(await store.apply([{ key, before, value: null }])).skipped);
-      else if (!(await store.removeFolder(key, revision))) skipped.push({ key, reason: 'modified' });
+      else if (!(await store.removeFolder(key, revision))) skipped.push({ key, reason: 'folder-modified' });
     }
   };
   const hidden = isV2Folder(store, entries) && warning(t('Hidden keys, whose names begin with _, are deleted too. The v2 API cannot list them.'));
   const title = t('Delete {0} key|Delete {0} keys', count);
-  const isDone = await ask({ title, content: [list(first, name), count > first.length && note(t('… and {0} more', count - first.length)), hidden, commands(...scripts)], action: title, isDangerous: true, act });
+  const isDone = await ask({ title, content: [list(first, name), looked.some((one) => one.first.length === LISTED) && note(t('Only the first {0} names of each folder are listed.', LISTED)), hidden, commands(...scripts)], action: title, isDangerous: true, act });
   if (isDone) await tellSkipped(skipped);
   else if (looked.length < entries.length) toast(t('Stopped after {0} of {1} keys.', count - looked.reduce((sum, one) => sum + one.count, 0), count));
   return looked.length < entries.length;
@@ -100,10 +100,10 @@ export async function copy(store, entries, from, isMove) {
     if (!isOneKey && from.endsWith(store.separator) && !target.endsWith(store.separator)) target += store.separator;
     target = store.clean(target);
     const pairs = await read(store, entries, progress, signal);
-    const wanted = pairs.map((pair) => ({ key: target + pair.key.slice(from.length), value: pair.value, lease: pair.lease, ttl: pair.ttl, source: isMove ? pair : undefined }));
+    const wanted = pairs.map((pair) => ({ key: target + pair.key.slice(from.length), before: null, value: pair.value, lease: pair.lease, ttl: pair.ttl, origin: pair.key, source: isMove ? pair : undefined }));
     const sources = new Set(pairs.map((pair) => pair.key));
     if (wanted.some(({ key }) => sources.has(key))) throw new Error(t('The new names overlap the old ones. Choose another name.'));
-    changes = await compared(store, wanted, progress, signal);
+    changes = await compared(store, await store.foresee(wanted), progress, signal);
   };
   const partly = isV2Folder(store, entries) && warning(t('Only keys are included. Directories, their TTLs and hidden keys stay in place.'));
   if (!(await ask({ title, content: [field(t('New name'), to), partly, progress], action: t('Preview'), act }))) return false;
@@ -129,8 +129,9 @@ export async function exportKeys(store, entries, prefix) {
   kind.addEventListener('change', describe);
   describe();
 
-  /** A file that can be imported has no key that would then stay for ever. @param {Pair} pair */
+  /** A file has no altered value, and no key that an import would make permanent. @param {Pair} pair */
   const omission = (pair) => {
+    if (store instanceof V2 && mayBeAltered(pair.value)) return 'binary';
     if (kind.value === 'json' && isDrainMarker(pair)) return 'drain-marker';
     return kind.value !== 'csv' && expires(pair) && !(kind.value === 'etcdctl' && pair.lease) ? 'leased' : '';
   };

@@ -128,7 +128,10 @@ export function diff(before, after) {
   const shared = (old ?? now ?? []).filter((format) => format !== 'yaml' && (now ?? old)?.includes(format));
   for (const format of shared) {
     const [a, b] = [before, after].map((value) => (value === null ? [] : (format === 'text' ? (toText(value) ?? '') : render(value, format)).split('\n')));
-    const { lines, isMinimal } = compare(a, b);
+    // A carriage return is invisible, so it gets a sign if only one value has any.
+    const showsReturns = before !== null && after !== null && before.includes('\r') !== after.includes('\r');
+    const [x, y] = [a, b].map((side) => (showsReturns ? side.map((line) => line.replaceAll('\r', '␍')) : side));
+    const { lines, isMinimal } = compare(x, y);
     const shown = inContext(lines);
     // A change of blanks alone shows only in the next format.
     if (!shown.length) continue;

@@ -1,6 +1,6 @@
 // The building blocks of all views. Text only ever becomes text nodes.
 
-import { clip, show } from './bytes.js';
+import { clip, escaped, fromText, show } from './bytes.js';
 import { explain, isAbort } from './errors.js';
 import { t } from './i18n.js';
 
@@ -56,7 +56,9 @@ export function update(element, content) {
 /** The name of a key, cut if it is very long. @param {string} bytes */
 export function name(bytes) {
   if (!bytes) return h('i', {}, t('(no name)'));
-  return h('bdi', { class: 'name' }, bytes.length > NAME_BYTES ? `${show(clip(bytes.slice(0, NAME_BYTES)))}…` : show(bytes));
+  const text = bytes.length > NAME_BYTES ? `${show(clip(bytes.slice(0, NAME_BYTES)))}…` : show(bytes);
+  // A space at either end would be invisible.
+  return h('bdi', { class: 'name' }, text.replace(/^\p{Zs}|\p{Zs}(?=\/?$)/gu, (space) => escaped(fromText(space))));
 }
 
 /** A button that reports the failure of its action. @param {string} text @param {() => unknown} act */

@@ -110,8 +110,7 @@ export async function importKeys(store, folder) {
       override.hidden = false;
       throw new Error(plan.refusal);
     }
-    const unclean = plan.changes.find(({ key }) => store instanceof V2 && (key.endsWith('/') || store.clean(key) !== key));
-    if (unclean) throw new Error(t('The v2 API cannot store a key named {0}.', show(unclean.key)));
+    await store.foresee(plan.changes);
 
     const flags = [!prefix && '--exact-prefix', strip && `--strip-prefix=${quote(strip)}`, prunes.checked && '--prune', forces.checked && '--force --force-prune'];
     const command = store instanceof V3 && commands(quorate(['keys import', ...flags.filter(Boolean)].join(' '), prefix, fromText(chosen.name)));

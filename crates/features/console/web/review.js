@@ -19,9 +19,11 @@ const UNDIVIDED = 64;
 /** @type {Record<string, (count: number) => string>} */
 const REASONS = {
   modified: (count) => t('{0} key is skipped because it has changed after the preview.|{0} keys are skipped because they have changed after the preview.', count),
+  'folder-modified': (count) => t('Nothing was deleted in {0} folder, because a key in it has changed after the preview.|Nothing was deleted in {0} folders, because keys in them have changed after the preview.', count),
   leased: (count) => t('{0} key is skipped because it has a lease or TTL.|{0} keys are skipped because they have a lease or TTL.', count),
   'lease-ended': (count) => t('{0} key is skipped because its lease has ended.|{0} keys are skipped because their leases have ended.', count),
   'drain-marker': (count) => t('{0} key is skipped because it marks a drained instance.|{0} keys are skipped because they mark drained instances.', count),
+  binary: (count) => t('{0} key is skipped because its value may be binary, which the v2 API cannot return.|{0} keys are skipped because their values may be binary, which the v2 API cannot return.', count),
   'too-large': (count) => t('{0} key is skipped because it exceeds --max-request-bytes.|{0} keys are skipped because they exceed --max-request-bytes.', count),
   denied: (count) => t('{0} key is skipped because you may not write it, or another key of its lease.|{0} keys are skipped because you may not write them, or other keys of their leases.', count),
 };
@@ -32,8 +34,8 @@ export const explainSkipped = ({ reason }) => REASONS[reason](1);
 /** @param {Skipped[]} skipped */
 function skippedLists(skipped, isOpen = false) {
   return Object.entries(REASONS).map(([reason, text]) => {
-    const keys = skipped.filter((one) => one.reason === reason).map(({ key }) => key);
-    return keys.length > 0 && h('details', { open: isOpen }, h('summary', {}, text(keys.length)), list(keys, name));
+    const keys = skipped.filter((one) => one.reason === reason);
+    return keys.length > 0 && h('details', { open: isOpen }, h('summary', {}, text(keys.length)), list(keys, (one) => [one.source && name(one.source), one.source && ' → ', name(one.key)]));
   });
 }
 
@@ -43,7 +45,7 @@ export async function tellSkipped(skipped, consequence) {
 }
 
 /** @param {Change} change */
-const losesExpiry = (change) => change.value !== null && expires(change.before) && !expires(change);
+const losesExpiry = (change) => change.value !== null && (expires(change.before) || !!change.wasInTimedFolder) && !expires(change);
 
 /** @param {Change} change */
 const isEmptied = ({ before, value }) => !!before?.value && value === '';
@@ -81,7 +83,7 @@ export async function review(store, title, { changes, mode, unchanged = 0, skipp
       signal.throwIfAborted();
       const part = mode === 'atomic' ? changes : store.batch(changes, sent);
       const applied = await store.apply(part, mode);
-      skipped.push(...applied.skipped);
+      skipped.push(...applied.skipped.map((one) => ({ ...one, source: part.find(({ key }) => key === one.key)?.source?.key })));
       changed += applied.changed;
       sent += part.length;
     }
@@ -102,7 +104,7 @@ export async function review(store, title, { changes, mode, unchanged = 0, skipp
     progress,
   ];
   if (await ask({ title, content, action: title, isDangerous: deleted > 0, act })) {
-    await tellSkipped(skipped, hasStopped() ? t('This has stopped the action: {0} of {1} keys were changed. Start it again for a new preview.', changed, changes.length) : undefined);
+    await tellSkipped(skipped, hasStopped() ? t('This has stopped the action: {0} of {1} keys were changed. Start it again for a new preview.', changed, changes.length) : t('{0} of {1} keys were changed.', changed, changes.length));
   } else if (wasStarted) {
     await ask({ title, content: [warning(t('Stopped after at least {0} of {1} keys. Start it again to see what remains.', changed, changes.length)), skippedLists(skipped, true)] });
   }

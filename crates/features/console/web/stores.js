@@ -1,7 +1,7 @@
 // The keys of the v3 API and those of the v2 API, behind the same methods.
 
 import { FOREVER, change as write, get, keysOf, send, stream, v3 } from './api.js';
-import { escape, fromText } from './bytes.js';
+import { escape, fromText, show } from './bytes.js';
 import { curl, curlV2, etcdctl } from './commands.js';
 import { Refusal, isRefusal } from './errors.js';
 import { t } from './i18n.js';
@@ -14,11 +14,13 @@ import { may, session } from './session.js';
 /** @typedef {{ key: string, isFolder: boolean, count?: number, isLeased?: boolean, preview?: string, size?: number }} Entry */
 /**
  * It is made only if the key is still `before`, and `source` is unchanged too. Then `source` is deleted.
- * @typedef {{ key: string, before: Version | null, value: string | null, lease?: string, ttl?: number, source?: Pair }} Change
+ * `origin` is the key of which it is a copy. The last two fields come from `foresee`.
+ * @typedef {{ key: string, before: Version | null, value: string | null, lease?: string, ttl?: number, source?: Pair,
+ *   origin?: string, isInTimedFolder?: boolean, wasInTimedFolder?: boolean }} Change
  */
 /** @typedef {{ key: string, before: Version | null, value: string }} Put */
 /** The effect of a rejected change on the others, as in the crate `keys`. @typedef {'atomic' | 'stop-at-rejection' | 'skip-rejected'} Mode */
-/** @typedef {{ key: string, reason: string }} Skipped */
+/** @typedef {{ key: string, reason: string, source?: string }} Skipped */
 /** @typedef {{ changed: number, skipped: Skipped[] }} Applied */
 /** @typedef {{ hits: { key: string, excerpt: string }[], scanned: number, total: number, next?: string }} Found */
 /** Only the v2 API stores a `directory`. @typedef {{ entries: Entry[], next?: string, directory?: { ttl?: number } }} Level */
@@ -40,8 +42,8 @@ export function pairOf(kv) {
 /** The seconds that a lease has left; negative if it has ended. @param {string} lease @param {AbortSignal} [signal] */
 export const timeToLive = async (lease, signal) => Number((await v3('lease/timetolive', { ID: lease }, signal)).TTL ?? 0);
 
-/** @param {Version & { isInTimedFolder?: boolean } | Change | null} pair */
-export const expires = (pair) => !!(pair?.lease || pair?.ttl || (pair && 'isInTimedFolder' in pair));
+/** @param {{ lease?: string, ttl?: number, isInTimedFolder?: boolean } | null} pair */
+export const expires = (pair) => !!(pair?.lease || pair?.ttl || pair?.isInTimedFolder);
 
 /** @param {any[]} skipped as the server has them @returns {Skipped[]} */
 export const skippedOf = (skipped) => skipped.map(({ key, reason }) => ({ key: atob(key), reason }));
@@ -139,6 +141,9 @@ export class V3 {
     }
   }
 
+  /** Keys are independent of each other, so there is nothing to add. @param {Change[]} changes */
+  foresee = async (changes) => changes;
+
   /** The changes of the next call. @param {Change[]} changes @param {number} first */
   batch(changes, first) {
     let bytes = 0;
@@ -224,6 +229,12 @@ export async function v2(verb, key, asked, options) {
 /** @param {Change} change */
 const conditionOf = ({ before, ttl }) => (before ? `prevIndex=${before.modified}` : 'prevExist=false') + (ttl ? `&ttl=${ttl}` : '');
 
+/** The v2 API returns U+FFFD in place of each byte that is not UTF-8. @param {string | null} value */
+export const mayBeAltered = (value) => !!value?.includes('\xef\xbf\xbd');
+
+/** The directories above a key, without the root. @param {string} key */
+const parentsOf = (key) => [...key.matchAll(/(?<=[^])\//g)].map(({ index }) => key.slice(0, index));
+
 /** @param {boolean} exists @param {number} ttl */
 const directoryQuery = (exists, ttl) => `dir=true&prevExist=${exists}&ttl=${ttl || ''}`;
 
@@ -259,19 +270,72 @@ export class V2 {
     return node && !node.dir ? pairOfV2(node) : null;
   }
 
-  /** @param {string} prefix @param {AbortSignal} [signal] */
-  async #pairs(prefix, signal) {
+  /** The keys, and the empty directories, whose names end with a slash. @param {string} prefix @param {AbortSignal} [signal] */
+  async #leaves(prefix, signal) {
     /** @type {(node: any, isTimed: boolean) => Pair[]} */
-    const leaves = (node, isTimed) => (node.dir
-      ? (node.nodes ?? []).flatMap((/** @type {any} */ child) => leaves(child, isTimed || !!node.ttl))
-      : [{ ...pairOfV2(node), ...(isTimed && { isInTimedFolder: true }) }]);
-    return leaves((await v2('GET', prefix, 'recursive=true&sorted=true', { signal }))?.node ?? { dir: true }, false);
+    const leaves = (node, isTimed) => (node.nodes
+      ? node.nodes.flatMap((/** @type {any} */ child) => leaves(child, isTimed || !!node.ttl))
+      : [{ ...pairOfV2({ ...node, key: `${node.key ?? ''}${node.dir ? '/' : ''}` }), isInTimedFolder: isTimed }]);
+    const top = (await v2('GET', prefix, 'recursive=true&sorted=true', { signal }))?.node;
+    return top ? leaves(top, !!(await this.folderTtl(cleanV2(prefix).replace(/\/$/, '')))) : [];
+  }
+
+  /** @param {string} prefix @param {AbortSignal} [signal] */
+  #pairs = async (prefix, signal) => (await this.#leaves(prefix, signal)).filter(({ key }) => !key.endsWith('/'));
+
+  /** The existing nodes above a key, from the top. Only the last can be a key. @param {string} key @param {Map<string, any>} known */
+  async #above(key, known) {
+    const nodes = [];
+    for (const path of parentsOf(key)) {
+      if (!known.has(path)) known.set(path, (await v2('GET', path, ''))?.node);
+      const node = known.get(path);
+      if (node) nodes.push(node);
+      if (!node?.dir) break;
+    }
+    return nodes;
+  }
+
+  /** The seconds until a directory above the key expires, and takes the key with it. @param {string} key @param {Map<string, any>} known */
+  async folderTtl(key, known = new Map()) {
+    const ttls = (await this.#above(key, known)).flatMap(({ ttl }) => ttl ?? []);
+    return ttls.length ? Math.min(...ttls) : undefined;
+  }
+
+  /**
+   * Adds the effect of directories to a plan, and refuses one that would stop halfway: a name is either a key or a directory.
+   * @param {Change[]} changes @returns {Promise<Change[]>}
+   */
+  async foresee(changes) {
+    const known = new Map();
+    const puts = changes.filter(({ value }) => value !== null);
+    const planned = new Set(puts.flatMap(({ key }) => parentsOf(key)));
+    /** @type {Map<string, Set<string>>} */
+    const directories = new Map();
+    for (const change of puts) {
+      const { key, value, origin } = change;
+      if (key.endsWith('/') || cleanV2(key) !== key) throw new Error(t('The v2 API cannot store a key named {0}.', show(key)));
+      if (origin && mayBeAltered(value)) throw new Error(t('The value of {0} may be binary. The v2 API cannot return such a value, so a copy would differ.', show(origin)));
+
+      const parent = key.slice(0, key.lastIndexOf('/') + 1);
+      const obstacle = (await this.#above(key, known)).find((node) => !node.dir);
+      if (!obstacle && !directories.has(parent)) {
+        const nodes = (known.get(parent.slice(0, -1)) ?? (await v2('GET', parent, ''))?.node)?.nodes ?? [];
+        directories.set(parent, new Set(nodes.flatMap((/** @type {any} */ node) => (node.dir ? fromText(node.key) : []))));
+      }
+      if (obstacle || planned.has(key) || directories.get(parent)?.has(key)) {
+        throw new Error(t('{0} would be both a key and a directory, which the v2 API does not allow. Nothing was changed.', show(obstacle ? fromText(obstacle.key) : key)));
+      }
+      change.isInTimedFolder = !!(await this.folderTtl(key, known));
+      change.wasInTimedFolder = !!origin && !!(await this.folderTtl(origin, known));
+    }
+    return changes;
   }
 
   /** @param {string} prefix */
   async count(prefix, listed = 1) {
-    const pairs = await this.#pairs(prefix);
-    return { count: pairs.length, revision: pairs.reduce((newest, pair) => Math.max(newest, pair.modified), 0), first: pairs.slice(0, listed).map((pair) => pair.key) };
+    const nodes = await this.#leaves(prefix);
+    const pairs = nodes.filter(({ key }) => !key.endsWith('/'));
+    return { count: pairs.length, revision: nodes.reduce((newest, pair) => Math.max(newest, pair.modified), 0), first: nodes.slice(0, listed).map((pair) => pair.key) };
   }
 
   /** @param {string} prefix @param {AbortSignal} signal @returns {AsyncGenerator<Pair>} */

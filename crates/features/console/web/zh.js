@@ -608,6 +608,13 @@ export default {
   'This is your unsaved edit. The key has changed since you began it.': '这是你尚未保存的编辑。在你开始编辑之后，这个键已被修改。',
   'This discards your unsaved edit of the key.': '这会丢弃你对这个键尚未保存的编辑。',
   'The search is incomplete.': '搜索未完成。',
+  'The value of {0} may be binary. The v2 API cannot return such a value, so a copy would differ.': '{0} 的值可能是二进制数据。v2 API 无法原样返回这样的值，因此副本会与原值不同。',
+  '{0} would be both a key and a directory, which the v2 API does not allow. Nothing was changed.': '{0} 将既是键又是目录，v2 API 不允许这样。未做任何更改。',
+  'Only the first {0} names of each folder are listed.': '每个目录只列出前 {0} 个名称。',
+  'Nothing was deleted in {0} folder, because a key in it has changed after the preview.|Nothing was deleted in {0} folders, because keys in them have changed after the preview.': '{0} 个目录中有键在预览之后发生了变化，因此其中的键均未删除。',
+  '{0} of {1} keys were changed.': '共 {1} 个键，已更改 {0} 个。',
+  'A directory above this key expires in {0}, and the key with it.': '这个键的上级目录将在 {0}后过期，这个键也会随之删除。',
+  '{0} key is skipped because its value may be binary, which the v2 API cannot return.|{0} keys are skipped because their values may be binary, which the v2 API cannot return.': '{0} 个键的值可能是二进制数据，v2 API 无法原样返回，因此被跳过。',
 };
 
 /** The texts of crates/features/health/src/finding.rs, by kind or remedy. */

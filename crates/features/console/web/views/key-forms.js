@@ -83,15 +83,15 @@ export async function create({ store, href, refresh }, prefix) {
   if (isCreated) refresh({ key: store.clean(typed(key.value)) });
 }
 
-/** @param {Store} store @param {Pair} before */
-export function setTtl(store, before) {
+/** @param {Store} store @param {Pair} before @param {import('../dom.js').Child} caveat */
+export function setTtl(store, before, caveat) {
   const put = { key: before.key, before, value: before.value };
   const ttl = ttlInput(store);
   const act = async () => {
     if (!isMade(await store.putWithTtl(put, Number(ttl.value)))) throw new Error(t('Not saved: this key has changed or expired. Close this form to see its current state.'));
   };
   const content = [
-    note(t('The key is deleted after this time. Leave the field empty to keep it forever.')),
+    note(t('The key is deleted after this time. Leave the field empty to keep it forever.')), caveat,
     before.lease && warning(t('The key will leave its current lease. A client that renews or revokes that lease will no longer affect it.')),
     withCommand([field(t('TTL in seconds'), ttl)], () => store.ttlCommands(put, Number(ttl.value))),
   ];

@@ -107,13 +107,13 @@ export function key(element, place, key, tab) {
     const pair = await store.get(key, ended);
     // Only a leader knows the remaining time, and the page must also work without one.
     const left = pair?.lease && session.hasQuorum ? await timeToLive(pair.lease, ended).catch(() => undefined) : pair?.ttl;
-    return { pair, left };
+    return { pair, left, folderLeft: pair && store instanceof V2 ? await store.folderTtl(pair.key) : undefined };
   };
 
   /** The viewer keeps its format while the value stays. @type {{ value: string, parts: import('../dom.js').Child[] } | undefined} */
   let shown;
   /** @param {Awaited<ReturnType<typeof read>>} data */
-  const draw = ({ pair, left }) => {
+  const draw = ({ pair, left, folderLeft }) => {
     if (drafts.has(href({ key }))) return void edit(pair);
     if (!pair) {
       const deleted = !isV2 && h('a', { href: href({ key, tab: 'history' }) }, t('Deleted keys are in the history.'));
@@ -121,15 +121,16 @@ export function key(element, place, key, tab) {
     }
 
     if (shown?.value !== pair.value) shown = { value: pair.value, parts: viewer(pair) };
+    const inFolder = () => folderLeft !== undefined && warning(t('A directory above this key expires in {0}, and the key with it.', duration(folderLeft)));
     const changers = store.mayWrite(key) ? [
-      button(t('Set TTL'), () => setTtl(store, pair).then(() => refresh())),
+      button(t('Set TTL'), () => setTtl(store, pair, inFolder()).then(() => refresh())),
       button(t('Duplicate'), async () => (await copy(store, entries, key, false)) && refresh()),
       button(t('Rename'), async () => (await copy(store, entries, key, true)) && leave()),
       button(t('Delete'), async () => (await remove(store, entries)) && leave()),
       button(t('Edit'), () => edit(pair), 'primary'),
     ] : [];
     const restore = store.revision > 0 && new V3().mayWrite(key) && button(t('Restore'), async () => (await undo(t('Restore'), entries, store.revision, { notes })) && onRestored(), 'primary');
-    return card(title(key, false), [watchLink, ...changers, restore], tabBar, facts(pair, left, isV2), shown.parts, commands(...store.readCommands(key, false)));
+    return card(title(key, false), [watchLink, ...changers, restore], tabBar, facts(pair, left, isV2), inFolder(), shown.parts, commands(...store.readCommands(key, false)));
   };
   load(element, { read, draw, signal: AbortSignal.any([signal, viewing.signal]), everyMs });
 }
