@@ -188,12 +188,13 @@ async fn revoke_role(given: &ArgMatches) -> Result<(), CommandError> {
 fn ask_password(given: &ArgMatches, name: &str) -> Result<String, CommandError> {
     if !given.is_on("interactive") {
         let line = terminal::ask_password("")?;
-        // etcd's tool reads one word.
-        return Ok(line
-            .split_whitespace()
-            .next()
-            .unwrap_or_default()
-            .to_owned());
+        // etcd's tool keeps only the first word, which is a weaker password than its user believes.
+        if line.trim().contains(char::is_whitespace) {
+            return Err(CommandError::bad_args(
+                "with --interactive=false, the password must be one word; omit that flag to type one with spaces",
+            ));
+        }
+        return Ok(line.trim().to_owned());
     }
     let ask = |prompt: String| {
         let answer = terminal::ask_password(&prompt);

@@ -83,6 +83,7 @@ fn all_members_may_have_the_password_and_a_changed_one_stays() {
         "root",
         "--interactive=false",
     ];
+    assert_eq!(ctl.run_with(&change, "changed later\n").code, 128);
     assert_eq!(ctl.run_with(&change, "changed\n").code, 0);
     cluster.kill(1);
     cluster.start_with(1, &flags);
