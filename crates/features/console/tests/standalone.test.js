@@ -136,9 +136,14 @@ for (const [name, flags, program] of [['etcd', [], process.env.ETCD], ['a member
     assert.deepEqual([await who(anonymous), await who(asRoot)], [null, 'root']);
     const { token } = await asRoot.call('v3/auth/authenticate', { name: 'app', password: 'secret' });
     const raftIndex = async () => (await asRoot.call('v3/maintenance/status', {})).raftIndex;
-    const before = await raftIndex();
-    assert.deepEqual([await who(anonymous), await who(asRoot), await who(asRoot, token)], [null, 'root', '']);
-    assert.equal(await raftIndex(), before);
+    const poll = async () => [await who(anonymous), await who(asRoot), await who(asRoot, token)];
+    assert.deepEqual(await poll(), [null, 'root', '']);
+    // A member that has just started also writes entries of its own.
+    await until('three polls add no entry to the log', async () => {
+      const before = await raftIndex();
+      for (let count = 0; count < 3; count++) await poll();
+      return (await raftIndex()) === before;
+    });
 
     // The page's user has no part in the permissions of the command line's.
     assert.deepEqual(await asRoot.history('/app/', { prefix: true, scan: true }, token), printed);
