@@ -11,6 +11,7 @@
 pub mod calls;
 pub mod files;
 pub mod guard;
+pub mod history_lines;
 pub mod keys;
 pub mod standalone;
 

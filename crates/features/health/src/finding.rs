@@ -587,3 +587,8 @@ pub fn shell_quote(text: &str) -> String {
     }
     format!("'{}'", text.replace('\'', r"'\''"))
 }
+
+/// Joins words into a command line of a POSIX shell.
+pub fn shell_join(words: &[String]) -> String {
+    Vec::from_iter(words.iter().map(|word| shell_quote(word))).join(" ")
+}

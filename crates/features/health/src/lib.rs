@@ -22,7 +22,7 @@ mod rules;
 mod tests;
 
 pub use connection_error::{ConnectionError, relation_by_tls};
-pub use finding::{Finding, Kind, Remedy, Severity, Tool, shell_quote};
+pub use finding::{Finding, Kind, Remedy, Severity, Tool, shell_join, shell_quote};
 pub use installation::{Installation, Setup};
 pub use metrics::Metrics;
 pub use overview::{

@@ -2,7 +2,6 @@
 //! A search of the backups goes to the console of a member, which can read them.
 
 use std::io;
-use std::time::Duration;
 
 use backup::key_history::{Query, Request};
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use prost::Message as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb::RangeRequest;
 use proto::methods;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use transport::grpc::body::Body;
@@ -26,8 +25,8 @@ use transport::grpc::status::Status;
 
 use super::cluster::{HTTP_TIMEOUT, Visitor};
 use crate::API;
+use crate::history_lines::{self, PROGRESS_INTERVAL};
 
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Further searches wait. The limits on connections and streams bound their number.
 static SEARCHES: Semaphore = Semaphore::const_new(4);
 
@@ -58,16 +57,11 @@ pub(super) async fn answer(
     // The stream owns the search, so a browser that leaves cancels it.
     let lines = stream::unfold(Some(search), async |search| {
         let mut search = search?;
-        let progress = json!({ "result": { "progress": { "bytes": 0, "totalBytes": 0 } } });
-        let (line, rest) = match timeout(PROGRESS_INTERVAL, &mut search).await {
-            Err(_) => (progress, Some(search)),
-            Ok(Ok(history)) => (json!({ "result": { "history": history } }), None),
-            Ok(Err(why)) => {
-                let why = json!({ "code": why.code.number(), "message": why.message });
-                (json!({ "error": why }), None)
-            }
-        };
-        Some((Bytes::from(format!("{line}\n")), rest))
+        Some(match timeout(PROGRESS_INTERVAL, &mut search).await {
+            Err(_) => (history_lines::progress(0, 0), Some(search)),
+            Ok(Ok(history)) => (history_lines::history(history).into(), None),
+            Ok(Err(why)) => (history_lines::error(why.code, &why.message), None),
+        })
     });
 
     let mut response = crate::json_text("");
@@ -84,10 +78,7 @@ async fn search(live: &Live<Reader>, query: Query) -> Result<Value, Status> {
         _ => Status::new(Code::Unavailable, why.to_string()),
     })?;
 
-    let command = |words: &[String]| {
-        Vec::from_iter(words.iter().map(|word| health::shell_quote(word))).join(" ")
-    };
-    Ok(search.finish(Some(compacted)).to_json(&command))
+    Ok(search.finish(Some(compacted)).to_json(&health::shell_join))
 }
 
 /// A visitor whose ranges are serializable, so that they need no quorum.

@@ -24,17 +24,17 @@ use crate::local::texts;
 use crate::times::show;
 
 /// The operator's arguments, for a refusal that prints the next command.
-pub(super) struct CommandLine(Vec<String>);
+pub(super) struct CommandLine(String);
 
 impl CommandLine {
     pub(super) fn new(words: &[OsString]) -> CommandLine {
-        let quote = |word: &OsString| health::shell_quote(&harmless(&word.to_string_lossy()));
-        CommandLine(words.iter().map(quote).collect())
+        let words = words.iter().map(|word| harmless(&word.to_string_lossy()));
+        CommandLine(health::shell_join(&Vec::from_iter(words)))
     }
 
     /// The same command with further flags.
     pub(super) fn with(&self, flags: &str) -> String {
-        let line = format!("quorate recover {flags} {}", self.0.join(" "));
+        let line = format!("quorate recover {flags} {}", self.0);
         line.trim_end().to_owned()
     }
 }

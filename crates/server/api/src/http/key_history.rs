@@ -1,17 +1,16 @@
 //! Streams the progress and the result of a search for the history of keys to the console.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use audit_log::AuditEntry;
 use bytes::Bytes;
+use console::history_lines::{self, PROGRESS_INTERVAL};
 use http::Response;
 use member::Error;
 use member::cluster::administrator::Administrator;
 use member::threads::backups::key_history::{self, Request, Running};
 use proto::error;
 use proto::etcdserverpb::RangeRequest;
-use serde_json::json;
 use transport::grpc::body::Body;
 
 use super::admin::Authorized;
@@ -20,9 +19,6 @@ use crate::admission::{Cost, admit};
 use crate::call::Call;
 
 pub(super) const REQUEST_BYTES_MAX: usize = Request::BYTES_MAX;
-/// Interval between progress lines. Sending them also detects a disconnected client, which cancels
-/// the search.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The grounds on which the caller gets a history.
 enum Grant {
@@ -82,10 +78,7 @@ fn respond(call: Call, grant: Grant, search: Running) -> Response<Body> {
         let last = match result(&call, &grant, &mut search).await {
             Ok(None) => return Some((progress(&search), Some((call, grant, search)))),
             Ok(Some(line)) => line,
-            Err(why) => {
-                let why = json!({ "code": why.code().number(), "message": why.message() });
-                format!("{}\n", json!({ "error": why })).into()
-            }
+            Err(why) => history_lines::error(why.code(), &why.message()),
         };
         Some((last, None))
     });
@@ -97,9 +90,8 @@ fn respond(call: Call, grant: Grant, search: Running) -> Response<Body> {
 
 fn progress(search: &Running) -> Bytes {
     let total = search.progress.total_bytes.load(Ordering::Relaxed);
-    let bytes = search.progress.bytes.load(Ordering::Relaxed).min(total);
-    let line = json!({ "result": { "progress": { "bytes": bytes, "totalBytes": total } } });
-    format!("{line}\n").into()
+    let bytes = search.progress.bytes.load(Ordering::Relaxed);
+    history_lines::progress(bytes, total)
 }
 
 /// The line with the history, if the search ends within [`PROGRESS_INTERVAL`].
@@ -113,9 +105,8 @@ async fn result(call: &Call, grant: &Grant, search: &mut Running) -> Result<Opti
     // A search may take minutes, in which the caller's access can end.
     grant.check(call)?;
 
-    let line = format!("{{\"result\":{{\"history\":{history}}}}}\n");
-    drop(history);
+    let line = history_lines::history(history);
     let bytes = line.len();
     let permit = admit(call, Cost::Response { bytes, kept: bytes }).await?;
-    Ok(Some(permit.into_hold().attach(line.into_bytes())))
+    Ok(Some(permit.into_hold().attach(line)))
 }

@@ -40,7 +40,7 @@ pub(super) fn command(call: &Invocation<'_>, words: &[String]) -> String {
             words.push(format!("--{flag}={value}"));
         }
     }
-    Vec::from_iter(words.iter().map(|word| health::shell_quote(word))).join(" ")
+    health::shell_join(&words)
 }
 
 pub(super) fn history(

@@ -203,11 +203,8 @@ fn check_caller(sender: &ResultSender) -> Result<(), Fault> {
 
 /// The JSON of a search whose last source was `view`.
 fn finish(search: Search, view: &ReadView) -> String {
-    let command = |words: &[String]| {
-        Vec::from_iter(words.iter().map(|word| health::shell_quote(word))).join(" ")
-    };
     let found = search.finish(Some(view.compact_revision()));
-    found.to_json(&command).to_string()
+    found.to_json(&health::shell_join).to_string()
 }
 
 /// A search of the backups.
