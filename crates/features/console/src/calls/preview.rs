@@ -111,19 +111,19 @@ pub(super) async fn import(
         if asked.prune && asked.prefix.0.is_empty() {
             return Err(invalid("to delete keys, import into a prefix"));
         }
-        let (preview, plan) = match asked.stored.take() {
-            None => plan_import(&reader, asked, bytes_max).await,
-            Some(stored) => {
-                let planned = plan_import(&Given::new(stored), asked, bytes_max).await;
-                planned.map(|(preview, _)| (preview, None))
-            }
+        // The v2 API has no transactions, so its keys need no plan to choose a mode.
+        if let Some(stored) = asked.stored.take() {
+            let preview = plan_import(&Given::new(stored), asked, bytes_max, None).await;
+            return Ok((preview.map_err(status)?, None, turn));
         }
-        .map_err(status)?;
-        Ok((preview, plan, turn))
+
+        let mut plan = Plan::new(None).map_err(status)?;
+        let preview = plan_import(&reader, asked, bytes_max, Some(&mut plan)).await;
+        Ok((preview.map_err(status)?, Some(plan), turn))
     })
     .await?;
 
-    if let Some(mut plan) = plan.filter(|plan| plan.count() > 0) {
+    if let Some(mut plan) = plan.filter(|plan| plan.count() > 0 && preview.refusal.is_none()) {
         preview.mode = plan
             .choose_mode(client, &mut |_| {})
             .await
@@ -136,12 +136,12 @@ pub(super) async fn import(
     .await
 }
 
-/// There is no plan after a refusal.
 async fn plan_import(
     client: &impl Client,
     asked: ImportRequest,
     bytes_max: usize,
-) -> Result<(Preview, Option<Plan>), Error> {
+    plan: Option<&mut Plan>,
+) -> Result<Preview, Error> {
     let with_slash = |Base64(prefix)| {
         let slash = if files::lacks_slash(&prefix) { "/" } else { "" };
         [&prefix[..], slash.as_bytes()].concat()
@@ -158,7 +158,7 @@ async fn plan_import(
     let mut preview = Preview::new(bytes_max);
     preview.warnings = source.warnings();
     if source.count == 0 && source.leased.count() > 0 {
-        return Ok((preview, None));
+        return Ok(preview);
     }
 
     let options = ImportOptions {
@@ -175,14 +175,13 @@ async fn plan_import(
         _ => preview.add(&pair.change(), pair.stored.as_ref()),
     };
     let comparison = Comparison { snapshot, source };
-    let import = Import::prepare(comparison, options, Plan::new(None)?, &mut report).await?;
+    let import = Import::prepare(comparison, options, plan, &mut report).await?;
 
     preview.unchanged = import.count(files::Action::Unchanged);
     preview.kept = import.count(files::Action::Keep);
     preview.warnings.extend_from_slice(import.warnings());
-    let plan = import.into_plan();
-    preview.refusal = plan.as_ref().err().map(Error::to_string);
-    Ok((preview, plan.ok()))
+    preview.refusal = import.check().err().map(|why| why.to_string());
+    Ok(preview)
 }
 
 #[derive(Deserialize)]

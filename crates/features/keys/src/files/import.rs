@@ -77,21 +77,20 @@ impl Findings {
     }
 }
 
-/// A plan, with what the user should know before confirming it.
+/// What the user should know before confirming an import.
 pub struct Import {
-    plan: Plan,
     path: PathBuf,
     counts: [u64; 7],
     findings: Findings,
 }
 
 impl Import {
-    /// Reads all files, and fills `plan`. `report` gets each key, its action, and the number of
-    /// keys with that action so far.
+    /// Reads all files, and fills `plan` if there is one. Execute it only if [`Import::check`]
+    /// passes. `report` gets each key, its action, and the number of keys with that action so far.
     pub async fn prepare(
         mut comparison: Comparison<'_, impl Client>,
         options: ImportOptions,
-        plan: Plan,
+        mut plan: Option<&mut Plan>,
         report: &mut dyn FnMut(&Pair, Action, u64) -> Result<()>,
     ) -> Result<Import> {
         let path = comparison.source.path.clone();
@@ -103,7 +102,6 @@ impl Import {
         let mut names = NameChecks::new(comparison.snapshot.prefix, kind, options);
         let mut values = ValueChecks::new(kind, options);
         let mut import = Import {
-            plan,
             path,
             counts: Default::default(),
             findings: Findings::default(),
@@ -119,8 +117,10 @@ impl Import {
             values.observe(&pair, action);
             truncation.observe(&pair, action, &comparison.source);
 
-            if matches!(action, Action::Create | Action::Update | Action::Delete) {
-                import.plan.add(pair.change())?;
+            if let Some(plan) = &mut plan
+                && matches!(action, Action::Create | Action::Update | Action::Delete)
+            {
+                plan.add(pair.change())?;
             }
         }
 
@@ -146,10 +146,10 @@ impl Import {
 
     /// # Errors
     /// The import is probably a mistake.
-    pub fn into_plan(self) -> Result<Plan> {
+    pub fn check(self) -> Result<()> {
         match self.findings.refusal {
             Some(problem) => Err(Error::invalid(&self.path, problem)),
-            None => Ok(self.plan),
+            None => Ok(()),
         }
     }
 

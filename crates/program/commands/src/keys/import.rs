@@ -129,7 +129,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 async fn show_plan(
     given: &ArgMatches,
     comparison: Comparison<'_, Cluster>,
-    plan: Plan,
+    mut plan: Plan,
 ) -> Result<Plan, Error> {
     let options = ImportOptions {
         prune: given.is_on("prune"),
@@ -167,7 +167,7 @@ async fn show_plan(
         }
         Ok(())
     };
-    let import = Import::prepare(comparison, options, plan, &mut report).await?;
+    let import = Import::prepare(comparison, options, Some(&mut plan), &mut report).await?;
 
     if is_abridged {
         say!("  … and more; --dry-run shows all");
@@ -187,7 +187,8 @@ async fn show_plan(
     for warning in import.warnings() {
         eprintln!("warning: {warning}");
     }
-    import.into_plan()
+    import.check()?;
+    Ok(plan)
 }
 
 fn describe_loss(pair: &Pair) -> Option<String> {
