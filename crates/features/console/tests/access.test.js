@@ -50,11 +50,11 @@ test('users, roles and permissions are made, and a denial is explained', async (
     await confirm(title);
     await closed();
   };
-  const named = (name, row = page) => row.getByRole('button', { name, exact: true });
+  const named = (name) => page.getByRole('button', { name, exact: true });
   const rowOf = (name) => page.getByRole('row', { name: new RegExp(`^${name}`) });
   await form(named('Add a role'), 'Add a role', () => write('Name', 'shop'));
   for (const [type, key] of [['READ', '/app/'], ['READWRITE', '/app/drafts/'], ['READ', '/secret/']]) {
-    await form(named('Add a permission'), 'Add a permission', async (dialog) => {
+    await form(named('Add a permission shop'), 'Add a permission', async (dialog) => {
       await dialog.getByLabel('Allow').selectOption(type);
       await dialog.getByRole('textbox').fill(key);
     });
@@ -67,7 +67,7 @@ test('users, roles and permissions are made, and a denial is explained', async (
       await dialog.getByLabel('Password').fill(`${user}-secret`);
       await dialog.getByLabel('Repeat it').fill(`${user}-secret`);
     });
-    await form(named('Grant a role', rowOf(user)), 'Grant a role', (dialog) => dialog.getByRole('combobox').selectOption(role));
+    await form(named(`Grant a role ${user}`), 'Grant a role', (dialog) => dialog.getByRole('combobox').selectOption(role));
   }
   await named('Revoke shop from web').waitFor();
   await page.getByRole('combobox', { name: 'User' }).selectOption('web');

@@ -111,7 +111,7 @@ test('Access asks before it grants all keys, and reads again before it deletes',
   await press('Check');
   await sees('ops has no roles.');
 
-  await actOn(page, /^shop/, 'Add a permission');
+  await actOn(page, /^shop/, 'Add a permission shop');
   await confirm('Add a permission');
   await sees('Enter a prefix, or confirm that the permission covers all keys.');
   assert.equal((await member.call('auth/role/get', { role: 'shop' })).perm, undefined);
@@ -123,7 +123,7 @@ test('Access asks before it grants all keys, and reads again before it deletes',
   assert.equal(await page.getByRole('textbox', { name: 'Key' }).inputValue(), '/typed');
   assert.equal(await page.getByRole('combobox', { name: 'User' }).inputValue(), 'ops');
 
-  await actOn(page, /^shop/, 'Delete');
+  await actOn(page, /^shop/, 'Delete shop');
   await sees('1 user has the role shop');
   await member.call('auth/user/grant', { user: 'a', role: 'shop' });
   await confirm('Delete the role');
@@ -134,7 +134,7 @@ test('Access asks before it grants all keys, and reads again before it deletes',
 
   await press('Add a user');
   await write('Name', 'web');
-  await page.getByLabel('Password').fill('secret');
+  await page.getByLabel('Password', { exact: true }).fill('secret');
   await page.getByLabel('Repeat it').fill('secert');
   await confirm('Add a user');
   await sees('The passwords differ.');
@@ -152,7 +152,7 @@ test('the acting user is warned of a lock-out, and another sees no keys that it 
   await write('User', 'ops');
   await page.getByLabel('Password').fill('secret');
   await confirm('Sign in');
-  for (const [action, text] of [['Delete', 'takes your own access away'], ['Revoke root from ops', 'takes your own access away'], ['Password', 'will have to sign in again']]) {
+  for (const [action, text] of [['Delete ops', 'takes your own access away'], ['Revoke root from ops', 'takes your own access away'], ['Password ops', 'will have to sign in again']]) {
     await actOn(page, /^ops/, action);
     await sees(text);
     await confirm('Cancel');

@@ -106,10 +106,14 @@ export function commands(...lines) {
 /** A flag of an equivalent command, after a space. @param {string} name @param {string} value @param {string} usual needs no flag */
 export const flag = (name, value, usual = '') => (value === usual ? '' : ` --${name}=${quote(fromText(value))}`);
 
-/** Fields, and below them the equivalent commands for their values. @param {import('./dom.js').Child[]} fields @param {() => string | null | (string | null)[]} linesOf */
-export function withCommand(fields, linesOf) {
+/**
+ * Fields, and below them the equivalent commands for their values.
+ * @param {import('./dom.js').Child[]} fields @param {() => string | null | (string | null)[]} linesOf
+ * @param {(...lines: (string | null)[]) => import('./dom.js').Child | import('./dom.js').Child[]} draw
+ */
+export function withCommand(fields, linesOf, draw = commands) {
   const command = h('div');
-  const oninput = () => fill(command, commands(...[linesOf()].flat()));
+  const oninput = () => fill(command, draw(...[linesOf()].flat()));
   oninput();
   return [h('div', { class: 'stack', oninput }, fields), command];
 }

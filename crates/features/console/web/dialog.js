@@ -43,7 +43,7 @@ export function ask({ title, content, action, isDangerous, act }) {
   return new Promise((resolve) => dialog.addEventListener('close', () => {
     ended.abort();
     dialog.remove();
-    // A call that is under way can't be taken back, so its outcome counts.
+    // A call in progress cannot be undone, so its outcome counts.
     resolve(acting);
   }));
 }

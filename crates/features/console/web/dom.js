@@ -79,8 +79,8 @@ export function button(text, act, kind = '') {
 }
 
 /** A button in a row, whose label names its target. @param {string} text @param {string} target @param {() => unknown} act */
-export function rowButton(text, target, act) {
-  return Object.assign(button(text, act, 'quiet'), { ariaLabel: `${text} ${target}` });
+export function rowButton(text, target, act, ariaLabel = `${text} ${target}`) {
+  return Object.assign(button(text, act, 'quiet'), { ariaLabel });
 }
 
 /** @param {string} label @param {HTMLElement} input */

@@ -69,8 +69,8 @@ function item(change, isOpen) {
  * @returns {Promise<boolean>} whether something may have changed
  */
 export async function review(store, title, { changes, mode, unchanged = 0, skipped: spared = [], warnings = [] }, { notes = [], command } = {}) {
-  const remarks = warnings.map((text) => warning(text));
-  if (!changes.length) return ask({ title, content: [note(t('Nothing would change.')), remarks, skippedLists(spared, true)] });
+  const warningBoxes = warnings.map((text) => warning(text));
+  if (!changes.length) return ask({ title, content: [note(t('Nothing would change.')), warningBoxes, skippedLists(spared, true)] });
 
   const progress = h('progress', { max: changes.length, value: 0, 'aria-label': t('Progress') });
   /** @type {Skipped[]} */
@@ -95,7 +95,7 @@ export async function review(store, title, { changes, mode, unchanged = 0, skipp
   const content = [
     note(t('{0} new, {1} replaced, {2} deleted, {3} unchanged.', created, changes.length - created - deleted, deleted, unchanged)),
     permanent > 0 && warning(t('{0} key would lose its lease or TTL, and never expire.|{0} keys would lose their lease or TTL, and never expire.', permanent)),
-    remarks,
+    warningBoxes,
     list(changes.toSorted((a, b) => rank(a) - rank(b)), (change) => item(change, changes.length <= OPENED)),
     skippedLists(spared),
     notes,

@@ -4,7 +4,7 @@ import { keysOf, post, v3 } from '../api.js';
 import { fromText, typed } from '../bytes.js';
 import { commands, curl, etcdctl, withCommand } from '../commands.js';
 import { ask, confirm } from '../dialog.js';
-import { badge, button, card, empty, failure, field, fill, h, inline, input, list, name, note, pager, row, select, table, warning } from '../dom.js';
+import { badge, button, card, empty, failure, field, fill, h, inline, input, list, name, note, pager, row, rowButton, select, table, warning } from '../dom.js';
 import { explain, isRefusal } from '../errors.js';
 import { t } from '../i18n.js';
 import { load } from '../load.js';
@@ -21,8 +21,9 @@ import { INTERNAL_ROLE, certificateBadge, certificatesCard, hasEnded, listCertif
  * @typedef {[method: string, request: object, command: string | null]} Call
  */
 /**
- * `action` makes a button whose function returns whether something has changed. Old data gets no buttons.
- * @typedef {{ isCurrent: boolean, action: (text: string, act: () => Promise<boolean>, kind?: string) => HTMLElement | false, limit: ReturnType<typeof pager> }} Controls
+ * `action` and `rowAction` make a button whose function returns whether something has changed. Old data gets no buttons.
+ * @typedef {{ isCurrent: boolean, limit: ReturnType<typeof pager>, action: (text: string, act: () => Promise<boolean>) => HTMLElement | false,
+ *   rowAction: (text: string, target: string, act: () => Promise<boolean>, label?: string) => HTMLElement | false }} Controls
  */
 
 /** In etcd, each read of a user or a role is an entry of the Raft log. */
@@ -218,29 +219,27 @@ function ownCard({ users: [user], roles }) {
 
 /** @param {Access} access @param {Controls} controls */
 function adminCards({ users, roles, certificates, certificatesError }, controls) {
-  const { action, limit } = controls;
+  const { action, rowAction, limit } = controls;
   /** @param {Child} content @param {string} label @param {() => Promise<boolean>} act */
-  const removable = (content, label, act) => {
-    const cross = action('×', act);
-    return h('div', { class: 'row tight' }, content, cross && Object.assign(cross, { ariaLabel: label }));
-  };
+  const removable = (content, label, act) => h('div', { class: 'row tight' }, content, rowAction('×', '', act, label));
   const tools = (/** @type {Child[]} */ ...buttons) => h('div', { class: 'row end tight' }, buttons);
 
   const [someUsers, moreUsers] = limit('users', users);
   const grantable = [...new Set([...roles.map((role) => role.name), 'root'])];
   const userRows = someUsers.map(({ name: user, roles: given }) => row([h('strong', {}, user), ' ', certificateBadge(certificates ?? [], user)],
     given.map((role) => removable(role, t('Revoke {0} from {1}', role, user), () => ACTIONS.revokeRole(user, role))),
-    tools(action(t('Grant a role'), () => ACTIONS.grantRole(user, grantable)), action(t('Password'), () => ACTIONS.setPassword(user)), action(t('Delete'), () => ACTIONS.deleteUser(user)))));
+    tools(rowAction(t('Grant a role'), user, () => ACTIONS.grantRole(user, grantable)), rowAction(t('Password'), user, () => ACTIONS.setPassword(user)),
+      rowAction(t('Delete'), user, () => ACTIONS.deleteUser(user)))));
 
   const [someRoles, moreRoles] = limit('roles', roles);
   const roleRows = someRoles.map(({ name: role, permissions }) => row(h('strong', {}, role),
     permissions.map((one) => (role === 'root' ? describe(one) : removable(describe(one), t('Revoke the permission'), () => ACTIONS.forbid(one)))),
-    tools(role !== 'root' && action(t('Add a permission'), () => ACTIONS.permit(role)), action(t('Delete'), () => ACTIONS.deleteRole(role)))));
+    tools(role !== 'root' && rowAction(t('Add a permission'), role, () => ACTIONS.permit(role)), rowAction(t('Delete'), role, () => ACTIONS.deleteRole(role)))));
 
   return [
     !session.hasUsers && warning(t('Authentication is disabled, so every client has full access. To enable it, add the user root with the role root and run "etcdctl auth enable".')),
-    card(t('Users'), [action(t('Add a user'), () => ACTIONS.addUser(), '')], users.length ? table(t('Users'), [t('User'), t('Roles'), ''], userRows) : empty(t('There are no users.')), moreUsers),
-    card(t('Roles'), [action(t('Add a role'), () => ACTIONS.addRole(), '')], roles.length ? table(t('Roles'), [t('Role'), t('Permissions'), ''], roleRows) : empty(t('There are no roles.')), moreRoles),
+    card(t('Users'), [action(t('Add a user'), () => ACTIONS.addUser())], users.length ? table(t('Users'), [t('User'), t('Roles'), ''], userRows) : empty(t('There are no users.')), moreUsers),
+    card(t('Roles'), [action(t('Add a role'), () => ACTIONS.addRole())], roles.length ? table(t('Roles'), [t('Role'), t('Permissions'), ''], roleRows) : empty(t('There are no roles.')), moreRoles),
     certificates && certificatesCard(certificates, users.map((user) => user.name), controls),
     certificatesError && card(t('Client certificates'), [], failure(certificatesError)),
   ];
@@ -264,8 +263,10 @@ export function show(element, _, signal) {
   /** @param {Access} access @param {boolean} isCurrent @returns {Child[]} */
   const draw = (access, isCurrent) => {
     /** @type {Controls['action']} */
-    const action = (text, act, kind = 'quiet') => isCurrent && button(text, () => actAndRead(act), kind);
-    return [...(isRoot ? adminCards(access, { isCurrent, action, limit }) : [ownCard(access)]), explainerCard(access, isCurrent)];
+    const action = (text, act) => isCurrent && button(text, () => actAndRead(act));
+    /** @type {Controls['rowAction']} */
+    const rowAction = (text, target, act, label) => isCurrent && rowButton(text, target, () => actAndRead(act), label);
+    return [...(isRoot ? adminCards(access, { isCurrent, action, rowAction, limit }) : [ownCard(access)]), explainerCard(access, isCurrent)];
   };
   const { refresh, redraw } = load(element, { read: isRoot ? readAll : readOwn, draw, everyMs: EVERY_MS, signal });
 }

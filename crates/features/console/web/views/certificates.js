@@ -2,9 +2,9 @@
 
 import { change, post } from '../api.js';
 import { fromText, typed } from '../bytes.js';
-import { commands, connectionNote, copyable, quorate, quote } from '../commands.js';
+import { commands, connectionNote, copyable, quorate, quote, withCommand } from '../commands.js';
 import { ask, confirm } from '../dialog.js';
-import { badge, card, empty, field, fill, h, input, note, row, select, table, warning } from '../dom.js';
+import { badge, card, empty, field, h, input, note, row, select, table, warning } from '../dom.js';
 import { dateTime, number, t } from '../i18n.js';
 import { session } from '../session.js';
 
@@ -47,16 +47,13 @@ function issue() {
   const name = input();
   const prefix = input();
   const access = select([['readwrite', t('read and write')], ['read', t('read')]]);
-  const command = h('div');
-  const oninput = () => {
+  const command = () => {
     const permission = prefix.value && ` --${access.value}=${quote(typed(prefix.value))}`;
-    const line = name.value && quorate(`cert issue${permission}`, fromText(name.value));
-    fill(command, line && [copyable(line), connectionNote()]);
+    return name.value && quorate(`cert issue${permission}`, fromText(name.value));
   };
   return ask({ title: t('Issue a certificate'), content: [
     note(t('Fill in the form and run the command. It creates the user, its role, and a directory with the certificate and the private key.')),
-    h('div', { class: 'stack', oninput }, field(t('Name'), name), field(t('Prefix'), prefix), field(t('Allow'), access)),
-    command,
+    withCommand([field(t('Name'), name), field(t('Prefix'), prefix), field(t('Allow'), access)], command, (line) => line && [copyable(line), connectionNote()]),
   ] });
 }
 
@@ -86,7 +83,7 @@ function revoke({ name, serial, key, is_proxy: isProxy }) {
  * @param {Certificate[]} certificates @param {string[]} users
  * @param {import('./access.js').Controls} controls
  */
-export function certificatesCard(certificates, users, { isCurrent, action, limit }) {
+export function certificatesCard(certificates, users, { isCurrent, action, rowAction, limit }) {
   const [some, more] = limit('certificates', certificates);
   const rows = some.map((one) => {
     const lacksUser = !one.is_proxy && !hasEnded(one) && !users.includes(one.name);
@@ -95,10 +92,10 @@ export function certificatesCard(certificates, users, { isCurrent, action, limit
     return row(
       h('strong', {}, one.name), [badge(state, lacksUser ? 'warn' : isCurrent ? tone : ''), hint, one.pending && h('small', {}, PENDING[one.pending] ?? one.pending)],
       dateTime(one.expires * 1000), number(one.connections), h('code', {}, one.serial),
-      !hasEnded(one) && h('div', { class: 'row end' }, action(t('Revoke'), () => revoke(one))));
+      !hasEnded(one) && h('div', { class: 'row end' }, rowAction(t('Revoke'), one.name, () => revoke(one))));
   });
   const heads = [t('Name'), t('State'), t('Expires'), t('Connections'), t('Serial number'), ''];
-  return card(t('Client certificates'), [action(t('Issue a certificate'), () => issue().then(() => true), '')],
+  return card(t('Client certificates'), [action(t('Issue a certificate'), () => issue().then(() => true))],
     rows.length ? table(t('Client certificates'), heads, rows) : empty(t('No client certificates have been issued.')), more, commands(quorate('cert list')));
 }
 

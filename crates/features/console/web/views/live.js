@@ -1,4 +1,4 @@
-// Changes as they happen. After a pause or a lost connection it goes on with the next one, or marks the gap.
+// Changes as they happen. After a pause or a lost connection it resumes at the next change, or marks the gap.
 
 import { keysOf } from '../api.js';
 import { excerpt, show as shown, typed } from '../bytes.js';
