@@ -1,5 +1,6 @@
 //! The documents name only tests, files and headings that exist.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use conformance::programs::repository;
@@ -73,6 +74,41 @@ fn the_manual_and_the_members_name_the_last_release() {
     }
     let source = read("crates/core/cluster/src/release.rs");
     assert!(source.contains(&format!("LAST: &str = \"{last}\"")));
+}
+
+#[test]
+fn the_status_reference_lists_the_topics_of_notices_and_marks_advice() {
+    let source = read("crates/server/member/src/notices.rs");
+    let constants = read("crates/features/health/src/overview.rs");
+    let mut defined = BTreeSet::new();
+    for definition in source.split("pub const ").skip(1) {
+        let (definition, _) = definition.split_once(';').expect("a constant");
+        let argument = definition.split(['(', ')']).nth(1).expect(definition);
+        let literal = match argument.strip_prefix("health::Notice::") {
+            Some(name) => constants.split(&format!(" {name}: &str = ")).nth(1),
+            None => Some(argument),
+        };
+        let topic = literal.and_then(|text| text.split('"').nth(1));
+        defined.insert((topic.expect(definition), definition.ends_with(".advice()")));
+    }
+    assert!(defined.len() >= 40, "the source has its topics");
+
+    let page = read("docs/reference/status-reference.md");
+    let (_, table) = page
+        .split_once("| `topic` | Shown |\n|---|---|\n")
+        .expect("the table of notices");
+    let rows = table.lines().map_while(|line| line.strip_prefix("| "));
+    let listed: BTreeSet<(&str, bool)> = rows
+        .flat_map(|row| row.split_once(" | ").expect(row).0.split(", "))
+        .map(|topic| (topic.trim_matches(['`', '*']), topic.ends_with('*')))
+        .collect();
+
+    let missing = Vec::from_iter(defined.difference(&listed));
+    let stale = Vec::from_iter(listed.difference(&defined));
+    assert!(
+        missing.is_empty() && stale.is_empty(),
+        "the table of notices lacks {missing:?}, and wrongly has {stale:?} (true means advice)"
+    );
 }
 
 #[test]
