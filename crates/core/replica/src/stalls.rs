@@ -122,6 +122,13 @@ impl StallMonitor {
         self.states = states;
     }
 
+    /// Reports `room` at once, so that no client sees a full disk as free before the first tick.
+    pub(crate) fn start_with_room(&mut self, room: Room) {
+        self.set_room(room);
+        self.report.pressure = room.pressure;
+        self.report.needed_bytes = room.needed_bytes;
+    }
+
     pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;
     }

@@ -323,6 +323,11 @@ impl Replica {
         self.status
     }
 
+    /// The state of the disks. [`Effect::Disks`] reports each change after the start.
+    pub fn disks(&self) -> crate::DiskReport {
+        self.stalls.report()
+    }
+
     /// Sets [`witness::Config::may_be_copy`]. Call it before the first step.
     pub fn suspect_copy(&mut self) {
         self.core.suspect_copy();

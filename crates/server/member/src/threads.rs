@@ -221,6 +221,7 @@ impl Threads {
             apply: worker,
             store,
         } = workers;
+        crate::events::report_disks(&around.member, core.disks());
 
         let alarm = Alarm::default();
         let log_inbox = Arc::new(Inbox::new(1));

@@ -51,6 +51,7 @@ impl Replica {
             ..QuorumRoom::default()
         };
         self.renew_credit(own.headroom_bytes);
+        self.stalls.start_with_room(own);
     }
 
     pub(super) fn take_room(&mut self, room: Room, effects: &mut Vec<Effect>) {

@@ -146,6 +146,7 @@ pub(crate) fn open_with(disk: &MemDisk, params: Params) -> Node {
     let view = apply.published().view;
     Node {
         disk: disk.clone(),
+        disks: replica.disks(),
         replica,
         log,
         scheduler: Scheduler::new(apply, 0, SWEEP_VERSIONS),
@@ -153,7 +154,6 @@ pub(crate) fn open_with(disk: &MemDisk, params: Params) -> Node {
         ids,
         view,
         is_removed: false,
-        disks: replica::DiskReport::default(),
         has_logged: false,
         _data_dir: data_dir,
         inbox: VecDeque::new(),
