@@ -13,7 +13,7 @@ pub(crate) const STALE_AFTER_MS: u64 = HEARTBEAT.as_millis() as u64 + 1_000;
 /// The time for which a vanished instance is still served.
 pub(super) const GRACE_MS: u64 = 15_000;
 /// After a fault, leases keep expiring until their owners have reconnected too.
-const SETTLE_MS: u64 = 3_000;
+pub(super) const SETTLE_MS: u64 = 3_000;
 /// The part of a lapse that counts towards a grace period. Without it, a host that is stale before
 /// each confirmation would serve a dead instance for ever.
 const LAPSE_COST_MS: u64 = 1_000;

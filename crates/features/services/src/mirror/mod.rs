@@ -44,6 +44,8 @@ pub(crate) struct Mirror {
     v3: V3,
     /// Whether the keys of v2 have been read once, here or by an earlier process.
     has_read_v2: bool,
+    /// Until then, keys of v2 that expire get a grace period. `None`: its follower is interrupted.
+    v2_settled_ms: Option<u64>,
     /// The keys of v3 are at least as new as this revision.
     revision: i64,
     load: Load,
@@ -126,6 +128,7 @@ impl Mirror {
             pruned_ms: now_ms,
             v3: V3::Unknown,
             has_read_v2: false,
+            v2_settled_ms: Some(0),
             revision: 0,
             load: Load::Idle,
             is_catching_up: false,

@@ -213,6 +213,25 @@ fn only_an_expiry_of_v2_gets_grace() {
 }
 
 #[test]
+fn a_short_interruption_of_v2_gives_grace_only_to_its_keys_and_only_until_it_has_settled() {
+    let mut rig = Rig::loaded(&["services/web/d"]);
+    let page = ["/services/web/a", "/services/web/b", "/services/web/c"].map(v2_key);
+    let span = Span::below(b"/services/");
+    rig.v2(V2Update::Page(&span, &page));
+
+    let failure = V2Failure::Disconnected("reset".into());
+    rig.v2(V2Update::Failed(&span, &failure));
+    rig.stay_in_sync(5);
+    rig.v2(V2Update::Page(&span, &page[1..]));
+    rig.stay_in_sync(2);
+    rig.v2(V2Update::Expired("/services/web/b"));
+    rig.event(EventType::Delete, "services/web/d");
+    rig.stay_in_sync(1);
+    rig.v2(V2Update::Expired("/services/web/c"));
+    assert_eq!(rig.served(), "a? b?");
+}
+
+#[test]
 fn a_restart_gives_grace_unless_only_this_host_was_off_for_long() {
     for (age_ms, cluster_away_s, expected) in [(500, 0, "a?"), (600_000, 0, ""), (600_000, 7, "a?")]
     {

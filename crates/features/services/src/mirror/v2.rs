@@ -1,9 +1,14 @@
 //! Applies the updates of v2.
+//!
+//! Its TTLs keep running while members are down, and restored ones may have run out already. Keys
+//! can so expire in a fault that is too short to make the mirror stale, and every interruption of
+//! the follower counts as one.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::freshness::{GRACE_MS, SETTLE_MS};
 use super::{Load, Mirror};
 use crate::directory::{Api, Gap, Key, Unknown};
 use crate::layout::Span;
@@ -16,7 +21,11 @@ impl Mirror {
             return;
         }
 
-        let grace = self.freshness.grace_end_ms(now_ms);
+        let is_settled = self.v2_settled_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        let grace = match is_settled {
+            true => self.freshness.grace_end_ms(now_ms),
+            false => Some(now_ms + GRACE_MS),
+        };
         match update {
             V2Update::Page(span, page) => {
                 let kept: BTreeSet<_> = page.iter().map(|one| one.key.as_bytes()).collect();
@@ -26,6 +35,7 @@ impl Mirror {
                 }
                 page.iter().for_each(|one| self.put_v2(one));
                 self.set_v2_gap(span, None);
+                self.v2_settled_ms.get_or_insert(now_ms + SETTLE_MS);
             }
             V2Update::Loaded => {
                 self.has_read_v2 = true;
@@ -49,7 +59,10 @@ impl Mirror {
             V2Failure::Unusable(_) => {}
             // An outage changes nothing that is known.
             V2Failure::Unavailable(_) if !self.has_read_v2 => {}
-            V2Failure::Unavailable(_) | V2Failure::Disconnected(_) => return,
+            V2Failure::Unavailable(_) | V2Failure::Disconnected(_) => {
+                self.v2_settled_ms = None;
+                return;
+            }
         }
         self.set_v2_gap(span, why.doubt());
         if why.doubt().is_some() {
