@@ -70,7 +70,11 @@ test('quorate console shows who wrote a key, manages certificates, and lets a me
   await sees('User root');
   assert.match(await shell(`${(await commands())[0]} --dry-run`), /\/shop\/title/);
 
+  // As after a restore of data that is older than the user.
+  await page.route('**/api/pki', (route) => route.fulfill({ json: [{ name: 'later', state: 'valid', serial: '01', expires: 2e9, connections: 0 }] }));
   await go('access');
+  await page.getByRole('row', { name: 'later valid Its user no longer exists.' }).waitFor();
+  await page.unroute('**/api/pki');
   await press('Issue a certificate');
   await write('Name', 'shop');
   await write('Prefix', '/shop/');
@@ -83,9 +87,9 @@ test('quorate console shows who wrote a key, manages certificates, and lets a me
   await sees('can only use a certificate');
   await confirm('Close');
   await page.getByRole('row', { name: 'reader certificate' }).getByRole('button', { name: 'Delete' }).click();
-  await sees('Its certificate stays valid');
+  await sees('Its certificates are revoked too');
   await confirm('Delete the user');
-  await page.getByRole('row', { name: 'reader valid Its user no longer exists.' }).waitFor();
+  await page.getByRole('row', { name: 'reader revoked' }).waitFor();
   await page.getByRole('row', { name: 'shop valid' }).getByRole('button', { name: 'Revoke' }).click();
   await confirm('Revoke');
   await closed();

@@ -555,7 +555,7 @@ export default {
   'You are acting as {0}. This takes your own access away, and only another user with the role root can restore it.': '你当前的身份是 {0}。这会收回你自己的访问权限，只有另一个拥有 root 角色的用户才能恢复。',
   'You are acting as {0}, and will have to sign in again with the new password.': '你当前的身份是 {0}，之后需要用新密码重新登录。',
   'Its roles are {0}.': '其角色是 {0}。',
-  'Its certificate stays valid, and would work for a new user with this name. Revoke it too.': '其证书仍然有效，并会对同名的新用户生效。请一并吊销。',
+  'Its certificates are revoked too.': '其证书也会被吊销。',
   '{0} user has the role {1}, and will lose its permissions:|{0} users have the role {1}, and will lose its permissions:': '{0} 个用户拥有角色 {1}，将失去其权限：',
   'No user has the role {0}.': '没有用户拥有角色 {0}。',
   'The key is empty: I confirm that this permission covers all keys.': '键为空：我确认此权限覆盖所有键。',

@@ -124,9 +124,18 @@ impl Host {
 
     /// The address that its agent names, or else the one that the members saw.
     pub fn address(&self) -> Option<&str> {
+        self.addresses().next()
+    }
+
+    /// Whether its agent still has its lease, and is not known at this address.
+    pub fn is_alive_elsewhere(&self, address: &str) -> bool {
+        self.is_alive && self.addresses().all(|own| own != address)
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = &str> {
         let named = self.agent.iter().map(|agent| agent.address.as_str());
         let seen = self.enrollment.iter().map(|one| one.address.as_str());
-        named.chain(seen).find(|address| !address.is_empty())
+        named.chain(seen).filter(|address| !address.is_empty())
     }
 
     fn revoked(&self) -> Option<u64> {

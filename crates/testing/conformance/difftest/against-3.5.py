@@ -28,6 +28,7 @@ Against all releases, for differences that docs/migrate/compat.md explains:
 - etcd hashes a revision differently if each of its live keys was also deleted in it. A branch that can do so also puts a new key.
 - It ends watches without a user when authentication is enabled, and watches whose user has lost the permission. All watches are
   closed before such a change.
+- If two permissions have the same start key, etcd may keep the wider one when a range is granted again. Such a grant allows everything.
 - With authentication, a client without a user is refused before its request is read. A transaction that names no key, which etcd lets pass, gets a
   comparison. Raw requests are sent by root with a new token, so that what the decoders say is compared.
 - Quorate rejects a stale token before it reads the request. If that hides a mistake in a gateway request, and etcd confirms that the token
@@ -105,6 +106,11 @@ def has_inverted_range(message: object) -> bool:
     return is_inverted or any(map(has_inverted_range, message.values()))
 
 
+def range_of(permission: dict) -> tuple[str, str]:
+    return permission["key"], permission.get("range_end", "")
+
+
+READWRITE = 2
 # Changes after which a user may have fewer permissions.
 ENDS_WATCHES = ("user_delete", "user_revoke", "user_passwd", "role_delete", "role_grant", "role_revoke", "auth_disable")
 
@@ -147,6 +153,9 @@ class Gen(gen.Gen):
                 op["as"] = ["root", self.pw["root"]]
             if op.get("rpc", op["op"]) == "role_grant" and op.get("m", {}).get("name") == "root":
                 op["m"]["name"] = "r1"
+            permission = op["m"].get("perm") if op["op"] == "role_grant" else None
+            if permission and self.has_shared_start() and range_of(permission) in self.granted:
+                permission["permType"] = READWRITE
             if op["op"] == "member_update":
                 op["m"]["ID"] = 12345
             elif op["op"] == "member_add":
@@ -191,8 +200,7 @@ class Gen(gen.Gen):
         if "authfail" not in res:
             super().feedback(op, res)
             if op["op"] == "role_grant" and "error" not in res:
-                permission = op["m"]["perm"]
-                self.granted.add((permission["key"], permission.get("range_end", "")))
+                self.granted.add(range_of(op["m"]["perm"]))
 
     def mend(self, watch):
         if watch.get("watch_id") == -1:

@@ -125,7 +125,7 @@ const ACTIONS = {
     });
     return removal(t('Delete the user'), ['auth/user/delete', { name: user }, words('user delete', user)], read, ({ roles, hasCertificate }) => [
       note(t('Clients that authenticate as {0} will be rejected.', user), ' ', roles.length ? t('Its roles are {0}.', roles.join(', ')) : t('{0} has no roles.', user)),
-      hasCertificate && warning(t('Its certificate stays valid, and would work for a new user with this name. Revoke it too.')),
+      hasCertificate && warning(t('Its certificates are revoked too.')),
       isActing(user) && lockOut(),
     ]);
   },

@@ -6,6 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use member::Error;
+use member::certificates::service::commands;
+use proto::authpb::permission::Type;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
 use state::Response;
@@ -13,6 +15,7 @@ use state::auth::{Caller, check_name};
 use transport::client_id::ClientId;
 
 use super::kv::unexpected;
+use crate::access;
 use crate::admission::{Cost, admit, admitted};
 use crate::call::Call;
 
@@ -42,7 +45,7 @@ proposed! {
     disable(AuthDisableRequest) as auth_disable -> AuthDisable(AuthDisableResponse);
     user_get(AuthUserGetRequest) as auth_user_get -> AuthUserGet(AuthUserGetResponse);
     user_list(AuthUserListRequest) as auth_user_list -> AuthUserList(AuthUserListResponse);
-    user_delete(AuthUserDeleteRequest) as auth_user_delete -> AuthUserDelete(AuthUserDeleteResponse);
+    delete_user(AuthUserDeleteRequest) as auth_user_delete -> AuthUserDelete(AuthUserDeleteResponse);
     user_grant_role(AuthUserGrantRoleRequest) as auth_user_grant_role -> AuthUserGrantRole(AuthUserGrantRoleResponse);
     user_revoke_role(AuthUserRevokeRoleRequest) as auth_user_revoke_role -> AuthUserRevokeRole(AuthUserRevokeRoleResponse);
     role_get(AuthRoleGetRequest) as auth_role_get -> AuthRoleGet(AuthRoleGetResponse);
@@ -73,12 +76,69 @@ pub(crate) async fn status(
 
 /// Validates the permission before proposing it, because members older than 3.5.2 accept some
 /// permissions that newer ones reject.
+///
+/// A grant replaces the role's permission for its range, unless another range has the same start:
+/// then etcd's entry may add a second one. A wider one would so stay in force, and is revoked here.
 pub(crate) async fn role_grant_permission(
     call: &Call,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
-    state::auth::check_permission(request.perm.as_ref())?;
+    let granted = state::auth::check_permission(request.perm.as_ref())?.clone();
+    let response = grant_permission(call, request.clone()).await?;
+
+    let is_wider = |other: &proto::authpb::Permission| {
+        (other.perm_type(), &other.key, &other.range_end)
+            == (Type::Readwrite, &granted.key, &granted.range_end)
+    };
+    let has_wider = granted.perm_type() != Type::Readwrite
+        && (call.member().view.load().auth().role(&request.name))
+            .is_some_and(|role| role.key_permission.iter().any(is_wider));
+    if !has_wider {
+        return Ok(response);
+    }
+    let revocation = pb::AuthRoleRevokePermissionRequest {
+        role: request.name.clone(),
+        key: granted.key,
+        range_end: granted.range_end,
+    };
+    role_revoke_permission(call, revocation).await?;
     grant_permission(call, request).await
+}
+
+/// Also revokes the user's managed certificates. A repeated call does that too, although it fails,
+/// so it completes one that was interrupted.
+pub(crate) async fn user_delete(
+    call: &Call,
+    request: pb::AuthUserDeleteRequest,
+) -> Result<pb::AuthUserDeleteResponse, Error> {
+    let (member, user) = (call.member().clone(), request.name.clone());
+    let deleted = delete_user(call, request).await;
+    // An unknown caller gets the same error as an unknown user.
+    let is_gone = deleted.as_ref().err().is_none_or(|why| {
+        *why == Error::from(&error::USER_NOT_FOUND) && access::administrator(call).is_ok()
+    });
+    let Some(managed) = member.settings().managed.clone().filter(|_| is_gone) else {
+        return deleted;
+    };
+
+    let alone = managed.command.clone().lock_owned().await;
+    // The task completes even if it closes the caller's connection.
+    let task = tokio::task::spawn_local(async move {
+        let _alone = alone;
+        let revoke = commands::revoke_deleted_user(&member, &managed, &user);
+        let outcome = managed.boundary.run_async(revoke).await;
+        outcome
+            .map_err(|why| why.to_string())?
+            .map_err(|why| why.to_string())
+    });
+    let revoked = task.await.unwrap_or_else(|why| Err(why.to_string()));
+    revoked.map_err(|why| {
+        let message = format!(
+            "the user is deleted, but its certificates are not revoked: {why}. Delete it again"
+        );
+        Error::new(Code::Aborted, message)
+    })?;
+    deleted
 }
 
 /// Checks a password, and issues a token.

@@ -564,3 +564,24 @@ fn ghsa_528j_9r78_wffx_no_password_or_token_gets_into_a_file_or_the_log() {
     }
     assert!(log.contains("invalid authentication was requested"));
 }
+
+#[test]
+fn a_narrower_grant_replaces_the_wider_one() {
+    let quorate = need!("narrower grants", programs::quorate());
+    let server = Server::start(&quorate);
+    let ctl = Ctl::ours(&quorate, server.address());
+    insist(&ctl, SETUP);
+    // The range has the same start as the role's first one.
+    let grant = |kind: &str| {
+        let line =
+            format!("--user=root:top-secret-1 role grant-permission reader {kind} a --prefix");
+        insist(&ctl, &[&line]);
+    };
+    let put = || ctl.run(&["--user=ann:top-secret-2", "put", "ab", "1"]).code;
+
+    grant("readwrite");
+    assert_eq!(put(), 0);
+    grant("read");
+    assert_ne!(put(), 0);
+    insist(&ctl, &["--user=ann:top-secret-2 get ab"]);
+}

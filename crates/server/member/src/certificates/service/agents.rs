@@ -78,6 +78,13 @@ pub(crate) async fn respond(
         Refusal::Unknown | Refusal::Expired => Failure::rejected(why),
     })?;
     check_group(&view, identity.user, ended)?;
+    let id = HostId::new(identity.user.strip_prefix(agent::USER_PREFIX), &name);
+    let remote = remote
+        .address
+        .map(|address| address.ip().to_canonical().to_string());
+    if let (None, Ok(id)) = (presented, &id) {
+        check_name_is_free(member, id, remote.as_deref().unwrap_or_default()).await?;
+    }
 
     let lifetime = managed.lifetime.min(agent::LIFETIME_MAX);
     let has_old_ca = presented.is_some_and(|names| names.issuer != authority.client.name);
@@ -86,11 +93,7 @@ pub(crate) async fn respond(
     let issue = |key| (authority.client).issue_to_agent(identity, key, now, lifetime);
     let chain = request.public_key.as_deref().filter(|_| is_due).map(issue);
     let chain = chain.transpose().map_err(Failure::rejected)?;
-    let remote = remote
-        .address
-        .map(|address| address.ip().to_canonical().to_string());
-    let group = identity.user.strip_prefix(agent::USER_PREFIX);
-    if let (Some(_), Ok(id)) = (&request.public_key, HostId::new(group, &name)) {
+    if let (Some(_), Ok(id)) = (&request.public_key, id) {
         // A renewed certificate counts once the host has stored it, and polls with it.
         let (issuer, expires) = presented
             .map_or((&authority.client.name, now + lifetime), |names| {
@@ -139,6 +142,19 @@ pub(crate) async fn respond(
     })
 }
 
+/// Fails while another machine has this name, because the new one would own its instances. The
+/// caller retries, so the replacement of a host waits until that host's lease has ended.
+async fn check_name_is_free(member: &Member, id: &HostId, address: &str) -> Result<(), Failure> {
+    match hosts::find(&OwnClient(member), id).await? {
+        Some(host) if host.is_alive_elsewhere(address) => Err(Failure::Unavailable(format!(
+            "the host {id} is alive at {}. Choose another --name, or stop its agent if this \
+             machine replaces it",
+            host.address().unwrap_or("another address")
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Fails unless a certificate of this user gives limited access. `missing` makes the error for a
 /// group that does not exist.
 fn check_group(view: &ReadView, user: &str, missing: fn(String) -> Failure) -> Result<(), Failure> {
@@ -155,8 +171,8 @@ fn check_group(view: &ReadView, user: &str, missing: fn(String) -> Failure) -> R
         Some(_) => Ok(()),
         None => Err(missing(format!(
             "the group {group} no longer exists: it was deleted, or older data was restored. \
-             Run `quorate token create --agent {group}` with its original options on a member, \
-             which gives all its hosts access again"
+             Run `quorate token create --agent {group}` with its original options on a member. \
+             After a restore, that gives all its hosts access again"
         ))),
     }
 }
@@ -232,7 +248,7 @@ async fn set_up_group(
 ) -> Result<(), Failure> {
     let (view, name) = (member.view.load_full(), &*agent::user(group));
     let user = view.auth().user(name);
-    // A role outlives its user, and the certificates of its hosts may too.
+    // A role outlives its user.
     let is_new = user.is_none() && permissions_of(&view, name).is_empty();
     let roots = member.settings().shared.get(SERVICES_PREFIX);
     let roots = roots.map_or("services", String::as_str).split(',');

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ca::protocol::{CERTIFICATE_DAYS_MAX, Command, Signed, TOKEN_DAYS_MAX, check_name, check_ttl};
-use ca::registry::{CertState, Fact, PROXY, RECORDS_MAX, Record, token_id};
+use ca::agent::USER_PREFIX;
+use ca::protocol::{
+    CERTIFICATE_DAYS_MAX, Command, Signed, TOKEN_DAYS_MAX, Target, check_name, check_ttl,
+};
+use ca::registry::{CertRow, CertState, Fact, PROXY, RECORDS_MAX, Record, token_id};
 use ca::{Issued, Subject, Token, TokenKind, fingerprint};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -77,7 +80,18 @@ pub async fn run(
             rotation::exchange(member, managed).await;
             json!(managed.clients(&member.view.load()).issued)
         }
-        Command::CertRevoke { target } => json!(revoke(member, managed, by, &target).await?),
+        Command::CertRevoke { target } => {
+            let serial = target.replace(':', "").to_lowercase();
+            let is_meant = |row: &CertRow| row.name == target || row.serial == serial;
+            let serials = revoke(member, managed, by, is_meant).await?;
+            if serials.is_empty() {
+                return Err(Failure::rejected(
+                    "no issued certificate has this name or serial number; see `quorate cert list`. \
+                     For agents, pass --host NAME or --group NAME",
+                ));
+            }
+            json!(serials)
+        }
         Command::CaName => json!(managed.authority().client.name),
         Command::RotateCa => json!(rotation::begin(member, managed, by).await?),
         Command::FinishRotation { force } => {
@@ -97,6 +111,31 @@ pub async fn run(
     // The records take effect without the files, and the renewal task logs a failure.
     let _ = update_files(member, managed).await;
     Ok(response)
+}
+
+/// Revokes the certificates of a deleted user, or the hosts and tokens of a deleted group. They
+/// name only the user, so a new one of that name, or a restore, would give them access again.
+/// Call it as [`run`].
+pub async fn revoke_deleted_user(
+    member: &Member,
+    managed: &Arc<Managed>,
+    user: &str,
+) -> Result<(), Failure> {
+    records::check_intact(member)?;
+    // The caller may have deleted itself.
+    let by = &Administrator::member();
+    if let Some(group) = user.strip_prefix(USER_PREFIX) {
+        lockout::deny(member, managed, by, Target::Group(group.to_owned())).await?;
+    } else {
+        let is_own = |row: &CertRow| {
+            let has_ended = matches!(row.state, CertState::Revoked | CertState::Expired);
+            row.name == user && !row.is_proxy && !has_ended
+        };
+        revoke(member, managed, by, is_own).await?;
+    }
+    // As in `run`, the records take effect without the files.
+    let _ = update_files(member, managed).await;
+    Ok(())
 }
 
 pub(super) fn record(managed: &Managed, expires: u64, fact: Fact) -> Record {
@@ -252,18 +291,16 @@ async fn issue(
     })
 }
 
-/// Revokes keys, because a renewed certificate has the key of its predecessor.
+/// Revokes keys, because a renewed certificate has the key of its predecessor. Returns the serial
+/// numbers of their certificates.
 async fn revoke(
     member: &Member,
     managed: &Managed,
     by: &Administrator,
-    target: &str,
+    is_meant: impl Fn(&CertRow) -> bool,
 ) -> Result<Vec<String>, Failure> {
     let all = managed.certificates(&member.view.load());
-    let serial = target.replace(':', "").to_lowercase();
-    let named = all
-        .iter()
-        .filter(|row| row.name == target || row.serial == serial);
+    let named = all.iter().filter(|row| is_meant(row));
     let mut keys: BTreeMap<_, _> = named.map(|row| (row.key.clone(), 0)).collect();
     let own = all
         .iter()
@@ -276,11 +313,6 @@ async fn revoke(
             *expires = row.expires.max(*expires);
             serials.push(row.serial);
         }
-    }
-    if serials.is_empty() {
-        let why = "no issued certificate has this name or serial number; see `quorate cert list`. \
-                   For agents, pass --host NAME or --group NAME";
-        return Err(Failure::rejected(why));
     }
 
     // Revoke the caller's own key last, because the caller can write nothing afterwards.

@@ -77,19 +77,36 @@ fn files_renewed_during_a_rotation_do_not_trust_the_old_ca() {
 }
 
 #[test]
-fn a_deleted_users_name_is_not_reused_before_its_certificates_are_revoked() {
+fn a_deleted_users_certificates_never_work_again() {
     let [one] = cluster("");
     one.ok("cert issue bob --role root --dir m");
+    one.ok("cert issue bob --proxy --out proxy --dir m");
     one.ctl("user delete bob");
 
-    let reuse = "cert issue bob --role root --out second --dir m";
-    one.fails(reuse, "`quorate cert revoke bob`");
-    assert!(one.identity("bob").put(&one, "a").is_err());
-
-    one.ok("cert revoke bob --dir m");
-    one.ok(reuse);
-    one.identity("second").put(&one, "a").unwrap();
+    one.ctl("user add bob --no-password");
+    one.ctl("user grant-role bob root");
     assert!(one.identity("bob").is_locked_out(&one));
+    one.ok("cert issue bob --out second --dir m");
+    one.identity("second").put(&one, "a").unwrap();
+    let states = || {
+        let rows = one.list("cert");
+        let count = |state: &str| rows.iter().filter(|row| row["state"] == state).count();
+        (count("valid"), count("revoked"))
+    };
+    assert_eq!(states(), (2, 1), "a proxy's certificate names no user");
+
+    // Neither a refused deletion nor one by a user without the right revokes anything.
+    one.ok("cert issue monitor --dir m");
+    let flags = one.client_flags("monitor");
+    one.fails(
+        &format!("etcdctl user delete bob {flags}"),
+        "permission denied",
+    );
+    assert_eq!(states(), (3, 1));
+
+    let flags = one.client_flags("second");
+    one.ok(&format!("etcdctl user delete bob {flags}"));
+    assert_eq!(states(), (2, 2), "a user may delete itself");
 }
 
 #[test]

@@ -156,3 +156,32 @@ fn join_removes_the_token_from_its_command_line() {
     assert!(!read(&line).contains("quorate1"));
     child.kill().and_then(|()| child.wait()).expect("it ends");
 }
+
+#[test]
+fn a_token_gives_no_machine_the_name_of_a_live_host() {
+    let [one] = cluster("");
+    let token = agent_token(&one, "apps");
+    let mut original = Host::join(11, &token);
+    until_listed(&one, "app11", "state", "alive");
+    access::enroll(&one, &token, "app11").expect("a host may enroll again");
+
+    // All connections of this test come from one address.
+    let key = "quorate/hosts/apps/app11/enrollment";
+    let record = one.ctl(&format!("get {key} --print-value-only"));
+    assert_has(&record, "127.0.0.1\"");
+    one.ctl(&format!(
+        "put {key} {}",
+        record.trim().replace("127.0.0.1\"", "10.0.0.7\"")
+    ));
+
+    let other = Member::at(12);
+    let line = format!("join {token} --dir a --name app11 --address 127.0.0.12");
+    let mut join = Process::spawn(&mut other.quorate(&line));
+    join.until("apps/app11 is alive at 127.0.0.11")
+        .expect("it waits");
+    assert!(!other.path("a/agent.pem").exists());
+
+    original.stop();
+    join.until("To use the agent")
+        .expect("it replaces a dead host");
+}

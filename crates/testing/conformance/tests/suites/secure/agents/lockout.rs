@@ -96,8 +96,11 @@ fn a_revocation_or_a_deleted_group_ends_the_lookups_until_access_returns() {
     one.ctl("user delete agent/old");
     deleted.restart("");
 
-    deleted.until_locked_out("no longer exists");
-    agent_token(&one, "old");
+    deleted.until_locked_out("was revoked");
+    let token = agent_token(&one, "old");
+    let denied = deleted.identity().put(&one, "services/web/1");
+    denied.expect_err("the new group has none of the former hosts");
+    deleted.restart(&token);
     revoked.until_locked_out("was revoked");
     let said = revoked.until_status("is unavailable");
     assert_eq!(said.matches("was revoked").count(), 1, "{said}");
