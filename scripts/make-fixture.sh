@@ -16,9 +16,10 @@ set -euo pipefail
 
 # In a network namespace of its own and without the caller's variables, so that no other server can receive the writes.
 if [[ -z ${QUORATE_FIXTURE_NAMESPACE:-} ]]; then
-    exec env -i PATH="$PATH" QUORATE_FIXTURE_NAMESPACE=1 unshare --map-root-user --net --mount "$0" "$@"
+    exec env -i PATH="$PATH" QUORATE_FIXTURE_NAMESPACE=1 unshare --map-root-user --net --mount --uts "$0" "$@"
 fi
 ip link set lo up
+hostname fixture
 
 binary=$(realpath "$1")
 fixture=$(realpath "$(dirname "$0")/..")/crates/testing/conformance/tests/fixtures/$2.tar.gz
@@ -56,6 +57,7 @@ grant() { http "$member/v3/lease/grant" -d "{\"ID\":$1,\"TTL\":100000}" >/dev/nu
 # The header of format version 3, or the start of a Zstandard frame in version 2.
 has_compressed_segment() { LC_ALL=C grep -qaP 'QRTSEGMT\x03|\x28\xb5\x2f\xfd' data/member/store/*.seg; }
 has_full_backup() { http "$member/metrics" | grep '^quorate_backup_bases_total [1-9]'; }
+has_two_leases() { "$binary" etcdctl --endpoints "$member" lease list | grep -x 'found 2 leases'; }
 is_backed_up() { http "$member/metrics" | grep -x 'quorate_backup_restorable_age_seconds 0'; }
 
 # record SERVER METHOD PATH [BODY]
@@ -125,6 +127,9 @@ wait_for grep 10.0.0.2 agent/services.copy
 record $catalog GET /services >agent.txt
 kill "$agent_pid"
 wait "$agent_pid"
+# The agent's lease and record would vanish during a test, and so change the responses below.
+wait_for has_two_leases
+wait_for "$binary" host forget fixture --endpoints "$member"
 
 all='"key":"AA==","range_end":"AA=="'
 {
