@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::service::{ALLOW_LOOPBACK, Pairs, join_address};
+use super::standalone::Check;
 
 /// Field names are normalized, to match both files (`tagged_addresses`) and API payloads.
 const IGNORED_IN_SERVICE: &[&str] = &[
@@ -42,14 +43,30 @@ const IGNORED_IN_CHECK: &[&str] = &[
     "token",
 ];
 
+/// One of these outermost fields makes the whole document a service, even one without a name.
+const ONLY_IN_SERVICE: &[&str] = &["address", "id", "meta", "name", "port", "tags", "weights"];
+/// The first of these fields that a standalone check has is its ID.
+const CHECK_NAMES: &[&str] = &["checkid", "id", "name"];
+
 /// A message names at most this many fields outside its service.
 const NAMED_MAX: usize = 10;
 
-/// The services of a document, and the paths of the fields that have no effect.
+/// The services and standalone checks of a document, and the paths of the fields that have no effect.
 #[derive(Debug, Default)]
 pub(super) struct Translation<'a> {
     pub services: Vec<Translated<'a>>,
+    pub checks: Vec<TranslatedCheck<'a>>,
+    /// Whether a rejected field outside the services may be a mistyped `check`.
+    pub may_hide_checks: bool,
     pub ignored: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct TranslatedCheck<'a> {
+    pub source: &'a Value,
+    pub check: Check,
+    /// The reason why `check` is invalid.
+    pub cause: Option<String>,
 }
 
 #[derive(Debug)]
@@ -74,7 +91,10 @@ pub(super) fn is_definition(document: &Value) -> bool {
     let mut fields = document.as_object().into_iter().flatten();
     let is_certain = fields.any(|(name, value)| match &*normalized(name) {
         "service" | "services" => true,
-        "check" | "checks" => value.is_object() || value[0].is_object(),
+        "check" | "checks" => {
+            let is_only_field = document.as_object().is_some_and(|all| all.len() == 1);
+            value.is_object() || value[0].is_object() || is_only_field && items(value).is_empty()
+        }
         _ => false,
     });
     let fits = |(name, value): &(&String, &Value)| match &*normalized(name) {
@@ -94,56 +114,63 @@ pub(super) fn translate(document: &Value) -> Translation<'_> {
         return all;
     };
     let services = root.items(&["service", "services"]);
-    if services.is_empty() && root.has("name") {
+    if services.is_empty() && ONLY_IN_SERVICE.iter().any(|name| root.has(name)) {
         all.add(String::new(), document, Vec::new());
         return all;
     }
+    for (path, check) in root.items(&["check", "checks"]) {
+        all.add_check(path, check);
+    }
 
-    // The other fields configure Consul's agent, but a check there affects one service or all.
-    let checks = root.items(&["check", "checks"]);
+    // The other fields configure Consul's agent, unless one is a mistyped `check`.
     let mut outer = Leftovers::default();
-    outer.leave(root, |name| !name.starts_with("check") && name != "port");
-    all.ignored = outer.ignored;
-    let ids = services.iter().map(|(_, service)| id_of(service));
-    let ids = BTreeSet::from_iter(ids.flatten());
-    let (own, common): (Vec<_>, Vec<_>) = checks
-        .iter()
-        .map(|(path, check)| (path.trim_end_matches('.'), field(check, "serviceid")))
-        .partition(|(_, id)| id.is_some_and(|id| ids.contains(id)));
+    let mistyped = root.fields.extract_if(.., |(_, value)| has_check(value));
     outer
         .rejected
-        .extend(common.iter().map(|(path, _)| (*path).to_owned()));
+        .extend(mistyped.map(|(name, _)| name.clone()));
+    outer.leave(root, |name| !name.starts_with("check") && name != "port");
     outer.rejected.truncate(NAMED_MAX);
+    all.ignored.extend(outer.ignored);
+    all.may_hide_checks = !outer.rejected.is_empty();
 
     if services.is_empty() && !outer.rejected.is_empty() {
-        let why = match common.iter().find_map(|(_, id)| *id) {
-            Some(id) => format!(
-                "a check in a file of its own does not run, so the service {} is served without \
-                 it; move the check into that service",
-                crate::names::quoted(id)
-            ),
-            None => unsupported(&outer.rejected),
-        };
         all.services.push(Translated {
             source: document,
-            pairs: Err(why),
+            pairs: Err(unsupported(&outer.rejected)),
             objection: None,
         });
     }
     for (path, service) in services {
-        let id = id_of(service);
-        let mut rejected = outer.rejected.clone();
-        let own = own.iter().filter(|(_, owner)| *owner == id).take(NAMED_MAX);
-        rejected.extend(own.map(|(path, _)| (*path).to_owned()));
-        all.add(path, service, rejected);
+        all.add(path, service, outer.rejected.clone());
     }
     all
+}
+
+/// Whether a document has a service or a check, and not only the settings of Consul's agent.
+pub(super) fn has_definitions(document: &Value) -> bool {
+    let mut fields = document.as_object().into_iter().flatten();
+    fields.any(|(name, value)| {
+        matches!(
+            &*normalized(name),
+            "service" | "services" | "check" | "checks"
+        ) || has_check(value)
+    })
+}
+
+/// Whether the value of an outermost field looks like a check, or a list with one.
+fn has_check(value: &Value) -> bool {
+    let is_check = |item: Object<'_>| {
+        ["serviceid", "interval", "ttl"]
+            .iter()
+            .any(|name| item.has(name))
+    };
+    (items(value).iter()).any(|item| Object::new(String::new(), item).is_ok_and(is_check))
 }
 
 fn unsupported(fields: &[String]) -> String {
     format!(
         "unsupported fields in a Consul service definition: {}; remove them, \
-         and use http, tcp, grpc or ttl checks inside the service. In place of a script check, let \
+         and use http, tcp, grpc or ttl checks. In place of a script check, let \
          a timer run the script and report to a ttl check",
         fields.join(", ")
     )
@@ -181,6 +208,28 @@ impl<'a> Translation<'a> {
                 Err(unsupported(&left.rejected))
             },
             objection: left.objection,
+        });
+    }
+
+    fn add_check(&mut self, path: String, source: &'a Value) {
+        let service = field(source, "serviceid");
+        let id = CHECK_NAMES.iter().find_map(|name| field(source, name));
+        let mut left = Leftovers::default();
+        let pairs = Object::new(path, source).and_then(|check| left.pairs_of_check(check, id));
+        self.ignored.extend(left.ignored);
+        let pairs = if left.rejected.is_empty() {
+            pairs
+        } else {
+            Err(unsupported(&left.rejected))
+        };
+        self.checks.push(TranslatedCheck {
+            source,
+            cause: pairs.as_ref().err().cloned(),
+            check: Check {
+                service: service.map(str::to_owned),
+                id: id.map(str::to_owned),
+                pairs: pairs.ok(),
+            },
         });
     }
 }
@@ -247,6 +296,27 @@ impl Leftovers {
         self.leave(service, |name| IGNORED_IN_SERVICE.contains(&name));
         add("consul", "true");
         address.map(|_| pairs)
+    }
+
+    fn pairs_of_check(&mut self, mut check: Object<'_>, id: Option<&str>) -> Result<Pairs, String> {
+        let service = check.text("serviceid")?;
+        if service.is_none() && check.has("ttl") {
+            return Err(format!(
+                "{}ttl needs a service_id; to withdraw a whole host, use `quorate host drain`",
+                check.path
+            ));
+        }
+        for name in CHECK_NAMES {
+            check.text(name)?;
+        }
+
+        let mut pairs = Pairs::new();
+        let mut add = |flag: &str, value: &str| {
+            let value = id.filter(|_| flag == "check-id").unwrap_or(value);
+            pairs.push((flag.to_owned(), value.to_owned()));
+        };
+        self.add_checks(vec![check], service.unwrap_or_default(), &mut add)?;
+        Ok(pairs)
     }
 
     /// An instance has one schedule for all its checks: the shortest interval, and the largest timeout
@@ -554,6 +624,9 @@ mod tests {
         let document = json::read(text.as_bytes()).expect(text);
         assert!(is_definition(&document), "{text}");
         let all = translate(&document);
+        if let Some(why) = all.checks.into_iter().find_map(|check| check.cause) {
+            return Err(why);
+        }
         let pairs = |one: Translated<'_>| one.objection.map_or(one.pairs, Err);
         let services: Result<_, _> = all.services.into_iter().map(pairs).collect();
         Ok((services?, all.ignored))
@@ -585,10 +658,14 @@ mod tests {
             ),
             (r#"{"service":{"chekc":{"tcp":"a:1"}}}"#, "service.chekc"),
             (
-                r#"{"check":{"service_id":"a","tcp":"a:1"}}"#,
-                r#""a" is served without it"#,
+                r#"{"service":{"name":"a"},"chekcs":[{"tcp":"a:1","interval":"1s"}]}"#,
+                ": chekcs;",
             ),
-            (r#"{"check":{"tcp":"a:1"}}"#, ": check;"),
+            (r#"{"check":{"args":["x"]}}"#, ": check.args;"),
+            (
+                r#"{"checks":[{"ttl":"1s"}]}"#,
+                "checks[0].ttl needs a service_id",
+            ),
             (
                 r#"{"service":{"check":{"interval":"1s"}}}"#,
                 "grpc or ttl is missing",

@@ -3,11 +3,13 @@
 //! An entry has the flags of `service register` as keys, or is one of Consul's definitions.
 //! Start with [`read`].
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::folder::Skip;
 use super::service::{ALLOW_LOOPBACK, ANY_HOST, Identity, Pairs, Service, join_address};
-use super::{consul, document, hcl};
+use super::{consul, document, hcl, standalone};
 use crate::names::quoted;
 use crate::register::FIELDS;
 
@@ -30,6 +32,11 @@ pub(super) struct Invalid {
 #[derive(Debug, Default)]
 pub(super) struct Definitions {
     pub entries: Vec<Entry>,
+    pub checks: Vec<standalone::Entry>,
+    /// Whether a mistake may hide standalone checks.
+    pub may_hide_checks: bool,
+    /// The services that such checks may name.
+    pub hidden_ids: BTreeSet<String>,
     /// The paths of Consul's fields that have no effect.
     pub ignored: Vec<String>,
 }
@@ -37,6 +44,24 @@ pub(super) struct Definitions {
 /// # Errors
 /// No entry of the file can be read.
 pub(super) fn read(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
+    let mut all = parse(path, bytes)?;
+    if all.checks.len() > standalone::PER_FILE_MAX {
+        let cause = format!(
+            "it has more than {} standalone checks",
+            standalone::PER_FILE_MAX
+        );
+        return Err(Skip::new(cause, "split it"));
+    }
+
+    let is_nameless = |entry: &Entry| entry.as_ref().is_err_and(|it| it.identity.name.is_none());
+    all.may_hide_checks |= all.entries.iter().any(is_nameless);
+    if all.may_hide_checks {
+        all.hidden_ids = standalone::service_ids_in(&machine::text_file::decode(bytes));
+    }
+    Ok(all)
+}
+
+fn parse(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
     let text = machine::text_file::decode(bytes);
     // An editor empties a file before it writes it, and a failed template leaves it so.
     if text.trim().is_empty() {
@@ -49,11 +74,7 @@ pub(super) fn read(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
         || path.to_ascii_lowercase().ends_with(".hcl") && !text.trim_start().starts_with(['{', '['])
     {
         let document = hcl::read(&text).map_err(|why| Skip::new(why, CORRECT))?;
-        // Without a service, it has only the settings of Consul's agent.
-        if ["service", "services", "check", "checks"]
-            .iter()
-            .any(|name| document.get(name).is_some())
-        {
+        if consul::has_definitions(&document) {
             all.add_item(&document);
         }
         return Ok(all);
@@ -71,8 +92,8 @@ pub(super) fn read(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
 
 pub(super) fn is_hcl(text: &str) -> bool {
     text.lines().any(|line| {
-        let rest = line.strip_prefix("services");
-        let rest = rest.or(line.strip_prefix("service"));
+        let names = ["services", "service", "checks", "check"];
+        let rest = names.iter().find_map(|name| line.strip_prefix(name));
         rest.is_some_and(|rest| rest.trim_start().starts_with(['{', '=']))
     })
 }
@@ -91,6 +112,28 @@ impl Definitions {
             let objection = service.objection.or_else(|| empty_check(item));
             self.add(service.source, service.pairs, objection);
         }
+        self.may_hide_checks |= translation.may_hide_checks;
+        for check in translation.checks {
+            self.add_check(check);
+        }
+    }
+
+    fn add_check(&mut self, translated: consul::TranslatedCheck<'_>) {
+        let mut check = translated.check;
+        let why = (document::defect(translated.source).map(str::to_owned))
+            .or(translated.cause)
+            .or_else(|| check.at(":1").registration(ANY_HOST).err());
+        if why.is_some() {
+            check.pairs = None;
+        }
+
+        let owner = match &check.service {
+            Some(id) => format!("the service {}", quoted(id)),
+            None => "all services of this host".to_owned(),
+        };
+        let number = self.checks.len() + 1;
+        let cause = why.map(|why| format!("check {number}, for {owner}: {why}"));
+        self.checks.push(standalone::Entry { check, cause });
     }
 
     /// `objection` refuses an entry that release 0.5.0 accepts.
@@ -291,9 +334,9 @@ mod tests {
             "services[1].check.args",
         ),
         (
-            r#"{"services": [{"name": "a", "port": 1}, {"name": "b", "port": 2},
-                {"name": "c", "port": 3}], "checks": [{"service_id": "b", "tcp": "b:2"}]}"#,
-            "checks[0]",
+            r#"[{"name": "a", "port": 1}, {"nmae": "b", "port": 2, "check": {"tcp": "b:2"}},
+                {"service": {"name": "c", "port": 3}, "checks": [{"service_id": "c", "tcp": ":3"}]}]"#,
+            ": nmae;",
         ),
     ];
 
@@ -314,6 +357,10 @@ mod tests {
     #[test]
     fn changed_service_files_are_read_or_rejected() {
         let samples = Vec::from_iter(MIXED.iter().map(|(text, _)| text.as_bytes()));
-        fuzz::target("service-files", &samples, |bytes| _ = read("a", bytes));
+        fuzz::target("service-files", &samples, |bytes| {
+            if read("a", bytes).is_err() {
+                standalone::service_ids_in(&String::from_utf8_lossy(bytes));
+            }
+        });
     }
 }

@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::definition::{self, CORRECT, Definitions};
+use super::definition::{self, CORRECT};
 use super::folder::{Content, Listing, Skip};
 use super::host::Location;
 use super::service::{Pairs, Service};
+use super::standalone::{self, Index};
 use super::version::Version;
 use crate::layout::Prefixes;
 use crate::names::quoted;
@@ -23,6 +24,7 @@ const SETTLE_LOSS: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(5);
 
 const NOT_REGISTERED: &str = "a service is not registered";
+pub(super) const NO_SERVICE: &str = "a check has no service";
 
 /// The instances by key.
 pub(super) type Wanted = BTreeMap<String, (Pairs, Registration)>;
@@ -224,8 +226,13 @@ impl Files {
 
     /// Computes the instances and the faults.
     fn plan(&mut self) {
+        let mut checks = Index::default();
+        for (path, file) in &self.files {
+            (file.version.checks.iter()).for_each(|check| checks.add(path, check));
+        }
         let mut plan = Plan {
             files: self,
+            checks,
             known: self.wanted.values().map(|(a, b)| (a, b)).collect(),
             wanted: Wanted::new(),
             origins: BTreeMap::new(),
@@ -248,6 +255,7 @@ impl Files {
         }
         plan.limit();
         plan.judge_host();
+        plan.judge_checks();
 
         let Plan {
             wanted,
@@ -274,6 +282,15 @@ impl Files {
         &self.wanted
     }
 
+    pub(super) fn has_standalone_checks(&self, key: &str) -> bool {
+        let mut pairs = self
+            .wanted
+            .get(key)
+            .into_iter()
+            .flat_map(|(pairs, _)| pairs);
+        pairs.any(|(name, _)| name == standalone::MARK)
+    }
+
     pub(super) fn faults(&self) -> &BTreeSet<Fault> {
         &self.faults
     }
@@ -294,7 +311,7 @@ impl Files {
     }
 
     pub(super) fn is_in_use(&self, path: &str) -> bool {
-        (self.files.get(path)).is_some_and(|file| file.version.services().next().is_some())
+        (self.files.get(path)).is_some_and(|file| !file.version.is_empty())
     }
 
     pub(super) fn is_settling(&self) -> bool {
@@ -309,10 +326,10 @@ impl File {
             return now >= pending.due;
         }
         let is_loss = match (&self.content, content) {
-            _ if self.version.services().next().is_none() => false,
+            _ if self.version.is_empty() => false,
             (Some(Ok(old)), Some(Ok(new))) if new.len() < old.len() => true,
             (_, Some(Ok(new))) => definition::read(path, new)
-                .is_ok_and(|new| self.version.loses_in(&self.version.after(&new.entries))),
+                .is_ok_and(|new| self.version.loses_in(&self.version.after(&new))),
             (_, content) => content.is_none(),
         };
         self.pending = Some(Pending {
@@ -327,10 +344,14 @@ impl File {
     fn apply(&mut self, path: &str, content: Content, is_upgrade: bool) -> Vec<String> {
         let bytes = content.as_ref().map_err(Skip::clone);
         let read = bytes.and_then(|bytes| definition::read(path, bytes));
+        if let (Ok(bytes), Err(_)) = (&content, &read) {
+            let ids = standalone::service_ids_in(&machine::text_file::decode(bytes));
+            self.version.add_hidden_checks(&ids);
+        }
         self.content = Some(content);
         self.pending = None;
 
-        let Definitions { entries, ignored } = match read {
+        let read = match read {
             Ok(definitions) => definitions,
             Err(skip) => {
                 let message = match self.version.services().next() {
@@ -342,10 +363,10 @@ impl File {
             }
         };
         if is_upgrade {
-            self.version = Version::before_upgrade(&entries);
+            self.version = Version::before_upgrade(&read.entries);
         }
-        self.version = self.version.after(&entries);
-        let invalid = entries.iter().filter_map(|entry| entry.as_ref().err());
+        self.version = self.version.after(&read);
+        let invalid = read.entries.iter().filter_map(|entry| entry.as_ref().err());
         let faults = invalid.take(SERVICES_MAX).map(|entry| {
             let message = if self.version.keeps(entry) {
                 "skipped an invalid service; its previous version stays registered"
@@ -354,8 +375,17 @@ impl File {
             };
             Fault::new(path, message, &entry.cause, CORRECT)
         });
-        self.faults = faults.collect();
-        ignored
+        let checks = read.checks.iter().zip(&self.version.checks);
+        let of_checks = checks.filter_map(|(entry, in_effect)| {
+            let message = if in_effect.is_valid() {
+                "skipped an invalid check; its previous version runs"
+            } else {
+                "a check is invalid, so its services count as failing"
+            };
+            Some(Fault::new(path, message, entry.cause.as_ref()?, CORRECT))
+        });
+        self.faults = faults.chain(of_checks).collect();
+        read.ignored
     }
 
     fn is_losing(&self) -> bool {
@@ -384,6 +414,7 @@ impl Fault {
 /// The instances and faults of all files together.
 struct Plan<'a> {
     files: &'a Files,
+    checks: Index<'a>,
     /// The registrations so far. Building one again would read its CA file, which may fail.
     known: BTreeMap<&'a Pairs, &'a Registration>,
     wanted: Wanted,
@@ -407,9 +438,11 @@ impl<'a> Plan<'a> {
             return fault(NOT_REGISTERED, cause, remedy);
         };
 
-        let pairs = service.on(host);
+        let checks = self.checks.of(service);
+        let pairs = checks.pairs(service, host);
         let known = self.known.get(&pairs).map(|known| Ok((*known).clone()));
-        let registration = match known.unwrap_or_else(|| service.registration(host)) {
+        let is_new = known.is_none();
+        let registration = match known.unwrap_or_else(|| checks.registration(service, host)) {
             Ok(registration) => registration,
             Err(why) => {
                 let remedy = "check --advertise-address, and the files that the service names";
@@ -426,6 +459,19 @@ impl<'a> Plan<'a> {
                 );
             }
             return;
+        }
+
+        if let Some(cause) = checks.conflict() {
+            let message = "the checks of a service conflict, so it counts as failing";
+            fault(message, cause, "remove a check");
+        }
+        // A program does not repeat its report when another check of its service changes.
+        if is_new
+            && let Some((old_pairs, old)) = self.files.wanted.get(&key)
+            && standalone::have_same_reports(old_pairs, &pairs)
+            && let (Some(earlier), Some(reports)) = (&old.reports, &registration.reports)
+        {
+            reports.continue_from(earlier);
         }
 
         if location.are_members_remote && service.has_stray_loopback() {
@@ -448,6 +494,25 @@ impl<'a> Plan<'a> {
         for (key, (path, _)) in new.take(excess) {
             self.wanted.remove(key);
             (self.faults).push(Fault::new(path, NOT_REGISTERED, &cause, "remove some"));
+        }
+    }
+
+    /// Reports the standalone checks whose `service_id` is no service's.
+    fn judge_checks(&mut self) {
+        let files = self.files;
+        let services = files.files.values().flat_map(|it| it.version.services());
+        let ids = BTreeSet::from_iter(services.chain(files.local.values()).map(Service::consul_id));
+        for (path, file) in files.files.iter().filter(|(_, file)| !file.is_losing()) {
+            let valid = file.version.checks.iter().filter(|check| check.is_valid());
+            let named = valid.filter_map(|check| check.service.as_deref());
+            for id in named.filter(|id| !ids.contains(id)) {
+                self.faults.push(Fault::new(
+                    path,
+                    NO_SERVICE,
+                    &format!("no service has the ID {}, which a check names", quoted(id)),
+                    "set service_id to the service's id, or to its name if it has none",
+                ));
+            }
         }
     }
 

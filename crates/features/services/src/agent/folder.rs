@@ -155,13 +155,16 @@ fn misnamed(path: &Path) -> Option<Skip> {
     })
 }
 
-/// Whether a text in YAML, JSON, TOML or HCL has a key that every service has.
+/// Whether a text in YAML, JSON, TOML or HCL has a key of a service or a standalone check.
 fn mentions_service(bytes: &[u8]) -> bool {
     let text = machine::text_file::decode(bytes).to_ascii_lowercase();
     let is_key = |part: &str| {
         let key = part.strip_suffix([':', '=', '{']).unwrap_or_default();
         let key = key.trim_matches([' ', '\t', '-', '"', '\'']);
-        matches!(key, "name" | "service" | "services")
+        matches!(
+            key,
+            "name" | "service" | "services" | "check" | "checks" | "service_id"
+        )
     };
     let mut parts = text.split_inclusive(['\n', ',', '[', '{', ':', '=']);
     !text.starts_with("#!") && parts.any(is_key)
@@ -190,6 +193,8 @@ mod tests {
         }
         let hcl = cause_of("web.hcl", "service {\n  port = 80\n}");
         assert_eq!(hcl.unwrap(), "read");
+        let check = cause_of("port.hcl", "check {\n  tcp = \":80\"\n}");
+        assert_eq!(check.unwrap(), "read");
 
         let copies = "README README.txt a.yaml.bak a.yaml.dpkg-old a.yaml.rpmsave a.yaml~ \
                       .a.yaml.swp #a.yaml# a.yaml.2027-01-06 a.yaml.1 a.yaml.disabled";

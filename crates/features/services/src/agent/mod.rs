@@ -22,6 +22,7 @@ mod lease_file;
 mod local;
 mod saved;
 mod service;
+mod standalone;
 mod validate;
 mod version;
 

@@ -112,6 +112,20 @@ mod tests {
     use crate::agent::definition;
 
     const FIXTURE: &str = include_str!("../../fixtures/version-1.saved");
+    const WITH_CHECKS: &str = include_str!("../../fixtures/version-1-checks.saved");
+
+    #[test]
+    fn standalone_checks_are_read_and_written() {
+        let text =
+            r#"{"checks": [{"id": "beat", "service_id": "web", "ttl": "9s"}, {"args": ["x"]}]}"#;
+        let version = Version::default().after(&definition::read("a", text.as_bytes()).unwrap());
+        let saved = Saved {
+            directory: "/etc/etcd/services.d".to_owned(),
+            files: [("/etc/etcd/services.d/a.json".to_owned(), version)].into(),
+        };
+        assert_eq!(saved.encode(), WITH_CHECKS);
+        assert_eq!(Saved::decode(WITH_CHECKS.as_bytes()), Ok(saved));
+    }
 
     #[test]
     fn version_1_is_read_and_written() {
@@ -119,7 +133,7 @@ mod tests {
                      - {Name: db, Address: 10.0.0.7, Port: 5432, Tags: ['a,b']}";
         let edits = [valid.to_owned(), valid.replace("check", "chek")];
         let version = edits.iter().fold(Version::default(), |version, text| {
-            version.after(&definition::read("a", text.as_bytes()).unwrap().entries)
+            version.after(&definition::read("a", text.as_bytes()).unwrap())
         });
         let saved = Saved {
             directory: "/etc/etcd/services.d".to_owned(),

@@ -38,6 +38,12 @@ impl Service {
         Identity::new(self.value("name"), self.value("id"), self.value("address"))
     }
 
+    /// The ID by which a standalone check names this service.
+    pub(super) fn consul_id(&self) -> &str {
+        let id = self.value("id").filter(|id| !id.is_empty());
+        id.or(self.value("name")).unwrap_or_default()
+    }
+
     pub(super) fn needs_host(&self) -> bool {
         self.value("address").is_some_and(|it| it.starts_with(':'))
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use super::definition::CORRECT;
-use super::files::Files;
+use super::files::{Fault, Files, NO_SERVICE};
 use super::folder::{self, Listing};
 use super::host::Location;
 use super::service::ANY_HOST;
@@ -15,7 +15,11 @@ use crate::layout::{PREFIX, Prefixes};
 
 /// Service files that one agent would read together.
 #[derive(Debug, Default)]
-pub struct Validation(Listing);
+pub struct Validation {
+    listing: Listing,
+    /// Without a directory, the service of a standalone check may be in a file that is not given.
+    has_folder: bool,
+}
 
 #[derive(Debug)]
 pub struct Verdict {
@@ -29,33 +33,36 @@ pub struct Verdict {
 impl Validation {
     /// Adds a file, which may have any name.
     pub fn add_file(&mut self, path: &str, bytes: Vec<u8>) {
-        self.0.insert(path.to_owned(), Ok(bytes));
+        self.listing.insert(path.to_owned(), Ok(bytes));
     }
 
     pub fn add_folder(&mut self, path: &Path) {
+        self.has_folder = true;
         match folder::read(path, |_| false) {
-            Ok(listing) => self.0.extend(listing),
-            Err(skip) => _ = self.0.insert(path.display().to_string(), Err(skip)),
+            Ok(listing) => self.listing.extend(listing),
+            Err(skip) => _ = self.listing.insert(path.display().to_string(), Err(skip)),
         }
     }
 
     /// The result does not depend on this host's address, so any host can validate a file.
     pub fn finish(self) -> Verdict {
         let mut files = Files::new("", Prefixes::parse(PREFIX).expect("a constant"));
-        files.update(Instant::now(), Ok(self.0), || Location {
+        files.update(Instant::now(), Ok(self.listing), || Location {
             address: Some(ANY_HOST.to_owned()),
             ..Location::default()
         });
-        let errors = files.faults().iter().map(|fault| match fault.remedy {
+        let line = |fault: &Fault| match fault.remedy {
             CORRECT => format!("{}: {}", fault.path, fault.cause),
             remedy => format!("{}: {}; {remedy}", fault.path, fault.cause),
-        });
+        };
+        let (errors, doubts): (Vec<_>, Vec<_>) =
+            (files.faults().iter()).partition(|it| self.has_folder || it.message != NO_SERVICE);
         let warnings = (files.ignored.iter())
             .map(|(path, fields)| format!("{path}: these fields have no effect: {fields}"));
         Verdict {
             services: files.wanted().len(),
-            errors: errors.collect(),
-            warnings: warnings.collect(),
+            errors: errors.into_iter().map(line).collect(),
+            warnings: warnings.chain(doubts.into_iter().map(line)).collect(),
         }
     }
 }

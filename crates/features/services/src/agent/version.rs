@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::definition::{Entry, Invalid};
+use super::definition::{Definitions, Entry, Invalid};
 use super::service::{Identity, Service};
+use super::standalone::{self, Check};
 
-/// The services of one file, each in its last valid version.
+/// The services and standalone checks of one file, each in its last valid version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Version {
     /// The valid entries.
@@ -20,6 +21,9 @@ pub(super) struct Version {
     /// The fingerprint of each invalid entry, and whether it keeps a service. An entry that never
     /// was valid must not keep the services that are removed beside it.
     invalid: BTreeMap<u32, bool>,
+    /// In the order of [`standalone::after`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<Check>,
 }
 
 /// An earlier service that no valid entry describes.
@@ -39,10 +43,12 @@ impl Version {
         }
     }
 
-    /// The version after an edit that leaves the file with `entries`.
-    pub(super) fn after(&self, entries: &[Entry]) -> Version {
+    /// The version after an edit that leaves the file with these definitions.
+    pub(super) fn after(&self, read: &Definitions) -> Version {
+        let entries = &read.entries;
         let mut next = Version {
             current: entries.iter().flatten().cloned().collect(),
+            checks: standalone::after(&self.checks, &read.checks, read.may_hide_checks),
             ..Version::default()
         };
         let missing = self.missing_in(&next);
@@ -64,7 +70,23 @@ impl Version {
             *next.invalid.entry(entry.fingerprint).or_default() |= keeps;
         }
         next.kept = Vec::from_iter(kept.iter().map(|index| missing[*index].service.clone()));
+        next.add_hidden_checks(&read.hidden_ids);
         next
+    }
+
+    /// Adds an invalid check for each service of another file that an unreadable part of this one
+    /// names, unless it has a check here already.
+    pub(super) fn add_hidden_checks(&mut self, service_ids: &BTreeSet<String>) {
+        let checked = self.checks.iter().filter_map(|it| it.service.as_deref());
+        let known = BTreeSet::from_iter(self.services().map(Service::consul_id).chain(checked));
+        let hidden = service_ids.iter().filter(|id| !known.contains(id.as_str()));
+        let room = (3 * standalone::PER_FILE_MAX).saturating_sub(self.checks.len());
+        let hidden = Vec::from_iter(hidden.take(room).map(|id| Check {
+            service: Some(id.clone()),
+            id: None,
+            pairs: None,
+        }));
+        self.checks.extend(hidden);
     }
 
     /// Those of the `open` services that an entry could have been.
@@ -99,13 +121,18 @@ impl Version {
         self.current.iter().chain(&self.kept)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.services().next().is_none() && self.checks.is_empty()
+    }
+
     pub(super) fn keeps(&self, entry: &Invalid) -> bool {
         self.invalid.get(&entry.fingerprint) == Some(&true)
     }
 
-    /// Whether `next` lacks an instance of this version.
+    /// Whether `next` lacks an instance or a check of this version.
     pub(super) fn loses_in(&self, next: &Version) -> bool {
-        !self.missing_in(next).is_empty()
+        let is_lost = |old: &Check| !next.checks.iter().any(|new| new.is_same(old));
+        !self.missing_in(next).is_empty() || self.checks.iter().any(is_lost)
     }
 }
 
@@ -123,7 +150,7 @@ mod tests {
                 format!("{{name: '{name}', port: '{port}', {typo}: tcp}}")
             });
             let text = format!("[{}]", Vec::from_iter(items).join(","));
-            version.after(&definition::read("a", text.as_bytes()).unwrap().entries)
+            version.after(&definition::read("a", text.as_bytes()).unwrap())
         });
         let names = version.services().map(|service| {
             let identity = service.identity();

@@ -152,6 +152,25 @@ impl Registration {
         })
     }
 
+    /// Adds the checks of `other`. An instance has one schedule for all its checks: the shortest
+    /// interval, and the largest timeout and thresholds. At most one of the two may take reports.
+    pub(crate) fn add_checks(&mut self, other: Registration) {
+        if self.instance.is_checked {
+            self.interval = self.interval.min(other.interval);
+            self.timeout = self.timeout.max(other.timeout);
+            self.failures = self.failures.max(other.failures);
+            self.passes = self.passes.max(other.passes);
+        } else {
+            self.interval = other.interval;
+            self.timeout = other.timeout;
+            self.failures = other.failures;
+            self.passes = other.passes;
+        }
+        self.instance.is_checked |= other.instance.is_checked;
+        self.checks.extend(other.checks);
+        self.reports = self.reports.take().or(other.reports);
+    }
+
     /// The address of each check that connects somewhere. `None`: it has a host name.
     pub(crate) fn check_targets(&self) -> impl Iterator<Item = Option<std::net::IpAddr>> {
         self.checks.iter().map(Check::ip)
@@ -317,6 +336,28 @@ mod tests {
             read.instance.metadata,
             [("url".to_owned(), "a=b".to_owned())]
         );
+    }
+
+    #[test]
+    fn added_checks_share_the_schedule_of_an_instance_that_has_one() {
+        let slow = [
+            ("check", "tcp"),
+            ("check-interval", "1m"),
+            ("check-failures", "1"),
+        ];
+        for (own, expected) in [
+            (("tag", "a"), (1, 60, 1)),
+            (("check", "/"), (2, 2, 3)),
+            (("check-ttl", "9s"), (1, 2, 1)),
+        ] {
+            let mut all = read(&[own]).expect("read");
+            all.add_checks(read(&slow).expect("read"));
+            assert!(all.instance.is_checked);
+            assert_eq!(
+                (all.checks.len(), all.interval.as_secs(), all.failures),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -60,6 +60,25 @@ impl Host {
         Vec::from_iter(keys.map(|key| key.trim_start_matches("services/"))).join(" ")
     }
 
+    /// After that many milliseconds: each service, and the last byte of each address that it checks,
+    /// or that it fails without a check.
+    fn checks(&mut self, ms: u64) -> String {
+        self.wait(ms);
+        let all = self.files.wanted().values().map(|(pairs, registration)| {
+            let is_failing = (pairs.iter())
+                .any(|(name, value)| name == standalone::MARK && value.starts_with("its check"));
+            let targets = registration
+                .check_targets()
+                .map(|ip| ip.unwrap().to_string());
+            let mut parts = Vec::from_iter(targets.map(|ip| ip.replace("127.0.0.", "")));
+            parts.sort();
+            parts.extend(registration.reports.as_ref().map(|_| "ttl".to_owned()));
+            parts.extend(is_failing.then(|| "fails".to_owned()));
+            format!("{}:{}", registration.name, parts.join(","))
+        });
+        Vec::from_iter(all).join(" ")
+    }
+
     fn faults(&self) -> String {
         let faults = self.files.faults().iter();
         String::from_iter(faults.map(|it| format!("{}: {}: {}\n", it.path, it.message, it.cause)))
@@ -205,11 +224,147 @@ fn a_reserved_id_and_a_check_without_its_service_are_explained() {
         ("{name: web, port: 80, id: a@drained}", "marks a drain"),
         (
             r#"{"check": {"service_id": "db", "tcp": ":1"}}"#,
-            r#""db" is served without it"#,
+            r#"no service has the ID "db""#,
         ),
     ] {
         let mut host = Host::with(text);
         assert_eq!(host.wait(0), "");
         assert!(host.faults().contains(cause), "{}", host.faults());
+    }
+}
+
+const CHECK: &str = r#"{"check": {"id": "port", "service_id": "web", "tcp": "127.0.0.1:1"}}"#;
+
+fn two_services() -> Host {
+    Host::with(&format!("{WEB}{DB}"))
+}
+
+#[test]
+fn a_standalone_check_follows_its_own_file_and_that_of_its_service() {
+    let mut host = two_services();
+    assert_eq!(host.write("c.json", CHECK).checks(200), "db: web:1");
+    let edited = CHECK
+        .replace("0.1", "0.2")
+        .replace("service_id", "ServiceID");
+    assert_eq!(host.write("c.json", &edited).checks(2_000), "db: web:2");
+    host.remove("c.json").write("d.json", &edited);
+    for _ in 0..30 {
+        assert_eq!(host.checks(100), "db: web:2");
+        assert_eq!(host.faults(), "");
+    }
+
+    let own =
+        r#"{"service": {"name": "x", "id": "web", "port": 1, "check": {"tcp": "127.0.0.3:1"}}}"#;
+    assert_eq!(host.write("a.yaml", own).checks(2_000), "x:2,3");
+    assert_eq!(host.write("a.yaml", "name: [").checks(2_000), "x:2,3");
+    assert_eq!(host.remove("a.yaml").checks(2_000), "");
+    assert!(host.faults().starts_with("d.json: a check has no service"));
+    assert_eq!(host.write("a.yaml", WEB).checks(200), "web:2");
+
+    assert_eq!(
+        host.write("d.json", r#"{"checks": []}"#).checks(1_500),
+        "web:2"
+    );
+    assert_eq!(host.checks(500), "web:");
+    assert_eq!(host.faults(), "");
+}
+
+#[test]
+fn a_check_without_a_service_id_applies_to_every_service_of_the_host() {
+    let mut host = two_services();
+    let pairs = [("name", "job"), ("address", ":1"), ("check-ttl", "1h")];
+    let job = Service(pairs.map(|(a, b)| (a.to_owned(), b.to_owned())).into());
+    let location = host.location.clone();
+    (host.files).set_local([("job".to_owned(), Some(job))], || location.clone());
+    let reports = |host: &Host| {
+        host.files.wanted()["services/job/a:1"]
+            .1
+            .reports
+            .clone()
+            .unwrap()
+    };
+    reports(&host).add(Some("it is starting"));
+
+    host.write("b.json", CHECK);
+    host.write("c.hcl", "Check {\n  tcp = \"127.0.0.9:1\"\n}\n");
+    assert_eq!(host.checks(200), "db:9 job:9,ttl web:1,9");
+    assert!(!reports(&host).is_empty());
+    assert!(host.files.has_standalone_checks("services/job/a:1"));
+    assert_eq!(host.remove("c.hcl").checks(2_000), "db: job:ttl web:1");
+    assert!(!host.files.has_standalone_checks("services/job/a:1"));
+}
+
+#[test]
+fn an_invalid_check_keeps_its_last_valid_version_or_else_fails_its_services() {
+    for (old, new, without_version) in [
+        ("\"tcp\"", "\"args\"", "db: web:fails"),
+        ("127.0.0.1:1", "no port", "db: web:fails"),
+        ("\"id\"", "\"di\"", "db: web:fails"),
+        ("\"check\"", "\"chekc\"", "db: web:fails"),
+        ("}}", "}", "db: web:fails"),
+        ("}}", "}, \"check\": {}}", "db: web:fails"),
+        ("service_id", "servce_id", "db:fails web:fails"),
+    ] {
+        let invalid = CHECK.replace(old, new);
+        let mut running = two_services();
+        running.write("c.json", CHECK).wait(200);
+        for (mut host, expected) in [(running, "db: web:1"), (two_services(), without_version)] {
+            assert_eq!(
+                host.write("c.json", &invalid).checks(2_000),
+                expected,
+                "{new}"
+            );
+            assert_eq!(host.restart().checks(0), expected, "{new}");
+            assert!(host.faults().starts_with("c.json"), "{new}");
+
+            let listing = std::mem::replace(&mut host.listing, Err(Skip::new("denied", "")));
+            assert_eq!(host.restart().checks(0), expected, "{new}");
+            host.listing = listing;
+            assert_eq!(host.write("c.json", CHECK).checks(0), "db: web:1");
+            assert_eq!(host.faults(), "");
+        }
+    }
+}
+
+#[test]
+fn a_mistyped_check_block_in_hcl_is_not_taken_for_a_setting_of_consul() {
+    let mut host = two_services();
+    host.write(
+        "c.hcl",
+        "chekc {\n  service_id = \"web\"\n  ttl = \"9s\"\n}\n",
+    );
+    assert_eq!(host.checks(200), "db: web:fails");
+    assert!(host.faults().contains("chekc"));
+}
+
+#[test]
+fn a_standalone_ttl_check_takes_reports_unless_its_service_has_another() {
+    let mut host = Host::with(WEB);
+    let beat = r#"{"check": {"name": "beat", "service_id": "web", "ttl": "9s"}}"#;
+    assert_eq!(host.write("b.json", beat).checks(200), "web:ttl");
+    let (pairs, _) = &host.files.wanted()["services/web/a:80"];
+    assert!(pairs.contains(&("check-id".to_owned(), "beat".to_owned())));
+
+    host.write("c.json", &beat.replace("beat", "pulse"));
+    assert_eq!(host.checks(200), "web:fails");
+    assert!(host.faults().contains("only one ttl check"));
+}
+
+#[test]
+fn a_check_without_its_service_fails_the_validation_of_a_directory_only() {
+    use crate::agent::Validation;
+
+    let mut alone = Validation::default();
+    alone.add_file("source", CHECK.into());
+    let verdict = alone.finish();
+    assert_eq!((verdict.errors.len(), verdict.warnings.len()), (0, 1));
+
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text, errors) in [("c.json", CHECK, 1), ("web.yaml", WEB, 0)] {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        let mut all = Validation::default();
+        all.add_folder(folder.path());
+        let verdict = all.finish();
+        assert_eq!((verdict.errors.len(), verdict.warnings.len()), (errors, 0));
     }
 }

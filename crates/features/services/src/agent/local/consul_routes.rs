@@ -199,7 +199,7 @@ impl Context<'_> {
         let translated = translation
             .services
             .pop()
-            .filter(|_| translation.services.is_empty());
+            .filter(|_| translation.services.is_empty() && translation.checks.is_empty());
         let translated = translated.ok_or_else(|| invalid("expected one service"))?;
         let mut service = Service(
             translated

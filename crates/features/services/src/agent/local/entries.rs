@@ -151,10 +151,14 @@ impl Entries {
 
     /// Notes which entries fail, as far as `is_failing` knows. Returns those that have failed for
     /// too long, and whether any has changed.
+    ///
+    /// A program's own time limit is for its own checks. It does not apply where a standalone check
+    /// may be the one that fails.
     pub(super) fn sweep(
         &mut self,
         now: u64,
         is_failing: impl Fn(&str) -> Option<bool>,
+        has_standalone_checks: impl Fn(&str) -> bool,
     ) -> (Vec<String>, bool) {
         let (mut expired, mut has_changed) = (Vec::new(), false);
         for (name, entry) in &mut self.entries {
@@ -166,6 +170,7 @@ impl Entries {
             has_changed |= std::mem::replace(&mut entry.failing_since, since) != since;
             let limit = entry
                 .remove_after
+                .filter(|_| !has_standalone_checks(name))
                 .map_or(FAILING_MAX_S, |it| it.max(FAILING_MIN_S));
             if since.is_some_and(|since| now.saturating_sub(since) >= limit) {
                 expired.push(name.clone());
@@ -184,14 +189,20 @@ mod tests {
 
     #[test]
     fn only_a_week_of_failure_or_the_time_that_it_asked_for_removes_an_entry() {
-        for (remove_after, limit) in [(None, 7 * 86_400), (Some(600), 600), (Some(1), 60)] {
+        for (remove_after, is_shared, limit) in [
+            (None, false, 7 * 86_400),
+            (Some(600), false, 600),
+            (Some(1), false, 60),
+            (Some(600), true, 7 * 86_400),
+        ] {
             let mut all = Entries::decode(VERSION_1.as_bytes()).unwrap();
             all.entries.get_mut("web/a").unwrap().remove_after = remove_after;
-            assert_eq!(all.sweep(9_999_999, |_| None), (vec![], false));
-            assert_eq!(all.sweep(10, |_| Some(false)), (vec![], true));
-            assert_eq!(all.sweep(20, |_| Some(true)), (vec![], true));
-            assert_eq!(all.sweep(19 + limit, |_| Some(true)), (vec![], false));
-            assert_eq!(all.sweep(20 + limit, |_| Some(true)).0, ["web/a"]);
+            let mut sweep = |now, is_failing| all.sweep(now, |_| is_failing, |_| is_shared);
+            assert_eq!(sweep(9_999_999, None), (vec![], false));
+            assert_eq!(sweep(10, Some(false)), (vec![], true));
+            assert_eq!(sweep(20, Some(true)), (vec![], true));
+            assert_eq!(sweep(19 + limit, Some(true)), (vec![], false));
+            assert_eq!(sweep(20 + limit, Some(true)).0, ["web/a"]);
         }
     }
 

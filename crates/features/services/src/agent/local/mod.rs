@@ -209,7 +209,11 @@ impl Context<'_> {
                 let keys =
                     BTreeMap::from_iter(files.origins().iter().map(|(key, from)| (from, key)));
                 let is_failing = |name: &str| instances.has_failed(keys.get(&origin(name))?);
-                (local.entries.borrow_mut()).sweep(unix_ms(SystemTime::now()) / 1_000, is_failing)
+                let has_standalone_checks = |name: &str| {
+                    (keys.get(&origin(name))).is_some_and(|key| files.has_standalone_checks(key))
+                };
+                let now = unix_ms(SystemTime::now()) / 1_000;
+                (local.entries.borrow_mut()).sweep(now, is_failing, has_standalone_checks)
             };
             local.is_unsaved.set(local.is_unsaved.get() || has_changed);
 

@@ -196,14 +196,21 @@ fn a_consul_definition_keeps_its_meaning() {
     let text = r#"{"services": [
         {"name": "a", "port": 1, "tags": ["x,y"], "check": {"http": "URL/moved"}},
         {"name": "b", "port": 2, "check": {"http": "URL/head", "method": "HEAD"}},
-        {"name": "c", "port": 3, "check": {"http": "URL/moved", "disable_redirects": true}}]}"#;
-    host.write("in/all.json", &text.replace("URL", &format!("http://{at}")));
+        {"name": "c", "port": 3, "check": {"http": "URL/moved", "disable_redirects": true}},
+        {"name": "d", "port": 4}, {"name": "e", "port": 5}]}"#;
+    let checks = r#"{"checks": [{"http": "URL/head", "method": "HEAD"},
+        {"service_id": "d", "http": "URL/dead"}, {"service_id": "e", "args": ["true"]}]}"#;
+    for (path, text) in [("in/all.json", text), ("in/checks.json", checks)] {
+        host.write(path, &text.replace("URL", &format!("http://{at}")));
+    }
     let _agent = host.start("");
 
     for (path, part) in [
         ("a", "\"x,y\""),
         ("b", "10.0.0.1:2"),
         ("c?failing", "status 302"),
+        ("d?failing", "status 500"),
+        ("e?failing", "checks.json"),
     ] {
         until(path, || {
             let reply = http_get(host.catalog, &format!("/services/{path}"));
