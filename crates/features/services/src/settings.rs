@@ -15,7 +15,8 @@ pub struct Given {
     pub listen_catalog: String,
     pub dns_domain: String,
     pub dns_ttl: Duration,
-    pub dns_recursor: Vec<String>,
+    /// `None`: the resolvers of `/etc/resolv.conf`.
+    pub dns_recursor: Option<Vec<String>>,
     pub dns_skydns_zone: Vec<String>,
     pub enable_consul_catalog: bool,
     pub datacenter: String,
@@ -42,7 +43,8 @@ pub(crate) struct Zones {
     pub skydns: Vec<String>,
     /// The resolvers for host names in other zones, in order of preference.
     pub recursors: Vec<SocketAddr>,
-    /// Whether those of `/etc/resolv.conf` stand in for `recursors`.
+    /// Whether those of `/etc/resolv.conf` stand in for `recursors`. Without either, a host
+    /// name gets only a CNAME, which stub resolvers and most forwarders do not follow.
     pub uses_system_resolvers: bool,
 }
 
@@ -103,7 +105,8 @@ impl Settings {
         if !names::is_label(&datacenter) || ["service", "addr"].contains(&&*datacenter) {
             return wrong("services-datacenter", "expected one DNS label, such as dc1");
         }
-        let recursors: Result<_, _> = filled(&given.dns_recursor).map(recursor).collect();
+        let recursors = given.dns_recursor.as_deref().unwrap_or_default();
+        let recursors: Result<_, _> = filled(recursors).map(recursor).collect();
         let ttl_s = given.dns_ttl.as_secs().min(86_400) as u32;
         Ok(Settings {
             prefixes: Prefixes::parse(&given.prefix).map_err(of("services-prefix"))?,
@@ -115,15 +118,10 @@ impl Settings {
                 ttl_s,
                 skydns,
                 recursors: recursors.map_err(of("dns-recursor"))?,
-                uses_system_resolvers: false,
+                uses_system_resolvers: given.dns_recursor.is_none(),
             },
             has_consul: given.enable_consul_catalog,
         })
-    }
-
-    /// Lets DNS look host names up at the resolvers of `/etc/resolv.conf`.
-    pub fn use_system_resolvers(&mut self) {
-        self.zones.uses_system_resolvers = true;
     }
 
     /// Whether DNS or the catalog is asked for.
@@ -187,7 +185,7 @@ pub(crate) mod tests {
             listen_catalog: "http://127.0.0.1:8500/".to_owned(),
             dns_domain: "Quorate.".to_owned(),
             dns_ttl: Duration::from_secs(5),
-            dns_recursor: Vec::new(),
+            dns_recursor: Some(Vec::new()),
             dns_skydns_zone: vec!["example.org".to_owned(), "10.in-addr.arpa.".to_owned()],
             enable_consul_catalog: true,
             datacenter: "dc1".to_owned(),
@@ -204,11 +202,11 @@ pub(crate) mod tests {
         };
         assert_eq!(flag(|_| {}), None);
         assert_eq!(
-            flag(|given| given.dns_recursor = vec!["::1".into(), "127.0.0.1:53".into()]),
+            flag(|given| given.dns_recursor = Some(vec!["::1".into(), "127.0.0.1:53".into()])),
             None
         );
         assert_eq!(
-            flag(|given| given.dns_recursor = vec!["localhost".into()]),
+            flag(|given| given.dns_recursor = Some(vec!["localhost".into()])),
             Some("dns-recursor")
         );
         assert_eq!(

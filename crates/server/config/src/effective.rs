@@ -698,7 +698,7 @@ fn services(given: &Given) -> services::Given {
         listen_dns: given.list("listen-dns"),
         dns_domain: given.text("dns-domain"),
         dns_ttl: positive(given, "dns-ttl").unwrap_or_default(),
-        dns_recursor: given.list("dns-recursor"),
+        dns_recursor: (given.is_given("dns-recursor")).then(|| given.list("dns-recursor")),
         dns_skydns_zone: given.list("dns-skydns-zone"),
         listen_catalog: given.text("listen-catalog"),
         enable_consul_catalog: given.flag("enable-consul-catalog"),

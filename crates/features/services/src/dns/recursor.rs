@@ -1,4 +1,4 @@
-//! Asks the resolvers of `--dns-recursor` for the addresses of a host name in another zone.
+//! Asks the resolvers of `--dns-recursor` or the system for the addresses of a host in another zone.
 //!
 //! Only names in stored keys are looked up, never a client's question, so this is not an open resolver.
 

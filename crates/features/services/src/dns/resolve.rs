@@ -368,7 +368,9 @@ impl Search<'_> {
         self.expires_ms = self.expires_ms.min(now_ms + EXTERNAL_MEMO_MS);
         let Some(addresses) = &lookup.addresses else {
             self.has_unresolved = true;
-            self.note = Some(format!("{host}: the lookup failed; check --dns-recursor"));
+            self.note = Some(format!(
+                "{host}: the lookup failed; check --dns-recursor, or else /etc/resolv.conf"
+            ));
             return Vec::new();
         };
         let ttl = Ttl(lookup.remaining_s(now_ms), None);

@@ -45,17 +45,14 @@ pub(crate) fn settings(given: &ArgMatches) -> Result<Settings, String> {
         listen_catalog: text("listen-catalog"),
         dns_domain: text("dns-domain"),
         dns_ttl: given.duration("dns-ttl"),
-        dns_recursor: list("dns-recursor"),
+        dns_recursor: crate::shared_flags::is_given(given, "dns-recursor")
+            .then(|| list("dns-recursor")),
         dns_skydns_zone: list("dns-skydns-zone"),
         enable_consul_catalog: given.is_on("enable-consul-catalog"),
         datacenter: text("services-datacenter"),
         prefix: given.list("services-prefix").join(","),
     });
-    let mut settings = settings.map_err(|why| why.to_string())?;
-    if !crate::shared_flags::is_given(given, "dns-recursor") {
-        settings.use_system_resolvers();
-    }
-    Ok(settings)
+    settings.map_err(|why| why.to_string())
 }
 
 /// The programs that the flags of `quorate agent` let register.

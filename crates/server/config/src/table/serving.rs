@@ -201,7 +201,7 @@ pub(super) const SERVICES: &[Row] = &[
     Row::new("dns-ttl", Duration, "5s", "", Works,
         "TTL of service records; less for a v2 key that is about to expire."),
     Row::new("dns-recursor", List, "", "", Works,
-        "Upstream resolvers (IP[:PORT]) for instance host names and CNAME targets in other zones."),
+        "Upstream resolvers (IP[:PORT]) for host names in other zones. If unset, those of /etc/resolv.conf."),
     Row::new("dns-skydns-zone", Strings, "", "", Works,
         "Zones served from the keys under /skydns, as with CoreDNS's etcd plugin."),
     Row::new("listen-catalog", Text, "", "", Works,

@@ -172,6 +172,22 @@ fn run_through(forwarder: &Program, args: &str, config: &str, without_recursor: 
 }
 
 #[test]
+fn by_default_a_member_resolves_stored_host_names_and_no_others() {
+    let quorate = need!("services", programs::quorate());
+    let client = need!("services", tool("dig"));
+    let hosts = [1, 2].map(|n| format!("--host-record=db{n}.corp.test,10.2.0.{n}"));
+    let system = need!("services", conformance::dns::Dns::start(&hosts));
+    let (server, dns, _) = member(&system.asked_by(&quorate), "");
+    put(&server, "services/pg/1", "db1.corp.test:5432");
+    put(&server, "services/pg/2", "db2.corp.test:5432");
+
+    until("both hosts are resolved", || {
+        ask(&client, dns, "pg.service.quorate A") == "NOERROR,10.2.0.1,10.2.0.2"
+    });
+    assert_eq!(ask(&client, dns, "db1.corp.test A"), "REFUSED");
+}
+
+#[test]
 fn names_resolve_through_dnsmasq() {
     let dnsmasq = need!("services", programs::peer("dnsmasq", "bin/dnsmasq"));
     let config = example("/etc/dnsmasq.d/quorate.conf")
