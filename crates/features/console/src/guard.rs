@@ -3,10 +3,9 @@
 //! A browser shows its client certificate for any page. So each call needs a header of its own, which
 //! another origin may send only after a preflight, and no preflight allows it.
 
-use std::net::IpAddr;
-
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
 use transport::grpc::body::Body;
+use transport::origins;
 
 /// The header of every call. For `quorate console` its value is the session's secret.
 pub const HEADER: &str = "x-quorate-console";
@@ -21,8 +20,8 @@ pub fn check_host(
     is_tls: bool,
     is_known: impl Fn(&str) -> bool,
 ) -> Result<(), Box<Response<Body>>> {
-    let (name, _) = transport::origins::split_port(host(uri, headers));
-    if is_tls || name.parse::<IpAddr>().is_ok() || name == "localhost" || is_known(name) {
+    let (name, _) = origins::split_port(host(uri, headers));
+    if is_tls || origins::is_fixed(name) || is_known(name) {
         return Ok(());
     }
     let text = "the console is not served under this host name; use the IP address, or list the name in --host-whitelist";

@@ -6,7 +6,8 @@ import { networkInterfaces } from 'node:os';
 import { test } from 'node:test';
 import { Member, cluster, freePort, open, until } from './harness.js';
 
-const [member] = await cluster(1, ['--bcrypt-cost=4']);
+// The console keeps other sites out even where the options allow them.
+const [member] = await cluster(1, ['--bcrypt-cost=4', '--cors=*', '--host-whitelist=*']);
 await member.putMany([['/app/title', 'Shop'], ['/app/drafts/one', 'text'], ['/secret/key', 'hidden']]);
 
 async function signIn({ page, write, confirm }, name, password) {

@@ -27,7 +27,6 @@ pub(super) const ACCESS_OPTIONS: &[&str] = &[
     "peer-cert-allowed-hostname",
     "tls-min-version",
     "cipher-suites",
-    "cors",
     "host-whitelist",
     "root-password",
     "root-password-file",

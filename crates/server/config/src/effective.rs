@@ -92,9 +92,9 @@ pub struct Config {
     pub managed_dir: Option<PathBuf>,
     pub managed_cert_lifetime: Duration,
     pub managed_cert_hosts: Vec<String>,
-    /// Accepted origins of CORS. `*`: all.
+    /// Origins of the web pages that are served. `*`: all.
     pub cors: Vec<String>,
-    /// Host names accepted in plain HTTP requests. `*`: all.
+    /// Host names accepted in plain HTTP requests. `*`: all. Empty: only browsers are checked.
     pub host_whitelist: Vec<String>,
     /// Auth tokens and password hashing.
     pub auth: Auth,
@@ -151,6 +151,16 @@ pub struct Urls {
 }
 
 impl Urls {
+    /// The hosts of all TCP URLs, which the server knows as its own.
+    pub fn host_names(&self) -> Vec<String> {
+        let listening = self.listening().into_iter().flat_map(|(_, urls)| urls);
+        let urls = listening
+            .chain(&self.advertise_peer)
+            .chain(&self.advertise_client);
+        let urls = urls.filter(|url| !url.is_socket());
+        urls.map(|url| url.hostname().to_owned()).collect()
+    }
+
     /// The options that name listeners, in the order in which a member binds them.
     pub fn listening(&self) -> [(&'static str, &[Url]); 4] {
         [

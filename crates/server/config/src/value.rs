@@ -193,7 +193,7 @@ fn read_size(text: &str) -> Option<u64> {
 
 fn read_origins(text: &str) -> Result<Value, String> {
     if text.is_empty() || text == "*" {
-        return Ok(Value::List(vec![text.to_owned()]));
+        return Ok(Value::List(split(text)));
     }
     let mut origins = Vec::new();
     for origin in text.split(',').map(str::trim) {

@@ -202,6 +202,7 @@ pub(super) fn settings(
         version_for_peers: config.version_for_peers,
         enable_v2: config.enable_v2,
         host_whitelist: config.host_whitelist.clone(),
+        own_names: config.urls.host_names(),
         cors: config.cors.clone(),
         warning_apply: config.monitoring.warning_apply,
         nospace_heals: config.nospace_heals,

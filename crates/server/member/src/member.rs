@@ -94,9 +94,9 @@ pub struct Settings {
     pub version_for_peers: Option<Version>,
     /// Whether the v2 API is served.
     pub enable_v2: bool,
-    /// Host names that plain HTTP/1 requests may use. Empty, or with `*`: any.
+    /// This and the next two are read through [`Settings::origin_lists`].
     pub host_whitelist: Vec<String>,
-    /// Origins of web pages that may read responses. Empty, or with `*`: any.
+    pub own_names: Vec<String>,
     pub cors: Vec<String>,
     /// Batches and ranges that take longer than this are logged.
     pub warning_apply: Duration,
@@ -134,6 +134,17 @@ pub struct Settings {
     pub has_open_port: bool,
 }
 
+impl Settings {
+    /// The host names and web pages that every port serves.
+    pub fn origin_lists(&self) -> transport::origins::Lists<'_> {
+        transport::origins::Lists {
+            hosts: &self.host_whitelist,
+            own_names: &self.own_names,
+            origins: &self.cors,
+        }
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Settings {
@@ -148,6 +159,7 @@ impl Default for Settings {
             version_for_peers: None,
             enable_v2: true,
             host_whitelist: Vec::new(),
+            own_names: Vec::new(),
             cors: Vec::new(),
             warning_apply: Duration::from_millis(100),
             nospace_heals: true,

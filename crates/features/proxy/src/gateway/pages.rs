@@ -5,19 +5,18 @@
 //! is buffered, and no request is too large or too malformed to be judged.
 
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use transport::http_message::{Chunks, Framing, Headers};
-use transport::origins::{Lists, Sender, split_port};
+use transport::origins::{Lists, Sender, Target};
 
 /// The rest of a longer line is ignored.
 const LINE_BYTES_MAX: usize = 512;
 /// The first value of each of these is kept.
-const HEADERS: [&str; 10] = [
+const HEADERS: [&str; 11] = [
     "accept-language",
     "content-length",
     "host",
@@ -26,6 +25,7 @@ const HEADERS: [&str; 10] = [
     "sec-fetch-mode",
     "sec-fetch-site",
     "sec-purpose",
+    "sec-websocket-key",
     "transfer-encoding",
     "user-agent",
 ];
@@ -138,22 +138,10 @@ impl Head {
             is_tls: false,
             header,
         };
-        let (host, _) = split_port(str::from_utf8(sender.host).unwrap_or_default());
-        let may_be_rebound = host != "localhost" && host.parse::<IpAddr>().is_err();
-        if !sender.may_be_page() {
-            // A rebound page can replace `User-Agent`, but cannot remove `Accept-Language`. Node
-            // sends that too, but with `Sec-Fetch-Mode`, which such a page cannot send.
-            let is_disguised =
-                header("accept-language").is_some() && header("sec-fetch-mode").is_none();
-            return may_be_rebound && is_disguised;
-        }
-
-        // An empty list would allow all origins.
-        let lists = Lists {
-            hosts: &[],
-            origins: &["none".to_owned()],
-        };
-        may_be_rebound || method == "OPTIONS" || lists.check(&sender).refusal(true).is_some()
+        // The member would answer a preflight by its own `--cors`.
+        let is_preflight = method == "OPTIONS" && sender.may_be_page();
+        let access = Lists::default().check(&sender);
+        is_preflight || access.refusal(Target::WritesOnGet).is_some()
     }
 }
 
@@ -245,6 +233,7 @@ mod tests {
             ("gateway.example", "User-Agent: curl/8", false),
             ("db", "accept-language: *\nsec-fetch-mode: cors", false),
             ("db", "User-Agent: Mozilla/5.0 PowerShell/7.4", false),
+            ("db", "Origin: http://db:1\nSec-WebSocket-Key: a", false),
             ("[::1]", "Sec-Fetch-Site: none", false),
             ("localhost", "Sec-Fetch-Site: same-origin", false),
             ("127.0.0.1", "Origin: http://127.0.0.1:1", false),

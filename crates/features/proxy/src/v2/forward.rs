@@ -15,7 +15,7 @@ use go::read_bool;
 use percent_encoding::percent_decode_str;
 use tokio::time::sleep;
 use transport::listen::{Remote, Stream};
-use transport::origins::{Access, Lists, NOSNIFF, Sender};
+use transport::origins::{Access, Lists, NOSNIFF, Sender, Target};
 use transport::streams::{JSON_FILLER, QUIET_MAX, UNBUFFERED};
 use transport::url::Url;
 
@@ -62,6 +62,7 @@ pub(crate) struct Forwarder {
     pub metrics: Metrics,
     pub readonly: bool,
     pub host_whitelist: Vec<String>,
+    pub own_names: Vec<String>,
     pub cors: Vec<String>,
 }
 
@@ -122,7 +123,12 @@ impl Forwarder {
             method: request.method.clone(),
             access: self.access(&request, remote),
         };
-        let mut own = match (asked.access.refusal(is_new), path, asked.method.as_str()) {
+        let target = if is_new {
+            Target::WritesOnGet
+        } else {
+            Target::Ordinary
+        };
+        let mut own = match (asked.access.refusal(target), path, asked.method.as_str()) {
             (Some(refusal), ..) => LocalResponse::no_access(refusal),
             // A member with another list would allow the request that follows.
             (_, _, "OPTIONS") if asked.access.is_restricted() => LocalResponse::new(200, "", ""),
@@ -162,6 +168,7 @@ impl Forwarder {
     fn access(&self, request: &Request, remote: &Remote) -> Access {
         let lists = Lists {
             hosts: &self.host_whitelist,
+            own_names: &self.own_names,
             origins: &self.cors,
         };
         lists.check(&Sender {
@@ -419,7 +426,7 @@ fn head_for(answer: &UpstreamResponse, asked: &RequestContext, keeps_alive: bool
     out
 }
 
-/// Sets the headers for browsers. Without a list of its own, the proxy leaves CORS to the members.
+/// Sets the headers for browsers. Where the proxy restricts nothing, it leaves CORS to the members.
 fn protect(headers: &mut Headers, access: &Access) {
     if !access.is_restricted() {
         return headers.set(NOSNIFF.0, NOSNIFF.1);

@@ -44,6 +44,7 @@ pub struct Options {
     pub readonly: bool,
     /// Allowed host names and origins. Those of the members count, too.
     pub host_whitelist: Vec<String>,
+    pub own_names: Vec<String>,
     pub cors: Vec<String>,
     /// Folder for the list of members; it is created.
     pub folder: PathBuf,
@@ -131,6 +132,7 @@ async fn serve(options: &Options) -> Result<i32, String> {
         metrics: Metrics::default(),
         readonly: options.readonly,
         host_whitelist: options.host_whitelist.clone(),
+        own_names: options.own_names.clone(),
         cors: options.cors.clone(),
     });
     let follow = async {

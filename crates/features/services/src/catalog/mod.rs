@@ -13,7 +13,6 @@ mod prometheus;
 mod responses;
 
 use std::cell::Ref;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -430,8 +429,7 @@ fn unavailable(why: &str) -> Refusal {
 /// Without headers of CORS, a web page can read an answer only if its own name was bound to this address.
 fn refuse_rebinding(head: &Parts) -> Result<(), Refusal> {
     let sender = origins::sender_of((&head.method, &head.uri, &head.headers), false);
-    let (host, _) = origins::split_port(str::from_utf8(sender.host).unwrap_or_default());
-    if sender.may_be_page() && host != "localhost" && host.parse::<IpAddr>().is_err() {
+    if sender.may_be_rebound() {
         let text = "browsers must access the catalog by IP address";
         return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
     }

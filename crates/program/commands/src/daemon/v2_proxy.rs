@@ -25,6 +25,7 @@ fn options(config: &Config) -> Options {
         reuse_port: config.socket.reuse_port,
         readonly: proxy.mode == ProxyMode::Readonly,
         host_whitelist: config.host_whitelist.clone(),
+        own_names: config.urls.host_names(),
         cors: config.cors.clone(),
         folder: config.data_dir.join("proxy"),
         source: match &config.bootstrap.discovery {

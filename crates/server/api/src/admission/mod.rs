@@ -43,6 +43,7 @@ use futures_util::future::Either;
 use member::{Error, Overload};
 
 pub(crate) use self::limits::{Budgets, Limits};
+pub(crate) use self::refusals::log_refused_page;
 pub(crate) use client::{Anonymous, Client, agent_identity};
 use permit::Held;
 pub(crate) use permit::Permit;

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use http::{HeaderMap, HeaderValue};
 use member::Overload;
 
 use super::Client;
@@ -17,13 +18,41 @@ pub(crate) struct Refusals {
     /// Calls refused since the last line.
     count: Cell<u64>,
     denial_logged: Cell<Option<Instant>>,
+    page_logged: Cell<Option<Instant>>,
+}
+
+/// Whether the pause after the last line is over. If so, starts the next one.
+fn is_due(logged: &Cell<Option<Instant>>) -> bool {
+    let is_due = logged.get().is_none_or(|at| at.elapsed() >= PAUSE);
+    if is_due {
+        logged.set(Some(Instant::now()));
+    }
+    is_due
+}
+
+/// Logs a request that is refused for its host name or origin, because a page cannot read why.
+pub(crate) fn log_refused_page(client: &impl Client, headers: &HeaderMap, reason: &'static str) {
+    if is_due(&client.shard().limits.refusals.page_logged) {
+        let header = |name: &str| {
+            let value = headers
+                .get(name)
+                .map(HeaderValue::as_bytes)
+                .unwrap_or_default();
+            String::from_utf8_lossy(&value[..value.len().min(256)])
+        };
+        tracing::warn!(
+            remote = client.caller().address(),
+            host = &*header("host"),
+            origin = &*header("origin"),
+            reason,
+            "refused an HTTP request"
+        );
+    }
 }
 
 /// Logs why a host may not make a change. The client gets only etcd's "permission denied".
 pub(crate) fn denied(client: &impl Client, user: &str, key: &[u8], reason: &'static str) {
-    let logged = &client.shard().limits.refusals.denial_logged;
-    if logged.get().is_none_or(|at| at.elapsed() >= PAUSE) {
-        logged.set(Some(Instant::now()));
+    if is_due(&client.shard().limits.refusals.denial_logged) {
         tracing::warn!(
             remote = client.caller().address(),
             user,
@@ -46,8 +75,7 @@ pub(crate) fn note(client: &impl Client, why: Overload) -> Overload {
 
     let Refusals { logged, count, .. } = &client.shard().limits.refusals;
     count.set(count.get() + 1);
-    if logged.get().is_none_or(|at| at.elapsed() >= PAUSE) {
-        logged.set(Some(Instant::now()));
+    if is_due(logged) {
         let calls = count.take();
         tracing::warn!(
             remote = client.caller().address(),

@@ -2,16 +2,20 @@
 //! [`transport::origins`].
 
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
-use member::Settings;
+use proto::routes::Route;
 use transport::grpc::body::Body;
-use transport::origins::{Lists, OriginError};
+use transport::origins::{OriginError, Target};
 
-use super::{error, with_type};
+use super::{error, v2, with_type};
 
-pub(crate) fn lists(settings: &Settings) -> Lists<'_> {
-    Lists {
-        hosts: &settings.host_whitelist,
-        origins: &settings.cors,
+/// Classifies a decoded path.
+pub(crate) fn target(path: &[u8]) -> Target {
+    if path == v2::discovery_token::PATH.as_bytes() {
+        Target::WritesOnGet
+    } else if Route::Console.path().fits(path) || Route::Root.path().fits(path) {
+        Target::Console
+    } else {
+        Target::Ordinary
     }
 }
 

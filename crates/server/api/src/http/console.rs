@@ -28,7 +28,6 @@ use transport::Caller;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
 use transport::grpc::status::Status;
-use transport::url::Url;
 
 use super::routes::Exchange;
 use super::{admin, not_found, top, v2, v3};
@@ -86,19 +85,7 @@ async fn serve(exchange: Exchange<'_>) -> Response<Body> {
     let client = exchange.client;
     let headers = request.headers();
     let member = &client.shard.member;
-    let is_known = |name: &str| {
-        let view = member.view.load();
-        let own = view.members().get(member.member_id);
-        let urls = own.into_iter().flat_map(|own| &own.client_urls);
-        member
-            .settings()
-            .host_whitelist
-            .iter()
-            .any(|known| known == name)
-            || urls
-                .flat_map(|url| Url::parse(url))
-                .any(|url| url.hostname() == name)
-    };
+    let is_known = |name: &str| member.settings().origin_lists().knows(name);
     if let Err(refusal) = guard::check_host(
         (request.uri(), headers),
         client.caller.remote.is_tls,

@@ -29,7 +29,7 @@ use transport::Incoming;
 use transport::grpc::body::Body;
 use transport::origins::{self, Access};
 
-use crate::admission::Anonymous;
+use crate::admission::{self, Anonymous};
 use crate::shard::Shard;
 use process::FileLimit;
 use routes::Exchange;
@@ -41,7 +41,7 @@ pub(crate) async fn answer(
     request: Request<()>,
     body: Incoming,
 ) -> Response<Body> {
-    let lists = access::lists(shard.member.settings());
+    let lists = shard.member.settings().origin_lists();
     let access = lists.check(&origins::sender(&request, caller.remote.is_tls));
     let client = Anonymous {
         shard,
@@ -73,9 +73,9 @@ async fn respond(
     }
 
     let path = go::url::path_unescape(request.uri().path().as_bytes());
-    // Creating a discovery token is a write, although its method is GET.
-    let get_writes = path.as_deref() == Ok(v2::discovery_token::PATH.as_bytes());
-    if let Some(refusal) = access.refusal(get_writes) {
+    let target = access::target(path.as_deref().unwrap_or_default());
+    if let Some(refusal) = access.refusal(target) {
+        admission::log_refused_page(client, request.headers(), refusal.reason);
         return access::refused(refusal);
     }
     if request.method() == Method::OPTIONS {

@@ -65,10 +65,10 @@ pub(super) const SECURITY: &[Row] = &[
         "Minimum TLS version: TLS1.2 or TLS1.3.").shared(Equal),
     Row::new("tls-max-version", Text, "", "567", Works,
         "Maximum TLS version: TLS1.2, TLS1.3, or empty for the latest supported."),
-    Row::new("cors", Origins, "*", "234567", Works,
-        "Comma-separated origins allowed by CORS; * or empty allows all."),
-    Row::new("host-whitelist", Strings, "*", "4567", Works,
-        "Host names allowed in the Host header of requests without TLS; * or empty allows all."),
+    Row::new("cors", Origins, "", "234567", Works,
+        "Comma-separated origins of web pages that may use the HTTP API; * allows all."),
+    Row::new("host-whitelist", Strings, "", "4567", Works,
+        "Host names allowed in requests without TLS; * allows all, and empty restricts only browsers."),
 ];
 
 #[rustfmt::skip]

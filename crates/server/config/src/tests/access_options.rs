@@ -49,7 +49,7 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
             "PEER.client-cert-auth?",
         ),
         ("PEER: {allowed-cns: [a]}", "PEER.allowed-cn?"),
-        ("PEER: {cors: 'https://a'}", "did you mean cors?"),
+        ("PEER: {host-whitelist: a}", "did you mean host-whitelist?"),
         ("client-cert-auth: true", "CLIENT.client-cert-auth?"),
         ("peer-trusted-ca-file: a", "PEER.trusted-ca-file?"),
         ("peer-crl-file: a", "PeerTLSInfo.CRLFile?"),
@@ -90,7 +90,6 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
             "PeerTLSInfo: {AllowedCN: a}\nPEER: {allowed-cn: []}",
             "this overrides it",
         ),
-        ("cros: 'https://a'", "did you mean cors?"),
         ("host-white-list: a", "did you mean host-whitelist?"),
         ("tls-min-verison: TLS1.3", "did you mean tls-min-version?"),
         ("enable_v2: false", "did you mean enable-v2?"),
@@ -116,6 +115,8 @@ fn a_misspelled_or_misplaced_key_that_would_close_a_door_stops_the_start() {
 fn other_keys_without_effect_do_not() {
     for (file, warnings) in [
         ("nmae: a\ncomment: b", 2),
+        // The default allows fewer origins than any list.
+        ("cros: 'https://a'", 1),
         (
             "CLIENT: {client-cert-auht: false, trusted-ca: '', crl-file: , comment: a}",
             4,

@@ -40,6 +40,38 @@ feature-gates: LeaseCheckpoint=true
 ";
 
 #[test]
+fn only_an_explicit_wildcard_allows_all_web_pages() {
+    let file = &["--config-file=/c.yml"][..];
+    for (args, env, text) in [
+        (&[][..], &[][..], None),
+        (&["--cors=", "--host-whitelist="], &[], None),
+        (&[], &[("ETCD_CORS", ""), ("ETCD_HOST_WHITELIST", "")], None),
+        (file, &[], Some(SAMPLE)),
+        (file, &[], Some("cors: ''\nhost-whitelist: []")),
+    ] {
+        let (config, _) = run_in(args, env, text);
+        assert!(config.cors.is_empty(), "{args:?} {env:?} {text:?}");
+        assert!(
+            config.host_whitelist.is_empty(),
+            "{args:?} {env:?} {text:?}"
+        );
+    }
+
+    for (args, env, text) in [
+        (&["--cors=*", "--host-whitelist=*"][..], &[][..], None),
+        (
+            &[],
+            &[("ETCD_CORS", "*"), ("ETCD_HOST_WHITELIST", "*")],
+            None,
+        ),
+        (file, &[], Some("cors: '*'\nhost-whitelist: '*'")),
+    ] {
+        let (config, _) = run_in(args, env, text);
+        assert_eq!([config.cors, config.host_whitelist], [["*"], ["*"]]);
+    }
+}
+
+#[test]
 fn a_file_like_the_sample_is_understood() {
     let (config, notes) = run_in(&["--config-file=/c.yml"], &[], Some(SAMPLE));
     assert_eq!(

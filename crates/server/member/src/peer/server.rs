@@ -20,7 +20,7 @@ use state::membership::{Member as ClusterMember, id_from_hex, id_to_hex};
 use tokio::sync::Semaphore;
 use transport::dial;
 use transport::listen::{Accepted, Listener, Remote, Security, SocketOptions, Stream};
-use transport::origins::{self, Access, Lists};
+use transport::origins::{self, Access, Target};
 use transport::timed::Timed;
 use transport::tls::{Acceptor, Address, TlsIdentity};
 use transport::url::Url;
@@ -217,16 +217,15 @@ impl Port {
         request: Request<Incoming>,
         certified: Option<ca::Binding>,
     ) -> Response<Body> {
-        let settings = self.member.settings();
-        let lists = Lists {
-            hosts: &settings.host_whitelist,
-            origins: &settings.cors,
-        };
+        let lists = self.member.settings().origin_lists();
         let access = {
             let sender = origins::sender(&request, false);
-            sender.may_be_page().then(|| lists.check(&sender))
+            sender.may_be_browser().then(|| lists.check(&sender))
         };
-        let answer = match access.as_ref().and_then(|access| access.refusal(false)) {
+        let refusal = access
+            .as_ref()
+            .and_then(|access| access.refusal(Target::Ordinary));
+        let answer = match refusal {
             Some(refusal) => Err(refuse(refusal.status, refusal.body.trim_end())),
             None => self.answer(request, certified).await,
         };

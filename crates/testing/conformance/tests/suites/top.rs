@@ -248,7 +248,7 @@ fn json_and_v2_requests_count_and_names_stay_text() {
         member,
         "GET",
         "/quorate/top",
-        "Origin: http://other.test\r\n",
+        "Sec-Fetch-Site: same-origin\r\n",
         "",
     );
     assert_eq!(page.unwrap().status, 403);

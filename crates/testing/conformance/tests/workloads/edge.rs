@@ -145,7 +145,9 @@ fn a_browser_writes_reads_and_watches_over_http_2() {
     let chromium = need!(suite, programs::peer("chromium", "bin/chromium"));
     let program = need!(suite, programs::quorate());
     let world = World::default();
-    let server = Launch::new(&program).https().flags(world.open()).start();
+    // A page from a file has no origin that could be listed.
+    let launch = Launch::new(&program).https().flags(["--cors=*"]);
+    let server = launch.flags(world.open()).start();
     let page = programs::repository().join("crates/testing/conformance/clients/browser/page.html");
     let mut browser = Command::new(&chromium.path)
         // The port keeps it running after the page has loaded.

@@ -194,10 +194,12 @@ fn only_root_manages_tokens_and_certificates_and_the_issuer_chooses_the_names() 
     assert_eq!(send("", "hosts", json!(["127.0.0.1"])), 400);
     assert_eq!(send("", "is_ca", json!(true)), 400);
     assert_eq!(send("", "name", json!("a,CN=root")), 400);
-    assert_eq!(
-        send("Origin: https://example.com\r\n", "name", json!("a")),
-        403
-    );
+    for page in [
+        "Origin: https://example.com\r\n",
+        "Sec-Fetch-Site: same-origin\r\n",
+    ] {
+        assert_eq!(send(page, "name", json!("a")), 403, "{page}");
+    }
     assert_eq!(send("", "name", json!("a")), 200);
     assert_eq!(one.list("cert").len(), 2);
 }

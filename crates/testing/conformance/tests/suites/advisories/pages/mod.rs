@@ -1,4 +1,4 @@
-//! Web pages of other origins against `--cors`: their headers on every route, and a real browser.
+//! Web pages against the defaults and `--cors`: their headers on every route, and a real browser.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,6 +14,7 @@ use conformance::server::{HttpReply, Launch, Server, free_ports, http, http_with
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 
 const CORS: &str = "--cors=https://good.test:443";
+const OPEN: [&str; 2] = ["--cors=*", "--host-whitelist=*"];
 const BROWSER: &str = "User-Agent: Mozilla/5.0\r\n";
 
 /// Headers of pages that are not listed.
@@ -79,10 +80,13 @@ fn cve_2018_1098_with_a_list_of_origins_every_route_refuses_other_pages() {
         &format!("--listen-metrics-urls=http://{metrics}"),
     ];
     let listed = Launch::new(&program).flags(flags).start();
-    let open = Launch::new(&program).flags(["--enable-pprof"]).start();
+    let open = Launch::new(&program)
+        .flags(OPEN)
+        .flags(["--enable-pprof"])
+        .start();
     [&listed, &open].into_iter().for_each(Server::settle_v2);
     let listed_proxy = proxy_of(&program, &open, &[CORS]);
-    let open_proxy = proxy_of(&program, &listed, &[]);
+    let open_proxy = proxy_of(&program, &listed, &OPEN);
     let of_members = CLIENT_ROUTES
         .iter()
         .filter(|route| !route.contains("/metrics"));
@@ -125,11 +129,71 @@ fn cve_2018_1098_with_a_list_of_origins_every_route_refuses_other_pages() {
             assert_eq!(log_index(member), before, "{route}");
         }
     }
-    // Without a list every page is served, as in etcd.
+    // With `*` every page is served, as in etcd.
     for route in CLIENT_ROUTES {
         let reply = send(open.socket(), route, "Origin: https://evil.test\r\n");
         assert!(reply.status < 300, "{route}");
         assert_eq!(reply.header("access-control-allow-origin"), Some("*"));
+    }
+}
+
+/// The status of a GET under a host name.
+fn status_at(server: SocketAddr, host: &str, path: &str, headers: &str) -> u16 {
+    let mut stream = TcpStream::connect(server).expect("a connection");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).expect("sent");
+    let mut line = String::new();
+    BufReader::new(stream)
+        .read_line(&mut line)
+        .expect("an answer");
+    let status = line.split(' ').nth(1).and_then(|code| code.parse().ok());
+    status.expect("a status")
+}
+
+#[test]
+fn by_default_every_port_refuses_other_pages_and_rebound_names_but_no_program() {
+    let program = need!("default origins", programs::quorate());
+    let member = Server::start(&program);
+    member.settle_v2();
+    let proxy = proxy_of(&program, &member, &[]);
+    let peer_port = member.peer_address().parse().expect("an address");
+    for (server, path) in [
+        (member.socket(), "/v2/keys/"),
+        (peer_port, "/members"),
+        // The proxy answers this itself.
+        (proxy.socket(), "/metrics"),
+    ] {
+        for headers in FOREIGN {
+            let headers = format!("{BROWSER}{headers}\r\n");
+            assert_eq!(
+                status_at(server, "127.0.0.1:2", path, &headers),
+                403,
+                "{path} {headers}"
+            );
+        }
+        let disguised = "User-Agent: curl/8\r\nAccept-Language: en\r\n";
+        for headers in [BROWSER, disguised] {
+            assert_eq!(status_at(server, "evil.test", path, headers), 421, "{path}");
+            assert_eq!(
+                status_at(server, "localhost:1", path, headers),
+                200,
+                "{path}"
+            );
+        }
+        assert_eq!(status_at(server, "balancer.test", path, ""), 200, "{path}");
+    }
+    conformance::proxies::until("the refusal is logged", || {
+        member.log().contains("not listed in --cors").then_some(())
+    });
+
+    // A link may lead to the console, but no other page calls its API.
+    let linked = format!("{BROWSER}Sec-Fetch-Site: cross-site\r\nX-Quorate-Console: 1\r\n");
+    for (path, status) in [("/console/", 200), ("/console/api/session", 403)] {
+        assert_eq!(
+            status_at(member.socket(), "localhost", path, &linked),
+            status,
+            "{path}"
+        );
     }
 }
 
@@ -236,12 +300,12 @@ fn cve_2018_1098_in_a_browser_only_a_listed_page_reads_and_writes() {
     let program = need!("Chromium", programs::quorate());
     let (port, reports) = serve_page();
     let cors = format!("--cors=http://good.test:{port}");
-    let (listed, open) = (
-        Launch::new(&program).flags([&cors]).start(),
-        Server::start(&program),
-    );
-    let proxy = proxy_of(&program, &open, &[&cors]);
-    for member in [&listed, &open] {
+    let flags = [cors.as_str(), "--host-whitelist=db.test,127.0.0.1"];
+    let listed = Launch::new(&program).flags(flags).start();
+    let open = Launch::new(&program).flags(OPEN).start();
+    let usual = Server::start(&program);
+    let proxy = proxy_of(&program, &open, &flags);
+    for member in [&listed, &open, &usual] {
         send(member.socket(), "PUT /v3/text/secret window.leaked = 1", "");
     }
     // The page, the server as the page names it, its member, the reads and the writes that work.
@@ -280,6 +344,7 @@ fn cve_2018_1098_in_a_browser_only_a_listed_page_reads_and_writes() {
         ("evil.test", "hidden", "127.0.0.1", &listed, &listed, "", ""),
         ("127.0.0.1", "hidden", "127.0.0.1", &listed, &listed, "", ""),
         ("evil.test", "hidden", "db.test", &proxy, &open, "", ""),
+        ("evil.test", "hidden", "127.0.0.1", &usual, &usual, "", ""),
     ];
     let address = |number: usize| {
         let (site, path, host, server, ..) = steps.get(number)?;
