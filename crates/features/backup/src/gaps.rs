@@ -5,7 +5,9 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::Entry;
 
 use crate::replay::{content_of, corrupt};
-use crate::{Failure, Inventory, Plan, Point, Span, Store, TargetPoint, Timeline, content};
+use crate::{
+    Failure, Inventory, Plan, Point, Retention, Span, Store, TargetPoint, Timeline, content,
+};
 
 /// [`late_writes`] reads at most this many objects.
 const OBJECTS_MAX: usize = 16;
@@ -15,6 +17,14 @@ const OBJECTS_MAX: usize = 16;
 pub struct Gap {
     pub after: Point,
     pub until: Point,
+}
+
+impl Gap {
+    /// Whether the gap reaches into the period in which every point should be restorable.
+    #[must_use]
+    pub fn violates(self, retention: Retention, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.until.time_ms) <= retention.log_ms
+    }
 }
 
 impl Inventory {

@@ -78,6 +78,15 @@ impl History {
     }
 }
 
+impl Inventory {
+    /// The retention that a leader has recorded for the timeline, or else the default one.
+    #[must_use]
+    pub fn retention(&self, timeline: Timeline) -> Retention {
+        let recorded = lineage(self, timeline).find_map(History::recorded_retention);
+        recorded.map_or(Retention::DEFAULT, |(_, periods)| periods)
+    }
+}
+
 /// The timeline, and then those that its cluster wrote or was restored from, newest first.
 fn lineage(inventory: &Inventory, own: Timeline) -> impl Iterator<Item = &History> {
     let earlier = inventory.timelines.range(..own).rev();

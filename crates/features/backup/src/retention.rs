@@ -17,6 +17,13 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// The defaults of the `--backup-keep-*` options.
+    pub(crate) const DEFAULT: Retention = Retention {
+        log_ms: DAY_MS,
+        days: 7,
+        weeks: 5,
+    };
+
     /// Keeps all that can be restored.
     pub(crate) const FOR_EVER: Retention = Retention {
         log_ms: u64::MAX,
@@ -47,6 +54,15 @@ impl Retention {
             days: self.days.max(other.days),
             weeks: self.weeks.max(other.weeks),
         }
+    }
+
+    /// The age of the oldest point that must be restorable.
+    #[must_use]
+    pub fn reach_ms(self) -> u64 {
+        let periods = self.calendar().into_iter();
+        periods.fold(self.log_ms, |reach, (length, count)| {
+            reach.max(length.saturating_mul(count))
+        })
     }
 
     /// The length and the number of the periods whose first full backup is kept.

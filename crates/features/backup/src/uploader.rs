@@ -595,10 +595,8 @@ impl Uploader {
             corruption: cursor.and_then(|cursor| cursor.corruption.clone()),
             full_backup_overdue_ms: (self.schedule.overdue.as_ref())
                 .map_or(0, |(since, _)| now.mono_ms.saturating_sub(*since).max(1)),
-            gap: self.schedule.gap.filter(|gap| {
-                now.wall_ms.saturating_sub(gap.until.time_ms)
-                    <= self.options.settings.retention.log_ms
-            }),
+            gap: (self.schedule.gap)
+                .filter(|gap| gap.violates(self.options.settings.retention, now.wall_ms)),
             vanished_before: self.schedule.vanished_before.filter(|point| {
                 now.wall_ms.saturating_sub(point.time_ms) <= self.options.settings.retention.log_ms
             }),

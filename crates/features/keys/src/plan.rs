@@ -113,7 +113,8 @@ impl Rejection {
     /// The action that the operator must take before a retry can succeed.
     pub fn remedy(self) -> Option<&'static str> {
         match self {
-            Rejection::Modified | Rejection::LeaseExpired => None,
+            Rejection::LeaseExpired => None,
+            Rejection::Modified => Some("review that change"),
             Rejection::TooLarge => Some(
                 "raise --max-request-bytes for the members and this command, and the limit of any \
                  proxy between them",

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use backup::{Failure, Refusal, RestoreContext};
+use backup::{Failure, Inventory, Refusal, RestoreContext, Timeline};
 use clap::ArgMatches;
 use cli::{CommandError, say};
 use storage::disk::OsDiskUnsynced;
@@ -12,7 +12,9 @@ use crate::repository;
 use crate::repository::source::{self, Source, progress};
 use crate::scratch::Scratch;
 use crate::table::{Action, Connection, Row};
-use crate::times::show;
+use crate::times::{self, show};
+
+const EXIT_GAP: u8 = 3;
 
 pub(super) const ROW: Row = Row {
     name: "verify",
@@ -33,6 +35,10 @@ recorded from the live data. It needs free space for the data in `$TMPDIR` or `/
             1,
             "A backup is corrupt or cannot be verified, or a flag is invalid",
         ),
+        (
+            EXIT_GAP,
+            "A gap is open, or is younger than --backup-keep-log",
+        ),
         (128, "Invalid or conflicting arguments"),
     ],
     action: Action::Run(|call| super::checked(call, run)),
@@ -47,8 +53,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     if let [_] = urls[..] {
         let corrupt = "the backups are corrupt; if you have a copy of the repository, add it as a second --from";
         let gaps = test_restore(&all, wanted, &scratch, corrupt)?;
-        conclude(gaps, "The backups are intact.");
-        return Ok(());
+        return gaps.conclude("The backups are intact.");
     }
 
     // `right` is an intact copy to repair from. One that is behind does not qualify, because it may
@@ -56,13 +61,13 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let mut failed = Vec::new();
     let mut right = None;
     let mut is_corrupt = false;
-    let mut gaps = 0;
+    let mut gaps = Gaps::default();
     for (url, (archive, listed)) in urls.iter().zip(&all.copies) {
         say!("copy {url}");
         let own = listed.clone().map_err(CommandError::from);
         let copy = own.and_then(|inventory| all.alone(archive, inventory).with_timeline(wanted));
         let tested = copy.and_then(|copy| test_restore(&copy, wanted, &scratch, "it is corrupt"));
-        gaps = gaps.max(*tested.as_ref().unwrap_or(&0));
+        gaps = gaps.max(tested.as_ref().copied().unwrap_or_default());
         if let Err(why) = tested {
             say!("  FAILED  {}", why.text);
             failed.push(url.as_str());
@@ -76,8 +81,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     }
 
     if failed.is_empty() {
-        conclude(gaps, "The backups are intact in each copy.");
-        return Ok(());
+        return gaps.conclude("The backups are intact in each copy.");
     }
     let failed = failed.join(" and ");
     if let Some(right) = right {
@@ -99,31 +103,67 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     Err(format!("{failed} failed verification. Together the copies are complete, so pass all of them to a restore").into())
 }
 
-fn conclude(gaps: usize, without_gaps: &str) {
-    match gaps {
-        0 => say!("{without_gaps}"),
-        _ => say!(
-            "No object is corrupt, but the backups have {gaps} gap(s) that cannot be restored."
-        ),
+/// The numbers of gaps. The worse result is the greater one.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Gaps {
+    /// These have points that the retention promises.
+    current: usize,
+    /// These remain listed as long as the log around them, which can be for ever.
+    old: usize,
+}
+
+impl Gaps {
+    fn conclude(self, without_gaps: &str) -> Result<(), CommandError> {
+        let Gaps { current, old } = self;
+        if current > 0 {
+            let why = format!(
+                "no object is corrupt, but {current} gap(s) cannot be restored. The leader's next \
+                 full backup ends a gap, which then counts until it is older than --backup-keep-log"
+            );
+            return Err(CommandError::from(why).with_code(EXIT_GAP));
+        }
+
+        if old > 0 {
+            say!("No object is corrupt, and the {old} gap(s) are older than --backup-keep-log.");
+        } else {
+            say!("{without_gaps}");
+        }
+        Ok(())
     }
 }
 
-/// Prints the findings for one timeline or for all, and returns the number of gaps. `corrupt` is
+/// Whether the listing has left out objects that the retention of `newest` may still keep.
+fn omits_retained(inventory: &Inventory, newest: Timeline, wanted: Option<u32>) -> bool {
+    let Some((horizon, _)) = inventory.omitted.horizon else {
+        return false;
+    };
+    if wanted.is_some_and(|number| number > horizon.number) {
+        return false;
+    }
+
+    let mut histories = inventory.timelines.values();
+    let oldest = histories.find_map(|history| Some(history.spans().first()?.from));
+    let reach_ms = inventory.retention(newest).reach_ms();
+    oldest.is_none_or(|oldest| times::now().saturating_sub(oldest.time_ms) < reach_ms)
+}
+
+/// Prints the findings for one timeline or for all, and counts the gaps. `corrupt` is
 /// the error to return for corruption.
 fn test_restore(
     source: &Source,
     wanted: Option<u32>,
     scratch: &Scratch,
     corrupt: &str,
-) -> Result<usize, CommandError> {
-    let (mut problems, mut locked, mut gaps) = (0, 0, 0);
-    // Numbers of the last timeline, and of the last one with a full backup.
-    let (mut last, mut full_backup_stored) = (None, None);
-    for (timeline, history) in &source.inventory.timelines {
-        if wanted.is_some_and(|number| number != timeline.number) {
-            continue;
-        }
+) -> Result<Gaps, CommandError> {
+    let inventory = &source.inventory;
+    let timelines = (inventory.timelines.iter())
+        .filter(|(timeline, _)| wanted.is_none_or(|number| number == timeline.number));
+    let newest = timelines.clone().next_back();
 
+    let (mut problems, mut locked) = (0, 0);
+    let mut gaps = Gaps::default();
+    let mut has_full_backup = false;
+    for (timeline, history) in timelines {
         say!(
             "timeline {} of cluster {:x}",
             timeline.number,
@@ -152,8 +192,16 @@ fn test_restore(
             locked += full_backup.locked;
         }
 
-        for gap in source.inventory.gaps(*timeline) {
-            gaps += 1;
+        let is_newest = newest.is_some_and(|(newest, _)| newest == timeline);
+        for gap in inventory.gaps(*timeline) {
+            // Until a full backup follows a gap, the latest data cannot be restored.
+            let is_open = is_newest && history.restorable() == Some(gap.after);
+            if is_open || gap.violates(inventory.retention(*timeline), times::now()) {
+                gaps.current += 1;
+            } else {
+                gaps.old += 1;
+            }
+
             let (after, until) = (gap.after.text(&show), gap.until.text(&show));
             say!(
                 "  GAP     from {after}\n          to   {until}; no point in between can be restored"
@@ -169,18 +217,15 @@ fn test_restore(
             problems += usize::from(end.is_some_and(|end| mismatch.affects(end.revision)));
         }
 
-        last = Some(timeline.number);
-        if report.full_backups.is_empty() {
+        has_full_backup = !report.full_backups.is_empty();
+        if !has_full_backup {
             say!("  nothing can be restored: there is no complete full backup");
-        } else {
-            full_backup_stored = last;
         }
     }
 
-    let mut timelines = source.inventory.timelines.iter();
-    let newest = timelines.rfind(|(timeline, _)| Some(timeline.number) == last);
+    let is_partial = newest.is_some_and(|(newest, _)| omits_retained(inventory, *newest, wanted));
     let stale = newest.and_then(|(_, history)| history.restorable().filter(|_| history.is_stale()));
-    let why = match (problems, locked, full_backup_stored == last) {
+    let why = match (problems, locked, has_full_backup) {
         (1.., _, _) => corrupt.to_owned(),
         (_, 1.., _) => format!(
             "the checksums match, but {}",
@@ -188,6 +233,11 @@ fn test_restore(
         ),
         (_, _, false) => {
             "the newest timeline has no complete full backup yet; see the log of the cluster's leader"
+                .to_owned()
+        }
+        _ if is_partial => {
+            "retained backups were not verified, because the listing does not fit in memory; raise \
+             the memory limit"
                 .to_owned()
         }
         _ => match stale {

@@ -41,18 +41,25 @@ fn a_member_that_starts_empty_warns_and_the_original_keeps_its_timeline() {
     let mut first = start(Launch::new(&repo.quorate), "first");
     ok(repo.ctl(&first).run(&["put", "b", "2"]));
     first.stop_with_checkpoint();
-    let first = start(repo.launch().flags(["--backup-max-wal-bytes=0"]), "first");
+    let mut first = start(repo.launch().flags(["--backup-max-wal-bytes=0"]), "first");
     until_logged(&first, "the backups have a gap");
     until_stored(first.socket());
     assert_eq!(repo.restored_keys(&["--timeline", "1"]), "a 1 b 2");
-    let report = repo.ok(&["verify"]);
-    assert_eq!(report.matches("GAP").count(), 1, "{report}");
-    let verdict = report.lines().last().expect("a verdict");
+    let recent = repo.run(&["verify"]);
+    assert_eq!(recent.out.matches("GAP").count(), 1, "{recent:?}");
     assert!(
-        verdict.contains("1 gap") && !verdict.contains("intact"),
-        "{report}"
+        recent.code == 3 && recent.err.contains("1 gap") && !recent.out.contains("are intact"),
+        "{recent:?}"
     );
     until_status(&repo, &first, "The backups have a gap");
+    first.stop(Signal::TERM).expect("it stops");
+
+    // The log around the gap stays, because it follows the last two full backups.
+    let _first = start(repo.launch().flags(["--backup-keep-log=1s"]), "first");
+    wait::until(LIMIT, "the gap is older than the retention", || {
+        let old = repo.run(&["verify"]);
+        old.code == 0 && old.out.contains("the 1 gap(s) are older")
+    });
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn a_prefix_comes_back_and_a_key_that_changes_meanwhile_is_left_alone() {
         .write_all(b"y\n")
         .expect("the answer");
     output.read_to_string(&mut said).expect("the rest");
-    assert!(child.wait().expect("its end").success());
+    assert_eq!(child.wait().expect("its end").code(), Some(1));
     assert!(
         said.contains("modified concurrently: s/c\nKeys changed: 4. Skipped: 1."),
         "{said}"

@@ -39,7 +39,7 @@ fn a_gap_is_reported_and_never_restored() {
             "do not contain this point",
         );
     }
-    repo.ok(&["verify"]);
+    assert_eq!(repo.run(&["verify"]).code, 3);
     assert_eq!(repo.restored_keys(&["--revision=2"]), "a 1");
     assert_eq!(repo.restored_keys(&[]), "a 4");
 }
