@@ -44,9 +44,13 @@ neither another member nor a backup has the data. It needs free space for two co
         ),
     ],
     exit_statuses: &[
-        (0, "The data is intact, or --salvage has written its file"),
+        (0, "The data is intact, or --salvage has saved all of it"),
         (1, "The data is corrupt, unreadable or in use"),
         (2, "Invalid command line"),
+        (
+            salvage::EXIT_INCOMPLETE,
+            "--salvage has written its file, but data is lost or in doubt",
+        ),
     ],
     action: Action::Run(|call| cli::memory::watched(|| run(call.given))),
     ..Row::DEFAULT
@@ -72,7 +76,7 @@ fn run(given: &ArgMatches) -> Result<(), CommandError> {
     let layout = Layout::new(data_dir.expect("one is required"), dir("wal-dir"));
     let _held = reserve(&layout)?;
     if let Some(file) = dir("salvage") {
-        return Ok(salvage::run(&layout, &file)?);
+        return salvage::run(&layout, &file);
     }
 
     let mut corruption = Vec::new();

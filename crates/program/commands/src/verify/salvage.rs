@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use cli::say;
+use cli::{CommandError, say};
 use migrate::Salvaged;
 use storage::datadir::Layout;
 use storage::disk::{Disk, OsDiskUnsynced, parent_of};
@@ -16,10 +16,12 @@ use storage::disk::{Disk, OsDiskUnsynced, parent_of};
 use crate::scratch::Scratch;
 use crate::snapshot_file;
 
+pub(super) const EXIT_INCOMPLETE: u8 = 3;
+
 /// The most lines of the list that are printed, if a file can take the whole list.
 const LINES_MAX: usize = 1000;
 
-pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
+pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), CommandError> {
     snapshot_file::refuse_used(file)?;
     refuse_inside(layout, file)?;
     let scratch = Scratch::new(parent_of(file))?;
@@ -42,7 +44,12 @@ pub(super) fn run(layout: &Layout, file: &Path) -> Result<(), String> {
     );
     say!("To continue with them, run: quorate recover --snapshot-file {file}");
     say!("If you start the member manually, add its flags.");
-    Ok(())
+    if report.is_empty() {
+        return Ok(());
+    }
+
+    let why = format!("{file} may lack data; read the lines LOST and DOUBT before you use it");
+    Err(CommandError::from(why).with_code(EXIT_INCOMPLETE))
 }
 
 /// Prints the lines, or the first of very many and the name of a new file that has them all.

@@ -59,7 +59,9 @@ fn salvage(cluster: &mut Cluster) -> (String, Vec<String>) {
     );
 
     let line = format!("verify {} --salvage {file}", dir.display());
-    let report = cluster[0].ok(&line);
+    let saved = process::run(&mut cluster[0].quorate(&line));
+    let is_incomplete = saved.out.contains("LOST ") || saved.out.contains("DOUBT ");
+    assert_eq!(saved.code, if is_incomplete { 3 } else { 0 }, "{saved:?}");
     assert!(files(cluster) == before, "the original has changed");
     let again = process::run(&mut cluster[0].quorate(&line));
     assert!(again.code == 1 && again.err.contains("exists"), "{again:?}");
@@ -70,7 +72,7 @@ fn salvage(cluster: &mut Cluster) -> (String, Vec<String>) {
     cluster.start_again(0).unwrap();
     let keys = admin::keys_at(cluster.address(0), 0).unwrap().into_iter();
     let keys = keys.map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
-    (report, keys.collect())
+    (saved.out, keys.collect())
 }
 
 #[test]
@@ -128,6 +130,16 @@ fn a_member_that_cannot_start_names_the_command_that_saves_its_intact_keys() {
     ] {
         assert!(report.contains(line), "{report}");
     }
+}
+
+#[test]
+fn a_salvage_that_loses_nothing_succeeds() {
+    let mut cluster = sole_member(&["put a 1"]);
+    cluster.stop(0).unwrap();
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["a=1"]);
+    assert!(report.contains("Every write up to revision 2"), "{report}");
 }
 
 #[test]
