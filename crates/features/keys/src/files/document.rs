@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_rw::{DecodingReader, MalformedError};
 
-pub(super) use self::outline::{END_LINE, Outline};
+pub(super) use self::outline::{Continuation, END_LINE, Outline};
 pub(super) use self::writer::Writer;
 use super::label::Label;
 use super::source::{Collector, Kind, without_root};

@@ -2,6 +2,7 @@
 //!
 //! Unlike JSON, the beginning of a YAML file is valid by itself, so only these show a truncation.
 
+use std::cmp::Ordering;
 use std::io::{self, BufRead, Seek};
 
 use yaml::Position;
@@ -20,13 +21,28 @@ pub(super) struct Span {
     pub(super) is_plain: bool,
 }
 
+/// How the last value may have continued, if the file is truncated.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::files) enum Continuation {
+    /// A quote, a brace or a comment ends it.
+    #[default]
+    None,
+    /// With further words on an indented line.
+    Words,
+    /// With further lines of a block.
+    Lines,
+    /// Within its last line, which has no line break.
+    MidLine,
+}
+
 #[derive(Default)]
 pub(in crate::files) struct Outline {
     pub(in crate::files) label: Option<Label>,
     /// The file has [`END_LINE`] or `...`, or its mapping is in braces.
     pub(in crate::files) has_end: bool,
-    /// The last value runs to the end of the file, and could have continued.
-    pub(in crate::files) is_last_value_open: bool,
+    /// Entries follow the last [`END_LINE`], so it does not show that they are complete.
+    pub(in crate::files) is_extended: bool,
+    pub(in crate::files) continuation: Continuation,
     pub(in crate::files) has_comments: bool,
 }
 
@@ -38,6 +54,10 @@ impl Outline {
     ) -> io::Result<Outline> {
         let mut outline = Outline::default();
         let mut has_content = false;
+        let mut has_end_line = false;
+        let mut start = String::new();
+        let mut is_followed = false;
+        let mut has_line_break = false;
         let mut buffer = Vec::new();
 
         input.rewind()?;
@@ -48,16 +68,20 @@ impl Outline {
             }
             let line = buffer.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffer);
             let text = line.trim_ascii_end();
+            has_line_break = matches!(line.last(), Some(b'\n' | b'\r'));
 
-            if let Some(span) = last.filter(|span| span.start.line == number) {
-                outline.is_last_value_open = span.is_open(line);
-            }
             if text.starts_with(b"#") || text == b"..." {
-                outline.is_last_value_open = false;
+                is_followed = true;
                 outline.has_comments |= text != b"...";
-                outline.has_end |= text == b"..." || text == END_LINE.as_bytes();
                 outline.label = outline.label.or_else(|| Label::parse(text));
+                if text == b"..." || text == END_LINE.as_bytes() {
+                    has_end_line = true;
+                    outline.is_extended = false;
+                }
             } else if !text.is_empty() && text != b"---" {
+                is_followed =
+                    last.is_some_and(|span| !text_from(span.end, number, text).is_empty());
+                outline.is_extended = has_end_line;
                 outline.has_end |= !has_content && text.trim_ascii_start().starts_with(b"{");
                 has_content = true;
 
@@ -65,24 +89,53 @@ impl Outline {
                 let is_entry = !text[0].is_ascii_whitespace();
                 outline.has_comments |= is_entry && has_comment(text);
             }
+            if let Some(span) = last.filter(|span| span.start.line == number) {
+                start = text_from(span.start, number, text);
+            }
+        }
+
+        outline.has_end |= has_end_line;
+        if let Some(span) = last.filter(|_| !is_followed) {
+            outline.continuation = span.continuation(&start, has_line_break);
         }
         Ok(outline)
     }
 }
 
 impl Span {
-    /// Whether no quote, line break or comment ends the value, which starts in `line`.
-    fn is_open(self, line: &[u8]) -> bool {
-        let line = String::from_utf8_lossy(line);
-        if !self.is_plain {
-            let value = String::from_iter(line.chars().skip(self.start.character - 1));
-            let first = value.split(' ').find(|word| !word.starts_with('!'));
-            return first.is_some_and(|word| word.starts_with(['|', '>']));
-        }
+    /// For a value that ends the file. `start` is its first line, with any tag.
+    fn continuation(self, start: &str, has_line_break: bool) -> Continuation {
+        let mut words = start.split_ascii_whitespace();
+        let first = words
+            .find(|word| !word.starts_with('!'))
+            .unwrap_or_default();
 
-        let ends_line = line.trim_end().chars().count() < self.end.character;
-        self.start.line < self.end.line || ends_line && !line.ends_with(['\n', '\r'])
+        if first.starts_with('"') {
+            Continuation::None
+        } else if !has_line_break {
+            // A final single quote may be the first half of an escaped one.
+            Continuation::MidLine
+        } else if first.starts_with('\'') {
+            Continuation::None
+        } else if self.is_plain && !start.starts_with("!!binary") {
+            Continuation::Words
+        } else {
+            Continuation::Lines
+        }
     }
+}
+
+/// The part of the line `number` that is not before `position`.
+fn text_from(position: Position, number: usize, line: &[u8]) -> String {
+    let skipped = match number.cmp(&position.line) {
+        Ordering::Less => return String::new(),
+        Ordering::Equal => position.character - 1,
+        Ordering::Greater => 0,
+    };
+    String::from_utf8_lossy(line)
+        .chars()
+        .skip(skipped)
+        .collect()
 }
 
 /// Whether a comment follows the last quote of a line.

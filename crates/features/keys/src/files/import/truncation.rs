@@ -5,21 +5,15 @@
 
 use super::{Action, Loss};
 use crate::diff::printable;
-use crate::files::document::{END_LINE, Format};
+use crate::files::document::{Continuation, END_LINE, Format};
 use crate::files::source::Kind;
 use crate::files::{Pair, Source, Tally};
 
 #[derive(Default)]
 pub(super) struct Truncation {
-    /// Values that are the beginning of the stored ones, and end where their file does.
+    /// Values that end where their file does, and seem incomplete.
     cut: Tally,
     deleted: Tally,
-    /// The deletions that no later line of the document sorts after.
-    deleted_at_end: Tally,
-    /// The number of entries that have a stored key, and the position of the latest one.
-    known: u64,
-    position: u64,
-    is_unsorted: bool,
     /// The key of the document's last entry.
     last: String,
 }
@@ -27,30 +21,13 @@ pub(super) struct Truncation {
 impl Truncation {
     /// `pair` has the value that `source` has returned last, if it has any.
     pub(super) fn observe(&mut self, pair: &Pair, action: Action, source: &Source) {
-        if action == Action::Delete {
-            self.deleted.add(&pair.key);
-            self.deleted_at_end.add(&pair.key);
+        match action {
+            Action::Delete => self.deleted.add(&pair.key),
+            Action::Create | Action::Update if is_cut(pair, source) => self.cut.add(&pair.key),
+            _ => {}
         }
-        if pair.in_files.is_none() {
-            return;
-        }
-
-        if action == Action::Update && is_cut(pair, source) {
-            self.cut.add(&pair.key);
-        }
-        if source.position == source.count {
+        if pair.in_files.is_some() && source.position == source.count {
             self.last = printable(&pair.key);
-        }
-
-        // A new key may have been added anywhere, so it says nothing about the order.
-        let is_in_order = source.position > self.position;
-        if is_in_order {
-            self.deleted_at_end = Tally::default();
-        }
-        if pair.stored.is_some() {
-            self.is_unsorted |= !is_in_order;
-            self.position = source.position;
-            self.known += 1;
         }
     }
 
@@ -75,20 +52,18 @@ impl Truncation {
             ));
         }
         if let Some(key) = self.cut.summary() {
+            let sign = match outline.continuation {
+                Continuation::MidLine => "no line break follows",
+                _ => "it ends with what may be only the beginning of",
+            };
             return Some(format!(
-                "the file may be truncated: it ends with the beginning of the stored value of \
-                 {key}. {remedy}"
+                "the file may be truncated: {sign} the value of {key}. {remedy}"
             ));
         }
 
-        // Only the order of the names can show that a missing key did not follow the last line.
-        let is_sorted = self.known > 1 && !self.is_unsorted;
-        let unexplained = if is_sorted {
-            &self.deleted_at_end
-        } else {
-            &self.deleted
-        };
-        let keys = unexplained.summary().filter(|_| !outline.has_end)?;
+        // The order of the names proves nothing, because people append keys to sorted files.
+        let is_complete = outline.has_end && !outline.is_extended;
+        let keys = self.deleted.summary().filter(|_| !is_complete)?;
         Some(format!(
             "the file may be truncated: nothing marks its end, and --prune would delete {keys}. \
              {remedy}"
@@ -97,20 +72,29 @@ impl Truncation {
 }
 
 fn is_cut(pair: &Pair, source: &Source) -> bool {
-    let old = pair.stored_value().unwrap_or_default().trim_ascii_end();
+    let old = pair.stored_value().unwrap_or_default();
     let new = pair.in_files.as_deref().unwrap_or_default();
 
     // A block adds a line break of its own.
     let start = new.trim_ascii_end();
-    if start.len() >= old.len() || !old.starts_with(start) {
-        return false;
-    }
+    let rest = old.strip_prefix(start).unwrap_or_default();
 
     match source.kind {
-        Kind::Document(Format::Yaml) => {
-            source.position == source.count && source.outline.is_last_value_open
+        Kind::Document(Format::Yaml) if source.position == source.count => {
+            match source.outline.continuation {
+                Continuation::None => false,
+                Continuation::MidLine => true,
+                // Only a tag or the header of a block is left.
+                _ if new.is_empty() => true,
+                Continuation::Lines => !rest.is_empty() && new.len() < old.len(),
+                // A line break within the value becomes whitespace, and cannot be its end.
+                Continuation::Words => {
+                    rest.first().is_some_and(u8::is_ascii_whitespace)
+                        && !rest.trim_ascii().is_empty()
+                }
+            }
         }
-        Kind::Directory | Kind::ExportedDirectory => {
+        Kind::Directory | Kind::ExportedDirectory if !rest.trim_ascii().is_empty() => {
             // `printf 100` over `10000` is an ordinary edit, and so is deleting the last lines.
             let is_mid_line = Loss::of(pair) == Some(Loss::Part) && !new.ends_with(b"\n");
             match &source.shortened {
@@ -118,6 +102,6 @@ fn is_cut(pair: &Pair, source: &Source) -> bool {
                 None => is_mid_line,
             }
         }
-        Kind::Document(Format::Json) | Kind::Dump | Kind::Prefix => false,
+        _ => false,
     }
 }

@@ -87,7 +87,7 @@ fn keys_that_really_repeat_their_prefix_need_no_flag() {
     fixture.expect("import /app/ tree -y", 0, "create: /app/app/name");
     fixture.write("a.yaml", "name: a\napp/name: b\nport: 1\n");
     fixture.expect("import /app/ a.yaml -y", 0, "Keys changed: 3.");
-    fixture.write("a.yaml", "app/name: b\nport: 1\n");
+    fixture.write("a.yaml", "app/name: b\nport: 1\n...\n");
     fixture.expect("import /app/ a.yaml -y --prune", 0, "delete: /app/name");
 }
 

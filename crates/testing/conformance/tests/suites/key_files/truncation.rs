@@ -46,7 +46,8 @@ fn no_beginning_of_an_export_is_imported_even_into_an_empty_prefix() {
 fn no_beginning_of_a_file_without_an_end_line_cuts_or_prunes_stored_keys() {
     let fixture = fixture();
     let unsorted = "motd: |\n  one\n  two\nlimit: 10000\nf: 6\nb: 2\nc: 3\nd: 4\ne: 5\na: 1\n";
-    for text in [HAND_WRITTEN, VERSION_1, unsorted] {
+    let appended = HAND_WRITTEN.replace("b: 2\n", "") + "b: 2\n";
+    for text in [HAND_WRITTEN, VERSION_1, unsorted, &appended] {
         assert_every_cut_is_refused(&fixture, "in.yaml", text, "/a/ --prune --force-prune");
     }
 
@@ -55,11 +56,25 @@ fn no_beginning_of_a_file_without_an_end_line_cuts_or_prunes_stored_keys() {
         "\u{feff}limit: 100",
         "motd: |\r\n  one\r\n",
         "motd: one\nlimit: !!str 100",
+        "motd: one\n",
+        "limit: 200",
+        "limit: 'it'",
+        "motd: |\n  uno\n  do",
+        "motd: |\n  one\n  two",
+        "limit: 1\nadded: 10",
+        "limit: 1\nadded: one\n  ",
+        "limit: 1\nadded: |\n",
+        "limit: 1\nadded: !!str\n",
+        "limit: 1\n# end of keys\nadded: 10",
     ] {
         fixture.write("in.yaml", text);
         fixture.expect("import /a/ in.yaml -y", 1, "may be truncated");
         fixture.expect("import /a/ in.yaml --dry-run --force", 0, "update");
     }
+    let extended = HAND_WRITTEN.replace("f: 6\nlimit: 10000\n", "# end of keys\nf: 6\n");
+    fixture.write("in.yaml", extended);
+    fixture.expect("import /a/ in.yaml -y --prune", 1, "nothing marks its end");
+
     // Only a named file says what its format is.
     fixture.expect("import /a/ - -y", 2, "must name a directory");
     fixture.expect("import /a/ /dev/stdin -y", 1, "expected a directory");
@@ -74,17 +89,23 @@ fn complete_files_import_after_ordinary_edits() {
     let without_last = HAND_WRITTEN.replace(last, "");
     let cases = [
         (export.clone(), "Unchanged: 8."),
-        (format!("{export}added: 1\n"), "create: /a/added"),
+        (format!("{export}added: \"1\"\n"), "create: /a/added"),
         (export.replace(last, ""), "delete: /a/motd"),
-        (export.replace(last, "") + "added: 1\n", "delete: /a/motd"),
+        (export.replace(last, "added: 1\n"), "delete: /a/motd"),
+        (
+            format!("{export}added: 1\n# end of keys\n"),
+            "create: /a/added",
+        ),
         (export.replace("  two\n", ""), "update: /a/motd"),
         (export.replace("\"10000\"", "100"), "update: /a/limit"),
         (
-            VERSION_1.replace("c: \"3\"", "") + "added: 1\n",
+            VERSION_1.replace("c: \"3\"", "") + "added: 1\n...\n",
             "delete: /a/c",
         ),
-        (HAND_WRITTEN.replace("c: 3\n", ""), "delete: /a/c"),
-        (HAND_WRITTEN.replace("10000", "100"), "update: /a/limit"),
+        (
+            format!("{last}{without_last}").replace("b: 2", "b: 7"),
+            "update: /a/b",
+        ),
         (format!("{without_last}# end of keys\n"), "delete: /a/motd"),
         (format!("{without_last}...\n"), "delete: /a/motd"),
         (
@@ -102,9 +123,15 @@ fn complete_files_import_after_ordinary_edits() {
 
     for text in [
         "limit: 100\n",
-        "limit: '100'",
+        "limit: '100'\n",
+        "limit: \"100\"",
         "limit: 100 # Less",
-        "limit: 20000",
+        "limit: 100\n  # Less",
+        "limit: 20000\n",
+        "limit: 100\na: 1",
+        "limit: 100\nmotd: |\n  uno\n",
+        "limit: 100\nmotd: |\n  one\n# The end",
+        "{\n  limit: 100\n}",
     ] {
         fixture.write("in.yaml", text);
         fixture.expect("import /a/ in.yaml --dry-run", 0, "update: /a/limit");
