@@ -1,8 +1,8 @@
 //! The peer URLs of a StatefulSet's pods, and its replica count from the Kubernetes API.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use config::Config;
@@ -32,11 +32,22 @@ pub struct StatefulSet {
     service_account: PathBuf,
     /// The result of the last request; 0 if it failed.
     replicas: AtomicUsize,
+    /// Unix time of its creation in nanoseconds; 0 until the API server has reported it.
+    created_ns: AtomicU64,
 }
 
 #[derive(Deserialize)]
 struct Scale {
+    #[serde(default)]
+    metadata: Metadata,
     spec: ScaleSpec,
+}
+
+/// Kubernetes copies these fields from the StatefulSet.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    creation_timestamp: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +83,7 @@ impl StatefulSet {
             api_server: api_server()?,
             service_account: config.bootstrap.auto.service_account_dir.clone(),
             replicas: AtomicUsize::new(0),
+            created_ns: AtomicU64::new(0),
         })
     }
 
@@ -97,6 +109,13 @@ impl StatefulSet {
     /// The last replica count. `None` if it is unknown or 0, which stops the whole cluster.
     pub(crate) fn replicas(&self) -> Option<usize> {
         Some(self.replicas.load(Ordering::Relaxed)).filter(|replicas| *replicas > 0)
+    }
+
+    /// The time since the StatefulSet was created, if [`StatefulSet::refresh`] has read that.
+    pub fn age(&self) -> Option<Duration> {
+        let created_ns = Some(self.created_ns.load(Ordering::Relaxed)).filter(|time| *time > 0)?;
+        let created = UNIX_EPOCH + Duration::from_nanos(created_ns);
+        created.elapsed().ok()
     }
 
     pub(crate) fn forget_replicas(&self) {
@@ -148,6 +167,11 @@ impl StatefulSet {
             )),
             status => Err(status.to_string()),
         }?;
+
+        let created = scale.metadata.creation_timestamp;
+        let created_ns = created.and_then(|time| u64::try_from(go::rfc3339::read(&time)?).ok());
+        self.created_ns
+            .store(created_ns.unwrap_or(0), Ordering::Relaxed);
 
         let replicas = scale.spec.replicas;
         let known = self.pods.len();

@@ -42,7 +42,7 @@ pub(super) fn find(config: &Config, repository: &Archive) -> Result<Option<Inven
         (true, false) => Ok(None),
         (true, true) => {
             tracing::warn!(
-                "--auto-restore found no backups in {}, so a new cluster starts empty",
+                "--auto-restore found no backups in {}, so a new cluster can only be empty",
                 repository.location()
             );
             Ok(None)

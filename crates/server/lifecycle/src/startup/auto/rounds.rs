@@ -32,6 +32,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 const BACKUP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// Maximum number of `aside.N` directories that a member creates automatically.
 const ASIDE_MAX: usize = 8;
+/// The pods of an older StatefulSet create no empty cluster. Its age is the only trace of lost
+/// volumes that they may read.
+const BOOTSTRAP_WINDOW: Duration = Duration::from_hours(1);
 
 /// Reasons why a round does not start the member.
 enum Setback {
@@ -63,8 +66,8 @@ pub(super) struct Rounds<'a> {
     begun: Instant,
     backoff: Backoff,
     backup_backoff: Backoff,
-    /// The last obstacle in the backup repository, and the time of the next attempt.
-    backup_obstacle: Option<(String, Instant)>,
+    /// The last obstacle to creating the cluster, and the time of the next attempt.
+    obstacle: Option<(Cause, Instant)>,
 }
 
 impl<'a> Rounds<'a> {
@@ -92,7 +95,7 @@ impl<'a> Rounds<'a> {
             begun: Instant::now(),
             backoff: BACKOFF,
             backup_backoff: BACKUP_BACKOFF,
-            backup_obstacle: None,
+            obstacle: None,
         }
     }
 
@@ -437,19 +440,23 @@ impl<'a> Rounds<'a> {
     }
 
     fn create(&mut self) -> Result<Outcome, Setback> {
-        if let Some((why, retry_at)) = &self.backup_obstacle
+        if let Some((cause, retry_at)) = &self.obstacle
             && Instant::now() < *retry_at
         {
-            return Err(Setback::wait(Reason::RestoreFailed, why));
+            return Err(Setback::Wait(cause.clone()));
         }
-        self.bootstrap_or_restore().map_err(|why| {
-            let pause = self.backup_backoff.pause();
-            self.backup_obstacle = Some((why.clone(), Instant::now() + pause));
-            Setback::wait(Reason::RestoreFailed, why)
+        self.bootstrap_or_restore().map_err(|cause| {
+            // Each attempt lists the repository.
+            if self.auto.repository.is_some() {
+                let pause = self.backup_backoff.pause();
+                self.obstacle = Some((cause.clone(), Instant::now() + pause));
+            }
+            Setback::Wait(cause)
         })
     }
 
-    fn bootstrap_or_restore(&mut self) -> Result<Outcome, String> {
+    fn bootstrap_or_restore(&mut self) -> Result<Outcome, Cause> {
+        let failed = |why: String| Cause::new(Reason::RestoreFailed, why);
         let own = Member {
             id: self.me.id,
             name: self.starter.config.name.clone(),
@@ -458,7 +465,8 @@ impl<'a> Rounds<'a> {
         };
 
         if let Some(repository) = self.auto.repository
-            && let Some(inventory) = restore::find(self.starter.config, repository)?
+            && let Some(inventory) =
+                restore::find(self.starter.config, repository).map_err(failed)?
         {
             let reason = "all initial members are empty; restoring the newest backup";
             tracing::info!("{reason}");
@@ -469,12 +477,29 @@ impl<'a> Rounds<'a> {
             // The restore locks the data directory itself.
             self.lock = None;
             restore::restore(self.starter, repository, &inventory, own)
-                .map_err(|why| format!("cannot restore the backups: {why}"))?;
+                .map_err(|why| failed(format!("cannot restore the backups: {why}")))?;
             return Ok(Outcome::Restored);
         }
 
+        self.check_statefulset_is_new()?;
         tracing::info!("all initial members are empty; bootstrapping a new cluster");
         Ok(self.new_member(draw().max(1), vec![own], Vec::new()))
+    }
+
+    fn check_statefulset_is_new(&self) -> Result<(), Cause> {
+        let statefulset = self.auto.roster.statefulset.as_ref();
+        let age = statefulset.and_then(|set| set.age());
+        if age.is_none_or(|age| age <= BOOTSTRAP_WINDOW) {
+            return Ok(());
+        }
+
+        let name = &self.starter.config.bootstrap.auto.statefulset;
+        let facts = format!(
+            "all pods are empty, but their StatefulSet is more than an hour old, so its volumes may \
+             be lost. To start an empty cluster, also for a first installation or a snapshot, run \
+             `kubectl delete statefulset {name}`, and create it again with `helm upgrade`"
+        );
+        Err(Cause::new(Reason::EarlierCluster, facts))
     }
 
     fn new_member(&self, cluster_id: u64, founders: Vec<Member>, remotes: Vec<Member>) -> Outcome {

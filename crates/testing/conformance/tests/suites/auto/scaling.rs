@@ -1,8 +1,10 @@
 //! The membership follows the replica count of a StatefulSet, and nothing else.
 
+use std::process::Command;
+
 use conformance::cluster::admin;
 use conformance::programs::{self, Program};
-use conformance::{need, wait};
+use conformance::{need, process, wait};
 
 use super::SUITE;
 use super::api_server::ApiServer;
@@ -99,6 +101,32 @@ fn a_scale_down_waits_for_the_remaining_pod_and_old_volumes_prevent_a_bootstrap(
     pods.start(0..1);
     pods.await_reason(0, "has old data");
     assert!(pods.cluster.data_dir(1).join("member").exists());
+}
+
+#[test]
+fn the_empty_pods_of_an_old_statefulset_wait_until_it_is_created_again() {
+    let mut pods = Hosts::new(need!(SUITE, programs::quorate()), 0..5);
+    let api = ApiServer::start(&mut pods);
+    let set_age = |minutes: u32| {
+        let ago = format!("--date={minutes} minutes ago");
+        let date = process::run(Command::new("date").args(["-u", &ago, "+%FT%TZ"]));
+        let created = date.out.trim();
+        let metadata = format!(r#""metadata":{{"creationTimestamp":"{created}"}}"#);
+        api.respond(200, &format!(r#"{{{metadata},"spec":{{"replicas":3}}}}"#));
+    };
+
+    set_age(61);
+    pods.start(0..3);
+    pods.await_reason(0, "kubectl delete statefulset db");
+    assert!(!pods.cluster.data_dir(0).join("member").exists());
+    set_age(50);
+    let ids = pods.verify(3);
+
+    // The age does not keep a pod from replacing its member.
+    set_age(61);
+    pods.wipe(0..1);
+    pods.start(0..1);
+    assert_eq!(pods.verify(3)[1..], ids[1..]);
 }
 
 #[test]
