@@ -4,6 +4,8 @@
 pub mod packages;
 
 use conformance::{programs, wait};
+use rustix::thread::move_into_link_name_space;
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +16,11 @@ pub const ADDRESSES: [&str; 3] = ["192.168.126.135", "192.168.126.136", "192.168
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The service's log goes to a file, because these machines have no journal.
 pub const LOG: &str = "[Service]\nStandardError=append:/var/log/etcd.log\n";
+
+/// The address of the machine with this number. The first ones are [`ADDRESSES`].
+pub fn address(number: usize) -> String {
+    format!("192.168.126.{}", 135 + number)
+}
 
 /// A machine: systemd, and everything that it starts.
 pub struct Machine {
@@ -47,7 +54,7 @@ impl Machine {
                 );
                 run(Command::new("nsenter").args(link.split(' ')))?;
                 for (machine, to) in [(old, number), (&new, old.number)] {
-                    let (own, peer) = (ADDRESSES[machine.number], ADDRESSES[to]);
+                    let (own, peer) = (address(machine.number), address(to));
                     machine.insist(&format!(
                         "ip address add {own} peer {peer} dev to{to} && ip link set to{to} up"
                     ));
@@ -218,9 +225,19 @@ impl Machine {
 
     /// Copies a file or folder of this machine.
     pub fn bring(&self, from: &Path, to: &str) {
-        let to = format!("/proc/{}/root{to}", self.systemd);
         let mut copy = Command::new("cp");
-        run(copy.arg("-aT").arg(from).arg(to)).expect("a copy");
+        run(copy.arg("-aT").arg(from).arg(self.path(to))).expect("a copy");
+    }
+
+    /// The path at which the test sees a file of the machine.
+    pub fn path(&self, inside: &str) -> PathBuf {
+        format!("/proc/{}/root{inside}", self.systemd).into()
+    }
+
+    /// Moves the calling thread into the machine's network.
+    pub fn enter_network(&self) {
+        let file = std::fs::File::open(format!("/proc/{}/ns/net", self.systemd));
+        move_into_link_name_space(file.expect("a namespace").as_fd(), None).expect("it enters");
     }
 
     /// Adds settings to `etcd.service`, as `systemctl edit` does.

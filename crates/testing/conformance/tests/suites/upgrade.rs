@@ -1,6 +1,7 @@
 //! Rolling upgrades from the release in `QUORATE_PREVIOUS_BIN`.
 
 mod agents;
+mod manual;
 mod too_old;
 
 use crate::discovery;
