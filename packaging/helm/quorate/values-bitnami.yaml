@@ -8,6 +8,8 @@ auth:
   jwt:
     enabled: true
 tls:
+  client:
+    enabled: false
   peer:
     enabled: false
 config:

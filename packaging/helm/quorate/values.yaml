@@ -35,7 +35,9 @@ auth:
 # Each side uses existingSecret, cert-manager, or else a generated ten-year certificate.
 tls:
   client:
-    enabled: false
+    # If unset, an existing release keeps its scheme, and a new one with a password uses TLS.
+    # Only a subchart and `helm template` default to plaintext.
+    # enabled: true
     # Accepts only clients with a certificate from the CA.
     requireCertificate: false
     existingSecret: ""

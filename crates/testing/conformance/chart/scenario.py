@@ -71,6 +71,10 @@ class Scenario(unittest.TestCase):
     def start_writer(self, password: str | None = None, tls: ssl.SSLContext | None = None) -> None:
         if password is None:
             password = self.secret(self.name, "root-password")
+        secrets = {item["metadata"]["name"] for item in self.api.get("secrets")["items"]}
+        if tls is None and (generated := f"{self.name}-client-tls") in secrets:
+            tls = ssl.create_default_context(cadata=self.secret(generated, "ca.crt"))
+            tls.check_hostname = False
         self.writer = Writer(self.api, password, tls)
         self.addCleanup(self.writer.close)
 

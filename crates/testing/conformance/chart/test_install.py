@@ -20,6 +20,8 @@ class Install(Scenario):
         self.assertIn(b"user name is empty", anonymous.exception.read())
         with self.assertRaises(CommandFailed):
             run("curl", "-fsk", f"https://{self.pod(1).ip}:2380/members")
+        with self.assertRaises(CommandFailed):
+            run("curl", "-fs", f"http://{self.pod(1).ip}:2379/version")
         self.assertNotIn("unrecognized environment", self.pod(1).log())
         self.assertNotIn(self.writer.password, self.pod(1).log())
 

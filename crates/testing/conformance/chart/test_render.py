@@ -5,7 +5,11 @@ import re
 import shutil
 import unittest
 from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 
 from tools import (
     CHART,
@@ -27,11 +31,65 @@ MONITORED = (
 METRIC = re.compile(r"\b((?:etcd|quorate|process|grpc_server)_\w+?)(?:_bucket)?\b")
 
 
-def render(settings: str = "", values: str = "", namespace: str = "1", chart: Path = CHART) -> Json:
+@contextmanager
+def api_server(objects: Json) -> Iterator[str]:
+    """Serves objects by KIND/NAME to Helm. Yields the URL."""
+    groups = {
+        "v1": ["Secret", "Service", "ServiceAccount", "PersistentVolumeClaim", "Pod"],
+        "apps/v1": ["StatefulSet"],
+        "policy/v1": ["PodDisruptionBudget"],
+        "networking.k8s.io/v1": ["NetworkPolicy"],
+        "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
+    }
+    listed = [
+        {"name": group.removesuffix("/v1"), "versions": [{"groupVersion": group, "version": "v1"}]}
+        for group in groups
+        if group != "v1"
+    ]
+    responses: Json = {
+        "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
+        "/api": {"versions": ["v1"]},
+        "/apis": {"groups": listed},
+    }
+    for group, kinds in groups.items():
+        root = "/api/v1" if group == "v1" else f"/apis/{group}"
+        resources = [{"name": f"{k.lower()}s", "kind": k, "namespaced": True} for k in kinds]
+        responses[root] = {"groupVersion": group, "resources": resources}
+        for kind in kinds:
+            path = f"{root}/namespaces/1/{kind.lower()}s"
+            items = [o | {"kind": kind} for key, o in objects.items() if key.startswith(f"{kind}/")]
+            responses[path] = {"apiVersion": group, "kind": f"{kind}List", "items": items}
+            responses |= {f"{path}/{item['metadata']['name']}": item for item in items}
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            found = responses.get(self.path.partition("?")[0])
+            self.send_response(200 if found else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(found).encode() if found else b"")
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def render(
+    settings: str = "",
+    values: str = "",
+    namespace: str = "1",
+    chart: Path = CHART,
+    server: str = "",
+) -> Json:
     """Returns the objects by KIND/NAME."""
-    text = run(
-        HELM, "template", "db", chart, "-n", namespace, "--set", settings, "-f-", stdin=values
-    )
+    flags = ["-n", namespace, "--set", settings, "-f-"]
+    if server:
+        flags += ["--dry-run=server", f"--kube-apiserver={server}"]
+        flags += ["--disable-openapi-validation", "--take-ownership"]
+    text = run(HELM, "template", "db", chart, *flags, stdin=values)
     # kubectl converts YAML to JSON.
     lines = run(KUBECTL, "label", "--local", "-f-", "a=b", '-ojsonpath={@}{"\\n"}', stdin=text)
     return {f"{o['kind']}/{o['metadata']['name']}": o for o in map(json.loads, lines.splitlines())}
@@ -86,6 +144,32 @@ class Render(unittest.TestCase):
         self.assertEqual(b64decode(objects["Secret/db-quorate"]["data"]["root-password"]), b"007")
         env = {v["name"]: v.get("value") for v in pod_spec(objects)["containers"][0]["env"]}
         self.assertEqual([env[f"ETCD_{n}"] for n in "ABC"], ["8589934592", "false", "$$(HOME)"])
+
+    def test_a_new_release_encrypts_the_password_and_an_existing_one_keeps_its_scheme(self) -> None:
+        def install(existing: Json, settings: str = "") -> Json:
+            with api_server(existing) as server:
+                return render(settings, server=server)
+
+        def uses_tls(objects: Json) -> bool:
+            env = {v["name"]: v.get("value") for v in pod_spec(objects)["containers"][0]["env"]}
+            is_encrypted: bool = env["ETCD_LISTEN_CLIENT_URLS"].startswith("https:")
+            self.assertEqual("Secret/db-quorate-client-tls" in objects, is_encrypted)
+            return is_encrypted
+
+        encrypted, plain = install({}), install({}, "tls.client.enabled=false")
+        claim = {"apiVersion": "v1", "metadata": {"name": "data-db-quorate-0"}}
+        for release, expected in [(encrypted, True), (plain, False)]:
+            orphaned = {key: o for key, o in release.items() if not key.startswith("StatefulSet/")}
+            uninstalled = {key: o for key, o in release.items() if key.startswith("Secret/")}
+            uninstalled["PersistentVolumeClaim/data-db-quorate-0"] = claim
+            self.assertEqual(uses_tls(release), expected)
+            for existing in [release, orphaned, uninstalled]:
+                self.assertEqual(uses_tls(install(existing)), expected, existing.keys())
+
+        self.assertTrue(uses_tls(install(plain, "tls.client.enabled=true")))
+        self.assertFalse(uses_tls(install({}, "auth.enabled=false")))
+        # Argo CD renders an existing release like this.
+        self.assertFalse(uses_tls(render("auth.existingSecret=root")))
 
     def test_cert_manager_gets_one_ca_per_side_and_a_repeatable_rendering(self) -> None:
         settings = (
