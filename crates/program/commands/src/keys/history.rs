@@ -123,7 +123,7 @@ fn query(given: &ArgMatches) -> Result<Query, CommandError> {
 /// Also accepts a bare duration, as `kubectl logs --since 1h` does.
 fn since(text: &str) -> Result<u64, String> {
     let now = times::now();
-    let read = |text: &str| times::read(text, &chrono::Local, now);
+    let read = |text: &str| times::read(text, now);
     let time = read(text).or_else(|why| read(&format!("{text} ago")).map_err(|_| why))?;
     if time > now {
         let time = times::show(time);

@@ -77,7 +77,7 @@ pub(crate) fn restore_target(given: &ArgMatches) -> Result<RestoreTarget, Comman
     let target = match named {
         [false, false, false] => TargetPoint::Newest,
         [true, false, false] => {
-            let time = times::read(given.text("at"), &chrono::Local, times::now());
+            let time = times::read(given.text("at"), times::now());
             TargetPoint::Time(time.map_err(|why| CommandError::bad_args(format!("--at: {why}")))?)
         }
         [false, true, false] => match i64::try_from(given.unsigned("revision")) {
