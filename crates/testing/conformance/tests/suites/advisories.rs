@@ -4,13 +4,19 @@
 
 mod pages;
 
+use std::io::{Read as _, Write as _};
+
+use conformance::certs::CertSpec;
 use conformance::ctl::Ctl;
 use conformance::grpc::{self, Failure, Grpc, block_on};
 use conformance::need;
 use conformance::programs::{self, Program};
-use conformance::server::Server;
+use conformance::server::{Launch, Server};
+use conformance::tls::World;
+use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::methods::{self, Access, Kind};
 
@@ -228,5 +234,103 @@ fn ghsa_xg4h_6gfc_h4m8_who_may_read_one_key_may_not_watch_all_that_follow() {
             assert_eq!(answer.canceled, !may, "{end:?}: {answer:?}");
             assert_eq!(answer.cancel_reason.contains(DENIED), !may, "{answer:?}");
         }
+
+        an_empty_range_end_selects_one_key(&ann).await;
     });
+}
+
+/// Encoders omit an empty `range_end`, so these requests are encoded by hand.
+async fn an_empty_range_end_selects_one_key(ann: &Grpc) {
+    fn field(number: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let value = parts.concat();
+        [vec![(number << 3) | 2, value.len() as u8], value].concat()
+    }
+    async fn call<R: Message + Default>(ann: &Grpc, path: &str, request: &[u8]) -> R {
+        let answer = ann.call_bytes(path, request.to_vec().into()).await;
+        R::decode(answer.expect(path)).expect(path)
+    }
+    let read = [field(1, &[b"mine"]), field(2, &[])].concat();
+    let delete = [field(1, &[b"box"]), field(2, &[])].concat();
+
+    // From revision 1, an open range would first replay the put of `secret`.
+    let mut watch = ann.open(grpc::WATCH).await.expect("a stream");
+    let create = field(1, &[&read, b"\x18\x01"]);
+    watch.send_bytes(create.into()).await.expect("sent");
+    let mut next = async || {
+        let answer = watch.next::<pb::WatchResponse>().await.expect("an answer");
+        answer.expect("a message")
+    };
+    assert!(!next().await.canceled);
+    let events = next().await.events;
+    let keys = events
+        .iter()
+        .flat_map(|event| &event.kv)
+        .map(|kv| &kv.key[..]);
+    assert_eq!(keys.collect::<Vec<_>>(), [b"mine"]);
+
+    let found: pb::RangeResponse = call(ann, grpc::RANGE, &read).await;
+    assert_eq!(found.count, 1, "{found:?}");
+    let deleted: pb::DeleteRangeResponse = call(ann, grpc::DELETE_RANGE, &delete).await;
+    assert_eq!(deleted.deleted, 1);
+
+    // The value is "1", which is false for `secret`. In a comparison, `range_end` is field 64.
+    let compare = field(
+        1,
+        &[
+            b"\x10\x03",
+            &field(3, &[b"mine"]),
+            &field(7, &[b"1"]),
+            b"\x82\x04\x00",
+        ],
+    );
+    let success = [field(1, &[&read]), field(3, &[&delete])].map(|op| field(2, &[&op]));
+    let done: pb::TxnResponse = call(ann, grpc::TXN, &[compare, success.concat()].concat()).await;
+    let counts = done.responses.iter().map(|op| match &op.response {
+        Some(Response::ResponseRange(found)) => found.count,
+        Some(Response::ResponseDeleteRange(deleted)) => deleted.deleted,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [1, 0], "{done:?}");
+}
+
+#[test]
+fn the_gateway_never_acts_as_the_user_of_the_servers_certificate() {
+    let quorate = need!("the gateway's identity", programs::quorate());
+    let world = World::default();
+    let issue = |common_name| {
+        world.authority.issue(&CertSpec {
+            common_name,
+            ..CertSpec::default()
+        })
+    };
+    world.folder.put_pair("server", &issue("root"));
+    let server = Launch::new(&quorate).https().flags(world.closed()).start();
+    let ctl = Ctl::ours(&quorate, format!("https://{}", server.socket()));
+    for line in [
+        &["user", "add", "root:x"][..],
+        &["auth", "enable"],
+        &["put", "foo", "1"],
+    ] {
+        let done = ctl.run_flagged(&world.ctl_flags(Some("server")), line);
+        assert_eq!(done.code, 0, "{line:?}: {done:?}");
+    }
+
+    let nameless = world.with(&issue(""));
+    for accept in ["", "Accept: application/json\r\n"] {
+        let body = r#"{"key":"Zm9v"}"#;
+        let request = format!(
+            "POST /v3/kv/range HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{accept}\
+             Content-Length: {}\r\n\r\n{body}",
+            server.socket(),
+            body.len()
+        );
+        let mut stream = nameless.connect(server.socket()).expect("a connection");
+        stream.write_all(request.as_bytes()).expect("sent");
+        let mut reply = String::new();
+        let end = stream.read_to_string(&mut reply);
+        assert!(
+            reply.contains("user name is empty"),
+            "{accept:?}: {reply} {end:?}"
+        );
+    }
 }
