@@ -347,6 +347,9 @@ impl File {
         if let (Ok(bytes), Err(_)) = (&content, &read) {
             let ids = standalone::service_ids_in(&machine::text_file::decode(bytes));
             self.version.add_hidden_checks(&ids);
+            if is_upgrade {
+                self.version.skip_invalid_checks();
+            }
         }
         self.content = Some(content);
         self.pending = None;
@@ -366,6 +369,9 @@ impl File {
             self.version = Version::before_upgrade(&read.entries);
         }
         self.version = self.version.after(&read);
+        if is_upgrade {
+            self.version.skip_invalid_checks();
+        }
         let invalid = read.entries.iter().filter_map(|entry| entry.as_ref().err());
         let faults = invalid.take(SERVICES_MAX).map(|entry| {
             let message = if self.version.keeps(entry) {
@@ -377,7 +383,9 @@ impl File {
         });
         let checks = read.checks.iter().zip(&self.version.checks);
         let of_checks = checks.filter_map(|(entry, in_effect)| {
-            let message = if in_effect.is_valid() {
+            let message = if in_effect.is_skipped() {
+                "skipped an invalid check; its services are served without it, as before the upgrade"
+            } else if in_effect.is_valid() {
                 "skipped an invalid check; its previous version runs"
             } else {
                 "a check is invalid, so its services count as failing"

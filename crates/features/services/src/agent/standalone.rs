@@ -23,7 +23,7 @@ pub(super) struct Check {
     /// The ID of its service. `None`: it applies to all services of the host.
     pub service: Option<String>,
     pub id: Option<String>,
-    /// The `check` flags of a registration. `None`: it is invalid.
+    /// The `check` flags of a registration. `None`: it is invalid. Empty: see [`Check::is_skipped`].
     pub pairs: Option<Pairs>,
 }
 
@@ -46,6 +46,11 @@ impl Check {
 
     pub(super) fn is_valid(&self) -> bool {
         self.pairs.is_some()
+    }
+
+    /// Whether it was invalid at the upgrade from release 0.5.0, which served its services without it.
+    pub(super) fn is_skipped(&self) -> bool {
+        self.pairs.as_ref().is_some_and(|pairs| pairs.is_empty())
     }
 
     /// Whether both are versions of one check.
@@ -182,7 +187,7 @@ impl<'a> Index<'a> {
         let mut ttl_id = service.value("check-id");
 
         let mut checks = Vec::new();
-        for (&check, origin) in all {
+        for (&check, origin) in all.filter(|(check, _)| !check.is_skipped()) {
             if !check.is_valid() {
                 return Err(Obstacle::Invalid(origin.path.to_owned()));
             }

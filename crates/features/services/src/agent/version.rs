@@ -43,6 +43,17 @@ impl Version {
         }
     }
 
+    /// Keeps an upgrade from withdrawing the services that release 0.5.0 has registered. It has
+    /// refused only those in a check's own file.
+    pub(super) fn skip_invalid_checks(&mut self) {
+        let own = BTreeSet::from_iter(self.services().map(|it| it.consul_id().to_owned()));
+        for check in &mut self.checks {
+            if check.service.as_ref().is_none_or(|id| !own.contains(id)) {
+                check.pairs.get_or_insert_default();
+            }
+        }
+    }
+
     /// The version after an edit that leaves the file with these definitions.
     pub(super) fn after(&self, read: &Definitions) -> Version {
         let entries = &read.entries;

@@ -327,6 +327,26 @@ fn an_invalid_check_keeps_its_last_valid_version_or_else_fails_its_services() {
 }
 
 #[test]
+fn an_upgrade_withdraws_no_service_for_an_invalid_check_of_another_file() {
+    for (old, new) in [
+        ("\"tcp\"", "\"args\""),
+        ("}}", "}"),
+        ("service_id", "servce_id"),
+    ] {
+        let mut host = Host::new();
+        host.files.restore_after_upgrade();
+        host.listing = two_services().listing;
+        host.write("c.json", &CHECK.replace(old, new));
+        assert_eq!(host.checks(0), "db: web:", "{new}");
+        assert_eq!(host.restart().checks(0), "db: web:", "{new}");
+        assert!(host.faults().starts_with("c.json"), "{new}");
+
+        assert_eq!(host.write("c.json", CHECK).checks(2_000), "db: web:1");
+        assert_eq!(host.faults(), "");
+    }
+}
+
+#[test]
 fn a_mistyped_check_block_in_hcl_is_not_taken_for_a_setting_of_consul() {
     let mut host = two_services();
     host.write(
