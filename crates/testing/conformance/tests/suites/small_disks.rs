@@ -61,8 +61,23 @@ impl Sole {
         free_bytes(self.disk.folder()) / MIB
     }
 
+    /// A store without keys frees its disk by itself, unless not even the record of that fits.
+    pub(crate) fn add_room_for_a_commit_if_needed(&self) {
+        let mib = self.needed_mib();
+        let free = free_bytes(self.disk.folder());
+        assert!(
+            mib == 0 || mib <= 2 && free < MIB / 2,
+            "it needs {mib} MiB beside {free} free bytes"
+        );
+        grow(self.disk.folder(), mib);
+    }
+
     /// Adds the room that `status` asks for, unless the member frees enough by itself.
     pub(crate) fn add_room_if_needed(&self) {
+        grow(self.disk.folder(), self.needed_mib());
+    }
+
+    fn needed_mib(&self) -> i64 {
         let member = self.server.socket();
         let (mut last, mut since) = (None, Instant::now());
         let mib = wait::for_answer(TIMEOUT, "status says how much room is needed", || {
@@ -74,7 +89,7 @@ impl Sole {
             now.filter(|_| since.elapsed() >= STEADY)
         });
         note(&format!("{SUITE}: it needs {mib} MiB"));
-        grow(self.disk.folder(), mib);
+        mib
     }
 }
 

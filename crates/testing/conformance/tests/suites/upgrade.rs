@@ -207,6 +207,7 @@ fn a_disk_that_the_previous_release_has_filled_is_freed() {
 
             if deletes_all {
                 writer.delete_all();
+                sole.add_room_for_a_commit_if_needed();
             } else {
                 writer.delete_half();
                 sole.add_room_if_needed();
