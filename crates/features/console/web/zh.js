@@ -787,7 +787,7 @@ export const findings = {
   'join-with-token': '除非要让它重新成为成员，否则请保持其停止。重新加入需要在某个成员上用 "quorate token create" 创建令牌。旧数据保留在 aside.N 中。',
   'start-peers-or-recover': '请检查其磁盘是否已挂载，并启动其他成员。仅当它们已永久丢失时才执行恢复：在有数据的成员上，或在此处从备份恢复。',
   'start-anew': '若成员在别处运行，请将它们列入 --initial-cluster。若要新建集群，请清空所有数据目录并重启。',
-  'delete-claims': '若曾缩容，请恢复原来的副本数。若要新建集群，请删除所有存储卷声明和 Pod。',
+  'delete-claims': '若曾缩容，请恢复原来的副本数。若要新建集群，请删除所有存储卷声明和 StatefulSet，然后运行 helm upgrade。',
   'delete-old-data': '请将 aside.N 目录移至别处；若不再需要其中的数据，也可删除。',
   'recover-manually': '请检查备份仓库及其密钥。手动恢复提供更多选项。',
   'finish-recovery': '请再次运行恢复命令以完成恢复。',

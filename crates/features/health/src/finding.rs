@@ -334,7 +334,7 @@ templates! {
     StartAnew => "If the members run elsewhere, list them in --initial-cluster. For a new \
         cluster, empty all data directories and restart.",
     DeleteClaims => "If you have scaled down, restore the previous replica count. For a new \
-        cluster, delete all claims and pods.",
+        cluster, delete all claims and the StatefulSet, and run helm upgrade.",
     DeleteOldData => "Move the aside.N directories elsewhere, or delete them if you no \
         longer need their data.",
     RecoverManually => "Check the backup repository and its keys. A manual recovery has more \
