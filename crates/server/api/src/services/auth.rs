@@ -134,7 +134,7 @@ pub(crate) async fn user_delete(
     let revoked = task.await.unwrap_or_else(|why| Err(why.to_string()));
     revoked.map_err(|why| {
         let message = format!(
-            "the user is deleted, but its certificates are not revoked: {why}. Delete it again"
+            "the user is deleted, but its revocation is incomplete: {why}. Delete it again"
         );
         Error::new(Code::Aborted, message)
     })?;

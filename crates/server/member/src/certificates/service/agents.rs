@@ -248,7 +248,7 @@ async fn set_up_group(
 ) -> Result<(), Failure> {
     let (view, name) = (member.view.load_full(), &*agent::user(group));
     let user = view.auth().user(name);
-    // A role outlives its user.
+    // An interrupted creation leaves only the role.
     let is_new = user.is_none() && permissions_of(&view, name).is_empty();
     let roots = member.settings().shared.get(SERVICES_PREFIX);
     let roots = roots.map_or("services", String::as_str).split(',');

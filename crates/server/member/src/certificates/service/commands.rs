@@ -10,6 +10,7 @@ use ca::protocol::{
 use ca::registry::{CertRow, CertState, Fact, PROXY, RECORDS_MAX, Record, token_id};
 use ca::{Issued, Subject, Token, TokenKind, fingerprint};
 use futures_util::future::try_join_all;
+use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use super::{Failure, agents, lockout, records, rotation, update_files};
@@ -113,8 +114,8 @@ pub async fn run(
     Ok(response)
 }
 
-/// Revokes the certificates of a deleted user, or the hosts and tokens of a deleted group. They
-/// name only the user, so a new one of that name, or a restore, would give them access again.
+/// Revokes the certificates of a deleted user. They name only the user, so a new one of that name,
+/// or a restore, would give them access again. A group also loses its tokens, instances and role.
 /// Call it as [`run`].
 pub async fn revoke_deleted_user(
     member: &Member,
@@ -124,8 +125,18 @@ pub async fn revoke_deleted_user(
     records::check_intact(member)?;
     // The caller may have deleted itself.
     let by = &Administrator::member();
-    if let Some(group) = user.strip_prefix(USER_PREFIX) {
-        lockout::deny(member, managed, by, Target::Group(group.to_owned())).await?;
+    let group = user.strip_prefix(USER_PREFIX);
+    if let Some(group) = group.filter(|group| check_name(group).is_ok()) {
+        let request = lockout::Request {
+            target: Target::Group(group.to_owned()),
+            force: true,
+            keeps_token: None,
+        };
+        lockout::revoke(member, managed, by, request).await?;
+        if member.view.load().auth().role(user).is_some() {
+            let request = Some(pb::AuthRoleDeleteRequest { role: user.into() });
+            records::propose(member, by, |entry| entry.auth_role_delete = request).await?;
+        }
     } else {
         let is_own = |row: &CertRow| {
             let has_ended = matches!(row.state, CertState::Revoked | CertState::Expired);

@@ -81,7 +81,11 @@ pub(super) async fn revoke(
         }
     }
 
-    let epoch = deny(member, managed, by, target).await?;
+    let epoch = managed.agents().next_epoch(now);
+    let fact = Fact::AgentRevoked { target, epoch };
+    let expires = now + agent::REVOCATION_LIFETIME;
+    records::add(member, by, &record(managed, expires, fact)).await?;
+    learn(member, managed);
     for id in &tokens {
         revoke_tokens(member, managed, by, Some(id)).await?;
         warnings.push(format!(
@@ -112,23 +116,6 @@ pub(super) async fn revoke(
         ));
     }
     Ok(warnings)
-}
-
-/// Denies all certificates and tokens that `target` has now. Returns the epoch of the revocation.
-pub(super) async fn deny(
-    member: &Member,
-    managed: &Managed,
-    by: &Administrator,
-    target: Target,
-) -> Result<u32, Failure> {
-    learn(member, managed);
-    let now = ca::now();
-    let epoch = managed.agents().next_epoch(now);
-    let fact = Fact::AgentRevoked { target, epoch };
-    let expires = now + agent::REVOCATION_LIFETIME;
-    records::add(member, by, &record(managed, expires, fact)).await?;
-    learn(member, managed);
-    Ok(epoch)
 }
 
 /// Of each member: `None` if it has not responded, and otherwise [`ca::usage::AgentUsage::epoch`].

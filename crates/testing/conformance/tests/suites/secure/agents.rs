@@ -222,8 +222,7 @@ fn a_limited_group_registers_and_reads_only_its_services_and_the_agent_says_so()
     assert_has(read, "(prefix /config/web/)");
     assert_has(written, "(prefix /registry/web/)");
     assert!(!written.contains("(prefix registry/"), "{role}");
-    // Neither a later token nor a new user widens the role.
-    one.ctl("user delete agent/web");
+    // A later token does not widen the role.
     let mut host = Host::join(11, one.ok("token create --dir m --agent web").trim());
     host.define("web", "10.0.0.1");
     host.define("db", "10.0.0.6");

@@ -93,7 +93,14 @@ fn a_revocation_or_a_deleted_group_ends_the_lookups_until_access_returns() {
     let mut revoked = with_cache(&one, 11, "apps");
     let mut deleted = with_cache(&one, 12, "old");
     one.ok("cert revoke --host app11 --dir m");
+    ok(&mut deleted.command("etcdctl put services/web/lasting 10.0.0.9:1"));
     one.ctl("user delete agent/old");
+    assert_eq!(one.ctl("get services/web/ --prefix"), "");
+    until_listed(&one, "app12", "state", "revoked");
+    one.fails(
+        "token create --dir m --agent old",
+        "a new group needs --service",
+    );
     deleted.restart("");
 
     deleted.until_locked_out("was revoked");
