@@ -76,6 +76,8 @@ pub enum Target {
     /// The console, whose files hold no data, and whose API refuses other origins itself. So links
     /// may lead to it, and a reverse proxy may give it another origin.
     Console,
+    /// A health check, which holds no data. Monitors that pose as browsers may use any host name.
+    Health,
 }
 
 /// The parts of a request that show its sender.
@@ -276,7 +278,9 @@ impl Access {
                 body: unknown(host).into(),
                 reason: "the host name is not listed in --host-whitelist",
             }),
-            (Host::Rebound, _) => Some(plain(StatusCode::MISDIRECTED_REQUEST, REBOUND)),
+            (Host::Rebound, _) if target != Target::Health => {
+                Some(plain(StatusCode::MISDIRECTED_REQUEST, REBOUND))
+            }
             // A preflight changes nothing, and the missing headers are its refusal.
             _ if self.is_preflight || target == Target::Console => None,
             (_, Source::Foreign) => Some(plain(StatusCode::FORBIDDEN, FOREIGN)),
@@ -512,6 +516,7 @@ mod tests {
                     assert_eq!(status_by_default(false, &headers, target), 421, "{headers}");
                     assert_eq!(status_by_default(true, &headers, target), 200, "{headers}");
                 }
+                assert_eq!(status_by_default(false, &headers, Target::Health), 200);
                 let open = check(&["*"], &[], false, &headers);
                 assert!(open.refusal(Target::Ordinary).is_none(), "{headers}");
             }

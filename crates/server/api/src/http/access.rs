@@ -10,10 +10,13 @@ use super::{error, v2, with_type};
 
 /// Classifies a decoded path.
 pub(crate) fn target(path: &[u8]) -> Target {
+    let is_any = |routes: &[Route]| routes.iter().any(|route| route.path().fits(path));
     if path == v2::discovery_token::PATH.as_bytes() {
         Target::WritesOnGet
-    } else if Route::Console.path().fits(path) || Route::Root.path().fits(path) {
+    } else if is_any(&[Route::Console, Route::Root]) {
         Target::Console
+    } else if is_any(&[Route::Health, Route::Livez, Route::Readyz]) {
+        Target::Health
     } else {
         Target::Ordinary
     }

@@ -182,6 +182,8 @@ fn by_default_every_port_refuses_other_pages_and_rebound_names_but_no_program() 
         }
         assert_eq!(status_at(server, "balancer.test", path, ""), 200, "{path}");
     }
+    let monitor = status_at(member.socket(), "balancer.test", "/health", BROWSER);
+    assert_eq!(monitor, 200);
     conformance::proxies::until("the refusal is logged", || {
         member.log().contains("not listed in --cors").then_some(())
     });
