@@ -85,8 +85,11 @@ impl Access {
         let path = std::path::absolute(&self.socket).map_err(|why| failed(why.to_string()))?;
         let url = Url::parse(&format!("unix://{}", path.display()))
             .map_err(|why| failed(why.to_string()))?;
+        // Without the unit, nothing else creates the default directory. `bind` reports a failure.
+        let _ = path.parent().map(std::fs::create_dir);
         let listener = Listener::bind(&url, SocketOptions::default()).await;
-        let listener = listener.map_err(|why| failed(why.to_string()))?;
+        let remedy = "Choose another path; after `join`, in AGENT_OPTIONS of agent.conf";
+        let listener = listener.map_err(|why| failed(format!("{why}. {remedy}")))?;
         let opened = std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o666));
         opened.map_err(|why| failed(why.to_string()))?;
         Ok(Some(listener))
