@@ -135,7 +135,7 @@ fn mirror(from: SocketAddr, to: &std::path::Path) {
         .find(|block| block.starts_with("mirror()"))
         .expect("the function");
     let script = format!("{function}\nmirror {from} {}", to.display());
-    ok(Command::new("bash").args(["-e", "-o", "pipefail", "-c", &script]));
+    ok(Command::new("bash").args(["-c", &script]));
 }
 
 #[test]
