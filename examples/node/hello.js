@@ -1,7 +1,14 @@
 // Writes a key and reads it back.
 const { readFileSync } = require('node:fs');
+const { isIP } = require('node:net');
 const { setTimeout: sleep } = require('node:timers/promises');
+const tls = require('node:tls');
 const { Etcd3 } = require('etcd3');
+
+// grpc-js 1.14 passes an IP address as the TLS server name, which Node 26 refuses.
+// Without a name, Node verifies the certificate against the address.
+const { connect } = tls;
+tls.connect = (first, ...rest) => connect(isIP(first?.servername) ? { ...first, servername: undefined } : first, ...rest);
 
 const { env } = process;
 const [username, password] = (env.ETCDCTL_USER ?? '').split(/:(.*)/s);
