@@ -125,7 +125,8 @@ impl Verdict {
             let all = it.served?;
             Some((0..CHECKED).filter(|at| all[*at] && is_counted(at)).count())
         };
-        let is_during = |it: &Sample| *start_ms <= it.sent_ms && it.received_ms < *end_ms;
+        let until_ms = repair_start_ms(recording, *end_ms);
+        let is_during = |it: &Sample| *start_ms <= it.sent_ms && it.received_ms < until_ms;
 
         let is_below_half = |it: &Sample| {
             is_during(it) && served(it, false).is_some_and(|count| 2 * count < lost + confirmed(it))
@@ -277,6 +278,12 @@ impl Pair<'_> {
     }
 }
 
+/// The time from which the fault that ends at `end_ms` may be over already.
+fn repair_start_ms(recording: &Recording, end_ms: i64) -> i64 {
+    let repair = recording.repairs.iter().find(|it| it.end == end_ms);
+    repair.map_or(end_ms, |it| it.start)
+}
+
 /// An instance is healthy while its check passes and its host is alive.
 fn phases(recording: &Recording, instance: usize) -> Vec<Phase> {
     // With 0 for the check and 1 for the host.
@@ -306,7 +313,11 @@ fn phases(recording: &Recording, instance: usize) -> Vec<Phase> {
             .last_mut()
             .filter(|last| last.is_healthy != is_healthy)
         {
-            last.end_ms = at_ms;
+            let host_returns = condition == 1 && holds;
+            last.end_ms = match host_returns {
+                true => repair_start_ms(recording, at_ms),
+                false => at_ms,
+            };
             phases.push(phase(is_healthy, at_ms));
         }
     }

@@ -31,6 +31,8 @@ pub struct Sample {
 #[derive(Debug, Default)]
 pub struct Recording {
     pub episodes: Vec<Episode>,
+    /// The last part of each episode, in which links and agents return one by one.
+    pub repairs: Vec<std::ops::Range<i64>>,
     pub changes: Vec<Change>,
     pub samples: Vec<Vec<Sample>>,
     pub has_lost_lease: bool,
@@ -170,8 +172,10 @@ impl Fleet<'_> {
                     self.begin(&scenario.episodes[index].fault)?;
                 }
                 Action::End(index) => {
+                    let began_ms = now_ms();
                     self.end(&scenario.episodes[index].fault)?;
                     done.episodes[index].end_ms = now_ms();
+                    done.repairs.push(began_ms..done.episodes[index].end_ms);
                 }
                 Action::Change(change) => {
                     let at_ms = now_ms();
