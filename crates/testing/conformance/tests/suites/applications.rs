@@ -120,7 +120,14 @@ fn postgresql_survives_the_loss_of_one_of_two_machines() {
     let sql = |text: &str| {
         format!("timeout 20 /opt/postgresql/bin/psql -h /tmp -U postgres -Atc \"{text}\"")
     };
+    // Patroni's modules were built for this Python, which may be in root's home.
+    let prefix = "import sys; print(sys.base_prefix, end='')";
+    let python =
+        conformance::process::ok(std::process::Command::new("python3").args(["-c", prefix]));
     for machine in [&one, &two] {
+        machine.insist(&format!(
+            "mkdir /opt/python3 && mount --bind '{python}' /opt/python3"
+        ));
         let (name, address) = (format!("db{}", machine.number), ADDRESSES[machine.number]);
         machine.bring_peer("patroni");
         machine.bring_peer("postgresql");
@@ -139,7 +146,8 @@ fn postgresql_survives_the_loss_of_one_of_two_machines() {
         machine.write("/etc/patroni/patroni.yml", file.as_bytes());
         start(
             machine,
-            "--uid postgres -E PYTHONPATH=/opt/patroni python3 -m patroni /etc/patroni/patroni.yml",
+            "--uid postgres -E PYTHONPATH=/opt/patroni -E LD_LIBRARY_PATH=/opt/python3/lib \
+             /opt/python3/bin/python3 -m patroni /etc/patroni/patroni.yml",
         );
         machine.wait_for(&sql("select 1"));
     }

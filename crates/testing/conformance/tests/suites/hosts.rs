@@ -17,11 +17,11 @@ fn assert_has(text: &str, part: &str) {
 /// The newest build of the smoke tests, which have one test of each feature.
 fn smoke_tests() -> PathBuf {
     let own = std::env::current_exe().expect("a path");
-    let files = own
-        .with_file_name("")
-        .read_dir()
-        .expect("a folder")
-        .flatten();
+    // Cargo puts each test of a package into its own `HASH/out`.
+    let package = own.ancestors().nth(3).expect("a folder");
+    let units = package.read_dir().expect("a folder").flatten();
+    let files = units.flat_map(|unit| unit.path().join("out").read_dir());
+    let files = files.flatten().flatten();
     let builds = files.filter(|file| {
         file.file_name().to_string_lossy().starts_with("smoke-")
             && file.path().extension().is_none()

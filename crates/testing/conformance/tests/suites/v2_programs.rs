@@ -215,6 +215,13 @@ fn python_etcd_passes_its_own_integration_tests() {
     let text = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n\
         [c]\nCipherString = DEFAULT:@SECLEVEL=0\n";
     std::fs::write(&settings, text).expect("a file");
+    // They also rely on a name and defaults that later versions of Python have dropped. Their own
+    // certificates lack the extensions that strict verification requires.
+    let nose = "import multiprocessing, nose, unittest, urllib3\n\
+        urllib3.util.ssl_.VERIFY_X509_STRICT = 0\n\
+        multiprocessing.set_start_method('fork')\n\
+        unittest.TestCase.assertEquals = unittest.TestCase.assertEqual\n\
+        nose.main()";
     let classes = [
         ("test_simple:TestSimple", 6),
         ("test_simple:TestErrors", 3),
@@ -227,7 +234,7 @@ fn python_etcd_passes_its_own_integration_tests() {
         let log = scratch.path().join(class);
         let output = File::create(&log).expect("a file");
         let child = isolated()
-            .args(["timeout", "300", "python3", "-B", "-m", "nose"])
+            .args(["timeout", "300", "python3", "-B", "-c", nose])
             .arg(format!("etcd.tests.integration.{class}"))
             .current_dir(scratch.path())
             .env("PATH", &path)
