@@ -161,6 +161,14 @@ pub enum CertState {
     Valid,
 }
 
+impl CertState {
+    /// Whether the certificate is revoked or expired.
+    #[must_use]
+    pub fn has_ended(self) -> bool {
+        matches!(self, CertState::Revoked | CertState::Expired)
+    }
+}
+
 /// A machine may join as `member_id`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Admission {

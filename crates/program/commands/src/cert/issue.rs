@@ -122,11 +122,10 @@ impl Order {
 
     /// A certificate names only its user, so creating that user again would give it access again.
     fn check_name_is_unused(&self) -> Result<(), String> {
-        let is_ended = |row: &CertRow| matches!(row.state, CertState::Revoked | CertState::Expired);
         let Some(row) = self
             .known
             .iter()
-            .find(|row| !row.is_proxy && !is_ended(row))
+            .find(|row| !row.is_proxy && !row.state.has_ended())
         else {
             return Ok(());
         };

@@ -56,17 +56,10 @@ pub(super) async fn respond(
         _ => Cost::LongCall,
     };
     let member = call.member().clone();
-    let run = async {
-        // The task completes even if the client disconnects. Only one runs at a time.
-        let alone = managed.command.clone().lock_owned().await;
-        let task = tokio::task::spawn_local(async move {
-            let _alone = alone;
-            let run = commands::run(&member, &managed, &by, command);
-            let outcome = managed.boundary.run_async(run).await;
-            outcome.map_err(|why| Error::internal(why.to_string()))
-        });
-        task.await.map_err(|why| Error::internal(why.to_string()))?
-    };
+    let run = commands::run_exclusively(managed, async move |managed| {
+        commands::run(&member, managed, &by, command).await
+    });
+    let run = async { run.await.map_err(Error::internal) };
 
     let text = match admitted(&call, cost, run).await? {
         Ok(value) => value.to_string(),

@@ -121,17 +121,11 @@ pub(crate) async fn user_delete(
         return deleted;
     };
 
-    let alone = managed.command.clone().lock_owned().await;
-    // The task completes even if it closes the caller's connection.
-    let task = tokio::task::spawn_local(async move {
-        let _alone = alone;
-        let revoke = commands::revoke_deleted_user(&member, &managed, &user);
-        let outcome = managed.boundary.run_async(revoke).await;
-        outcome
-            .map_err(|why| why.to_string())?
-            .map_err(|why| why.to_string())
+    let revoke = commands::run_exclusively(managed, async move |managed| {
+        let revoked = commands::revoke_deleted_user(&member, managed, &user).await;
+        revoked.map_err(|why| why.to_string())
     });
-    let revoked = task.await.unwrap_or_else(|why| Err(why.to_string()));
+    let revoked = revoke.await.flatten();
     revoked.map_err(|why| {
         let message = format!(
             "the user is deleted, but its revocation is incomplete: {why}. Delete it again"

@@ -21,8 +21,23 @@ use crate::cluster::administrator::Administrator;
 /// Number of tokens that are revoked concurrently, so that they share log syncs.
 const BATCH: usize = 64;
 
-/// Returns the response that [`Command`] documents. Call it after a read barrier, holding
-/// [`Managed::command`]. Do not cancel it: a command may close its own caller's connection.
+/// Runs one command at a time, and contains its panics. Once it has started, it completes even if
+/// the caller is cancelled, because a command may close its own caller's connection.
+pub async fn run_exclusively<T: 'static>(
+    managed: Arc<Managed>,
+    command: impl AsyncFnOnce(&Arc<Managed>) -> T + 'static,
+) -> Result<T, String> {
+    let lock = managed.command.clone().lock_owned().await;
+    let task = tokio::task::spawn_local(async move {
+        let _lock = lock;
+        let outcome = managed.boundary.run_async(command(&managed)).await;
+        outcome.map_err(|why| why.to_string())
+    });
+    task.await.map_err(|why| why.to_string())?
+}
+
+/// Returns the response that [`Command`] documents. Call it after a read barrier, within
+/// [`run_exclusively`].
 pub async fn run(
     member: &Member,
     managed: &Arc<Managed>,
@@ -138,10 +153,7 @@ pub async fn revoke_deleted_user(
             records::propose(member, by, |entry| entry.auth_role_delete = request).await?;
         }
     } else {
-        let is_own = |row: &CertRow| {
-            let has_ended = matches!(row.state, CertState::Revoked | CertState::Expired);
-            row.name == user && !row.is_proxy && !has_ended
-        };
+        let is_own = |row: &CertRow| row.name == user && !row.is_proxy && !row.state.has_ended();
         revoke(member, managed, by, is_own).await?;
     }
     // As in `run`, the records take effect without the files.
