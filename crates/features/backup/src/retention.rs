@@ -18,7 +18,7 @@ pub struct Retention {
 
 impl Retention {
     /// The defaults of the `--backup-keep-*` options.
-    pub(crate) const DEFAULT: Retention = Retention {
+    pub const DEFAULT: Retention = Retention {
         log_ms: DAY_MS,
         days: 7,
         weeks: 5,

@@ -6,6 +6,13 @@ use super::super::{AutoCompaction, Level};
 use super::{exit, has_note, run, run_in};
 
 #[test]
+fn the_default_retention_is_the_one_assumed_for_a_repository_without_a_record() {
+    let (config, _) = run_in(&[], &[], None);
+    let retention = config.backups.uploader.map(|settings| settings.retention);
+    assert_eq!(retention, Ok(backup::Retention::DEFAULT));
+}
+
+#[test]
 fn without_options_a_member_runs_on_the_defaults() {
     let (config, notes) = run_in(&[], &[], None);
     assert_eq!(
