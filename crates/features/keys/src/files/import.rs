@@ -77,7 +77,7 @@ impl Findings {
     }
 }
 
-/// What the user should know before confirming an import.
+/// The counts and findings that the user sees before confirming an import.
 pub struct Import {
     path: PathBuf,
     counts: [u64; 7],

@@ -5,7 +5,7 @@ use cli::flags::{Given as _, switch};
 use cli::{CommandError, Progress, say};
 use keys::diff::printable;
 use keys::error::Error;
-use keys::files::{Action, Comparison, Import, ImportOptions, Loss, Pair};
+use keys::files::{Action, Comparison, Import, ImportOptions, Loss, Pair, Tally};
 use keys::plan::{Mode, Plan};
 
 use super::files::{self, Arguments};
@@ -20,7 +20,8 @@ pub(super) const ROW: Row = Row {
     description: "\
 Shows the keys that differ from the files, and asks for confirmation. It uses one transaction if
 the changes fit, and says so if they do not. It stops rather than overwrite a concurrent change,
-and leaves keys with leases alone. `quorate keys diff` shows the values.
+and leaves keys with leases alone; if the files have another value for one, it exits with 1.
+`quorate keys diff` shows the values.
 
 Names in the files are relative to the prefix. The output of `etcdctl get -w json` and of
 `consul kv export` has complete keys. Files that look truncated, or that probably mean something
@@ -78,10 +79,22 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 
     // The temporary files are open by now, and a closed pipe exits without cleaning up.
     drop(scratch);
-    let mut plan = runtime
+    let (plan, leased) = runtime
         .block_on(show_plan(given, comparison, plan))
         .map_err(failure)?;
+    runtime.block_on(apply(given, &cluster, plan))?;
 
+    match leased.summary() {
+        None => Ok(()),
+        Some(keys) => Err(format!(
+            "these keys have leases, so they keep values that differ from the files: {keys}. \
+             Remove them from the files, or delete them in the cluster first"
+        )
+        .into()),
+    }
+}
+
+async fn apply(given: &ArgMatches, cluster: &Cluster, mut plan: Plan) -> Result<(), CommandError> {
     if plan.count() == 0 || given.is_on("dry-run") {
         // Asking the cluster for its limits would require permission to write.
         if !plan.fits_default_limits() {
@@ -95,8 +108,9 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     let mut progress = Progress::new();
     let mut show =
         |tested| progress.show(|| format!("Checked permissions: {tested} of {total} keys"));
-    let mode = runtime
-        .block_on(plan.choose_mode(&cluster, &mut show))
+    let mode = plan
+        .choose_mode(cluster, &mut show)
+        .await
         .map_err(failure)?;
     drop(progress);
     if mode == Mode::Atomic {
@@ -108,7 +122,7 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
         changes::confirm(&plan)?;
     }
 
-    let executed = runtime.block_on(changes::execute(&cluster, plan, mode));
+    let executed = changes::execute(cluster, plan, mode).await;
     let Some(error) = executed.error else {
         say!("Keys changed: {total}.");
         return Ok(());
@@ -125,12 +139,13 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
     Err(failure(error))
 }
 
-/// Lists keys but not values, which may be secrets.
+/// Lists keys but not values, which may be secrets. Also returns the keys of the files that the plan
+/// skips because of their leases.
 async fn show_plan(
     given: &ArgMatches,
     comparison: Comparison<'_, Cluster>,
     mut plan: Plan,
-) -> Result<Plan, Error> {
+) -> Result<(Plan, Tally), Error> {
     let options = ImportOptions {
         prune: given.is_on("prune"),
         force_prune: given.is_on("force-prune"),
@@ -140,9 +155,13 @@ async fn show_plan(
     let shows_all = given.is_on("dry-run");
     let mut is_abridged = false;
     let mut losses = 0;
+    let mut leased = Tally::default();
     let mut progress = files::comparison_progress(comparison.source.count);
     let mut report = |pair: &Pair, action: Action, count: u64| {
         progress(pair);
+        if action == Action::SkipLeased && pair.in_files.is_some() {
+            leased.add(&pair.key);
+        }
         let verb = match action {
             Action::Create => "create",
             Action::Update => "update",
@@ -188,7 +207,7 @@ async fn show_plan(
         eprintln!("warning: {warning}");
     }
     import.check()?;
-    Ok(plan)
+    Ok((plan, leased))
 }
 
 fn describe_loss(pair: &Pair) -> Option<String> {

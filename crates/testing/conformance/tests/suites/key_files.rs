@@ -201,13 +201,15 @@ fn edited_files_are_imported_in_one_transaction_that_spares_leases_and_unchanged
         );
         fixture.expect(
             "import /app/ out --dry-run -y",
-            0,
+            1,
             "To delete: 0. To skip: 1.",
         );
         fixture.expect("import /app/ out", 1, "add --yes");
         assert_eq!(fixture.revision(), 4);
 
-        fixture.expect("import /app/ out --prune -y", 0, "is one transaction");
+        fixture.expect("import /app/ out --prune -y", 1, "is one transaction");
+        fixture.expect("import /app/ out --prune", 1, "the files: /app/leader.");
+        fixture.write("out/leader", "me");
         fixture.expect("import /app/ out --prune", 0, "Nothing was changed");
         assert_eq!(
             fixture.get("/app/"),

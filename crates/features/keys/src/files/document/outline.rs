@@ -21,7 +21,7 @@ pub(super) struct Span {
     pub(super) is_plain: bool,
 }
 
-/// How the last value may have continued, if the file is truncated.
+/// The possible continuation of the last value, if the file is truncated.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::files) enum Continuation {
     /// A quote, a brace or a comment ends it.
