@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use transport::grpc::body::Body;
 use transport::grpc::metadata::Metadata;
 use transport::metrics::Page;
+use transport::origins;
 
 use super::server::plain;
 use super::{Proxy, calls, watch};
@@ -39,8 +40,15 @@ impl Metrics {
 }
 
 /// Answers a request that is no call.
-pub(crate) async fn answer(proxy: &Rc<Proxy>, head: &Parts) -> Response<Body> {
+pub(crate) async fn answer(proxy: &Rc<Proxy>, head: &Parts, is_tls: bool) -> Response<Body> {
+    // No response has CORS headers, so a page could read one only through DNS rebinding.
+    let sender = origins::sender_of((&head.method, &head.uri, &head.headers), is_tls);
     match head.uri.path() {
+        "/metrics" | "/proxy/metrics" if sender.may_be_rebound() => plain(
+            StatusCode::MISDIRECTED_REQUEST,
+            "to prevent DNS rebinding, browsers are not served under this host name. Use an IP \
+             address or TLS",
+        ),
         "/metrics" => of_member(proxy).await,
         "/proxy/metrics" => {
             let encodings = head.headers.get_all(header::ACCEPT_ENCODING).iter();

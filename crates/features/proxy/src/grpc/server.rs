@@ -51,7 +51,7 @@ impl Handler for Proxy {
                 Some(("v3" | "v3beta" | "v3alpha", path)) if is_for_clients => {
                     json::answer(&self, &caller, &head, path, body).await
                 }
-                _ => monitoring::answer(&self, &head).await,
+                _ => monitoring::answer(&self, &head, caller.remote.is_tls).await,
             }
         })
     }

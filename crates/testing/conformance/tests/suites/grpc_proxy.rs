@@ -26,13 +26,13 @@ use serde_json::{Value, json};
 
 const SUITE: &str = "grpc_proxy";
 
-struct Proxy {
+pub(crate) struct Proxy {
     server: Server,
-    socket: SocketAddr,
+    pub socket: SocketAddr,
 }
 
 impl Proxy {
-    fn start(program: &Program, endpoints: &str, flags: &[&str]) -> Proxy {
+    pub(crate) fn start(program: &Program, endpoints: &str, flags: &[&str]) -> Proxy {
         let [port] = free_ports();
         let socket = SocketAddr::from(([127, 0, 0, 1], port));
         let launch = Launch::new(program)

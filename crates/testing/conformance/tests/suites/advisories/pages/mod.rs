@@ -200,6 +200,20 @@ fn by_default_every_port_refuses_other_pages_and_rebound_names_but_no_program() 
 }
 
 #[test]
+fn the_grpc_proxy_hides_metrics_from_a_rebound_page() {
+    let program = need!("rebound metrics", programs::quorate());
+    let member = Server::start(&program);
+    let proxy = crate::grpc_proxy::Proxy::start(&program, &member.address(), &[]);
+    let status = |host, path, headers| status_at(proxy.socket, host, path, headers);
+    for path in ["/metrics", "/proxy/metrics"] {
+        assert_eq!(status("evil.test", path, BROWSER), 421, "{path}");
+        assert_eq!(status("127.0.0.1:1", path, BROWSER), 200, "{path}");
+        assert_eq!(status("balancer.test", path, ""), 200, "{path}");
+    }
+    assert_eq!(status("balancer.test", "/health", BROWSER), 200);
+}
+
+#[test]
 fn cve_2018_1099_the_proxy_and_the_peer_port_refuse_a_page_with_another_host_name() {
     let program = need!("host names", programs::quorate());
     let hosts = ["--host-whitelist=db.test"];
