@@ -1,4 +1,4 @@
-"""Tests the tester: kills server A before each put, and prints whether hashes are still compared afterwards.
+"""Tests the tester: kills server A before each put and gateway request, and prints whether hashes are still compared afterwards.
 
     python killed-reference.py [what difftest.py takes]
 """
@@ -17,6 +17,12 @@ class Tester(difftest.Tester):
         if op["op"] == "hashkv":
             print("hashes are", "compared" if self.cfg.same_base else "ignored")
         return answers
+
+    def gw(self, side: difftest.Side, op: dict[str, Any]) -> Any:
+        if side is self.A:
+            side.proc.kill()
+            side.proc.wait()
+        return super().gw(side, op)
 
 
 difftest.Tester = Tester

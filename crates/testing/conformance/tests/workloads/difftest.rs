@@ -198,7 +198,11 @@ fn a_crash_of_the_reference_leaves_equal_compactions_for_the_next_episode() {
 #[test]
 fn hashes_are_still_compared_after_a_crash_of_the_reference() {
     let tools = need!("difftest crash", Tools::find());
-    let episodes = write_episodes(&[r#"[{"op": "put", "m": {"key": "a"}}]"#, HASH]);
+    let episodes = write_episodes(&[
+        r#"[{"op": "put", "m": {"key": "a"}}]"#,
+        r#"[{"op": "gw", "rpc": "put", "style": 0, "m": {"key": "a"}}]"#,
+        HASH,
+    ]);
 
     let mut command = tools.self_test("killed-reference.py", &["--features", "kv"]);
     let output = conformance::process::ok(command.arg("--replay").arg(episodes.path()));
