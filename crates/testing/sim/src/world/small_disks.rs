@@ -2,6 +2,7 @@
 
 use cluster::Voters;
 use proto::etcdserverpb as pb;
+use replica::DiskHealth;
 use storage::datadir::Layout;
 use storage::disk::{Disk as _, Open};
 
@@ -86,7 +87,12 @@ impl World {
         let last = self.ledger.index_last();
         let is_behind = |machine: &Machine| {
             let life = machine.life.as_ref();
-            life.is_none_or(|life| life.log.is_held() || life.status.applied < last)
+            life.is_none_or(|life| {
+                // With a full data directory, a member takes entries only until its backlog is full.
+                let is_blocked = life.log.is_held()
+                    || life.status.disk == DiskHealth::ReadOnly && life.replica.backlog_room() == 0;
+                is_blocked || life.status.applied < last
+            })
         };
         let behind: Vec<_> = self.machines.iter().map(is_behind).collect();
         let has_quorum = Voters::count(behind.iter().map(|is_behind| !is_behind)).has_quorum();
