@@ -32,7 +32,7 @@ stress() {
 search() {
     step simulator simulate
     step witness simulate --witness --days 30
-    step discovery env QUORATE_SEEDS=200000 cargo test --locked -p services --lib sim::
+    step discovery discovery
     step planted scripts/planted-defects.sh
     step model cargo test --locked -p model-check --features stateright -- --ignored --nocapture --test-threads 1
     step decoders decoders
@@ -122,6 +122,11 @@ accounting() {
 
 # The simulator exits with 3 if it finds only liveness failures, which do not block a release.
 simulate() { "$target/release/quorate-sim" --ci --fresh "$@" || [[ $? == 3 ]]; }
+
+# Optimized, it runs six times as fast.
+discovery() {
+    QUORATE_SEEDS=200000 cargo test --locked --config profile.dev.package.services.opt-level=3 -p services --lib sim::
+}
 
 decoders() {
     QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
