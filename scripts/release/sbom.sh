@@ -48,7 +48,7 @@ notice() {
 # The vendor and product under which scanners look up a component. No such name is known for
 # mimalloc, so its name follows the convention.
 declare -A cpes=([aws-lc]=amazon:aws_libcrypto [mimalloc]=microsoft:mimalloc [libzstd]=facebook:zstandard
-    [glibc]=gnu:glibc [rust-std]=rust-lang:rust)
+    [glibc]=gnu:glibc [libgcc]=gnu:gcc [rust-std]=rust-lang:rust)
 
 os_release() { sed -n "s/^$1=//p" /etc/os-release | tr -d '"'; }
 
@@ -121,11 +121,12 @@ END
         pkg:generic/rust
     echo 'Copyright The Rust Project Contributors; see the standard texts.'
     debian_component glibc LGPL-2.1-or-later "$("$compiler" -print-file-name=libc.a)"
-    debian_component libgcc 'GPL-3.0-or-later WITH GCC-exception-3.1' \
-        "$("$compiler" -print-libgcc-file-name)"
+    # The compiler need not be Debian's.
+    component libgcc "$("$compiler" -dumpfullversion)" 'GPL-3.0-or-later WITH GCC-exception-3.1' pkg:generic/libgcc
+    echo 'Copyright Free Software Foundation, Inc.; see the standard texts.'
     debian_component ca-certificates MPL-2.0 /usr/share/ca-certificates/mozilla
     notice 'Standard license texts' /usr/share/common-licenses/{Apache-2.0,GPL-3,LGPL-2.1,MPL-2.0} \
-        "$rust_licenses"/{MIT,Unicode-3.0,LLVM-exception}.txt
+        "$rust_licenses"/{MIT,Unicode-3.0,LLVM-exception,GCC-exception-3.1}.txt
 }
 
 sbom() {
