@@ -175,8 +175,8 @@ impl Process {
             (may_be_source && new.replaces(old)).then_some(fork.revision)
         };
         let by_common_parent = || {
-            let theirs = other.lineage.as_ref()?;
-            let mut parents = self.lineage.as_ref()?.parents.iter();
+            let theirs = other.exact_lineage()?;
+            let mut parents = self.exact_lineage()?.parents.into_iter();
             parents.find_map(|parent| Some(theirs.fork_from(parent.id)?.min(parent.revision)))
         };
 
@@ -200,8 +200,13 @@ impl Process {
             .is_none_or(|lineage| lineage.event == Event::Upgrade)
     }
 
+    /// The lineage, with forks that hold even while it is pending.
+    fn exact_lineage(&self) -> Option<Lineage> {
+        Some(self.lineage.clone()?.with_exact_fork(&self.ancestry))
+    }
+
     fn fork_from(&self, parent: &Process) -> Option<i64> {
-        self.lineage.as_ref()?.fork_from(parent.lineage_id()?)
+        self.exact_lineage()?.fork_from(parent.lineage_id()?)
     }
 
     /// Whether a recovery has named `other` as replaced.
@@ -382,6 +387,24 @@ mod tests {
                 [me.shared_revision(&other), other.shared_revision(me)],
                 [shared; 2]
             );
+        }
+    }
+
+    #[test]
+    fn a_bump_hides_no_lost_write_while_the_lineage_is_pending() {
+        let first = &founded(1);
+        let bumped = |mut new: Process| {
+            new.lineage.as_mut().expect("a lineage").parents[0].revision = 1_000_000_005;
+            new.ancestry.source_revision = Some(5);
+            new
+        };
+        let mut sibling = restored(first, 3);
+        sibling.lineage.as_mut().expect("a lineage").parents[0].revision = 8;
+        for pending in [recovered(first, 0), restored(first, 0)].map(bumped) {
+            for other in [first, &sibling] {
+                assert_eq!(other.shared_revision(&pending), Some(5));
+                assert_eq!(pending.shared_revision(other), Some(5));
+            }
         }
     }
 

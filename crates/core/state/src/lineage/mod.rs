@@ -93,6 +93,17 @@ impl Lineage {
         Some(parent.revision)
     }
 
+    /// A pending lineage knows only the revision after the bump, so this takes its fork from the
+    /// member's ancestry.
+    #[must_use]
+    pub fn with_exact_fork(mut self, ancestry: &Ancestry) -> Lineage {
+        let fork = ancestry.source_revision.filter(|_| self.is_pending());
+        if let Some((parent, revision)) = self.parents.first_mut().zip(fork) {
+            parent.revision = revision;
+        }
+        self
+    }
+
     /// One line of ASCII: the version, and JSON.
     pub fn encode(&self) -> String {
         encode(self)
@@ -143,14 +154,11 @@ impl Lineage {
         if !ancestry.replaced.is_empty() {
             self.event = Event::Recovery;
         }
-        // The store knows only the revision after the bump, so take the fork from the ancestry.
-        if let Some((parent, revision)) = self.parents.first_mut().zip(ancestry.source_revision) {
-            parent.revision = revision;
-        }
+        let exact = self.with_exact_fork(&ancestry);
         Lineage {
             id,
             ancestry,
-            ..self
+            ..exact
         }
     }
 }
