@@ -48,7 +48,7 @@ compat() {
 
 release() {
     step artifacts shipped scripts/verify-release.sh "$artifacts"
-    step suites shipped tests
+    step suites shipped tests -E "not ($dynamic_tests)"
     step long shipped ignored "$release_tests"
     step bench shipped bench
     step platforms platforms
@@ -65,6 +65,8 @@ program_tests='test(/^(applications|console|etcdctl|examples|manual|metrics|olde
     | test(/^(backups::undo|hosts::(addresses|unit)|secure::clients|snapshot|snapshot_restore|v2_programs)::/)
     | test(/^clients::.*_as_documented$|_kube_apiserver$/)'
 release_tests='test(/^(arm64|hosts::kernel|large_store|soak)::|every_load_of_the_generator/)'
+# These preload a wrong clock or need the dynamic loader, so they cannot test a static binary. CI runs them.
+dynamic_tests='test(/^secure::agents::.*(wrong_clock|of_a_release_keep_their_effect)|through_the_loader_is_not_installed/)'
 
 tests() { scripts/test.sh --profile long "$@"; }
 
