@@ -127,7 +127,9 @@ fn it_serves_compacts_restarts_and_gains_a_member() {
     admin::persist(LONG, || admin::member_promote(first, header.member_id)).expect("a voter");
     serves(second, count);
     done("gained a member", &cluster, 1);
-    let [theirs, ours] = [first, second].map(|member| admin::hash_kv(member, 0).expect("a hash"));
+    // A hash visits millions of keys, and the new member is still compressing its snapshot.
+    let hash = |member| admin::persist(LONG, || admin::hash_kv(member, 0)).expect("a hash");
+    let [theirs, ours] = [first, second].map(hash);
     assert_eq!(theirs, ours);
     done("compared", &cluster, 0);
 }
