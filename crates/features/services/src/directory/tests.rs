@@ -343,6 +343,21 @@ fn instances_that_share_an_id_can_return_in_any_order() {
 }
 
 #[test]
+fn the_old_key_of_a_failing_instance_gets_no_grace() {
+    let mut directory = directory(&[]);
+    let (old, failing) = (
+        "services/a/x@10.0.0.2:80",
+        br#"{"Failing":{"Addr":"10.0.0.2:80"}}"#,
+    );
+    directory.replace(old.as_bytes(), b"10.0.0.2:80", Lifetime::Lease(1), None);
+    directory.replace(b"services/a/x", failing, Lifetime::Lease(2), None);
+    assert_eq!(served(&directory), set(["10.0.0.2:80"]));
+
+    directory.vanish(&Key::v3(old.into()), Some(100));
+    assert_eq!(served(&directory), set([]));
+}
+
+#[test]
 fn an_own_check_overrides_the_stored_health_of_its_address_only() {
     let failing = r#"{"Failing":{"Addr":"10.0.0.2:80"}}"#;
     let mut directory = directory(&[

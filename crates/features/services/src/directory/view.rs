@@ -18,7 +18,8 @@ pub(crate) struct OwnCheck {
 
 impl Directory {
     /// Removes a key that the cluster no longer has. With `grace_end_ms`, an instance or record that
-    /// may merely have expired stays until then, unless it is in a grace period already.
+    /// may merely have expired stays until then, unless it is in a grace period already, or the
+    /// cluster has it under its other key.
     pub(crate) fn vanish(&mut self, key: &Key, grace_end_ms: Option<u64>) {
         let may_return = self.keys.get(key).is_some_and(|stored| {
             stored.lifetime != Lifetime::Lasting
@@ -26,9 +27,17 @@ impl Directory {
         });
         match grace_end_ms {
             _ if self.is_unconfirmed(key) => {}
-            Some(end_ms) if may_return => self.hold(key, end_ms),
+            Some(end_ms) if may_return && !self.has_moved(key) => self.hold(key, end_ms),
             _ => self.remove(key),
         }
+    }
+
+    /// A restarted agent can take `ID`, and leave its predecessor's `ID@ADDRESS` to expire.
+    fn has_moved(&self, key: &Key) -> bool {
+        self.address_at(key).is_some_and(|address| {
+            let twin = other_key(key, address);
+            self.address_at(&twin) == Some(address) && !self.is_unconfirmed(&twin)
+        })
     }
 
     /// Begins the grace period of a key, or moves its end.
