@@ -34,10 +34,14 @@ impl Directory {
 
     /// A restarted agent can take `ID`, and leave its predecessor's `ID@ADDRESS` to expire.
     fn has_moved(&self, key: &Key) -> bool {
-        self.address_at(key).is_some_and(|address| {
-            let twin = other_key(key, address);
-            self.address_at(&twin) == Some(address) && !self.is_unconfirmed(&twin)
-        })
+        self.twin(key).is_some_and(|it| !self.is_unconfirmed(&it))
+    }
+
+    /// The other key of the instance at `key`, if it is under both.
+    fn twin(&self, key: &Key) -> Option<Key> {
+        let address = self.address_at(key)?;
+        let twin = other_key(key, address);
+        (self.address_at(&twin) == Some(address)).then_some(twin)
     }
 
     /// Begins the grace period of a key, or moves its end.
@@ -93,8 +97,7 @@ impl Directory {
             return left_out;
         };
 
-        let twin = other_key(&key, &address);
-        if self.is_unconfirmed(&twin) && self.address_at(&twin) == Some(&address) {
+        if let Some(twin) = self.twin(&key).filter(|it| self.is_unconfirmed(it)) {
             self.remove(&twin);
         }
         if let Some((old_address, old_value, old_lifetime)) = old

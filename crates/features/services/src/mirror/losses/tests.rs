@@ -80,26 +80,17 @@ impl Rig {
     }
 
     fn change(&mut self, kind: EventType, numbers: std::ops::Range<u16>, more: &serde_json::Value) {
-        let event = |number: u16| {
+        let numbered = |number: u16| {
             let address = format!("10.0.{}.{}:80", number / 256, number % 256);
             let mut value = json!({ "Addr": address, "Checked": true, "Meta": {} });
             for (name, field) in more.as_object().into_iter().flatten() {
                 value[name] = field.clone();
             }
             value["Meta"]["quorate_host"] = format!("g/h{number}").into();
-            Event {
-                r#type: kind.into(),
-                kv: Some(KeyValue {
-                    key: format!("services/db/{number}").into(),
-                    value: value.to_string().into(),
-                    lease: i64::from(number) + 1,
-                    ..KeyValue::default()
-                }),
-                prev_kv: None,
-            }
+            event(kind, &number.to_string(), &value, i64::from(number) + 1)
         };
         self.take(Input::V3(Update::Events(&Vec::from_iter(
-            numbers.map(event),
+            numbers.map(numbered),
         ))));
     }
 
@@ -122,6 +113,19 @@ impl Rig {
             .iter()
             .map(|it| it.id.to_string())
             .collect()
+    }
+}
+
+fn event(kind: EventType, id: &str, value: &serde_json::Value, lease: i64) -> Event {
+    Event {
+        r#type: kind.into(),
+        kv: Some(KeyValue {
+            key: format!("services/db/{id}").into(),
+            value: value.to_string().into(),
+            lease,
+            ..KeyValue::default()
+        }),
+        prev_kv: None,
     }
 }
 
@@ -162,6 +166,33 @@ fn some_instances_are_never_probed() {
         assert_eq!(rig.look_up(), ["0"]);
         rig.change(EventType::Delete, 0..1, &more);
         assert_eq!((rig.look_up().len(), rig.questions), (0, 0), "{more}");
+    }
+}
+
+#[test]
+fn probes_do_not_keep_the_old_key_of_an_instance_that_fails_under_its_new_one() {
+    let old = "x@10.0.0.1:80";
+    let passing =
+        json!({ "Addr": "10.0.0.1:80", "Checked": true, "Meta": { "quorate_host": "g/h" } });
+    // At another address, the failing instance is another one.
+    for (address, served) in [("10.0.0.1:80", &[][..]), ("10.0.0.2:80", &[old])] {
+        let mut rig = Rig::new();
+        rig.take(Input::V3(Update::Events(&[
+            event(EventType::Put, old, &passing, 1),
+            event(
+                EventType::Put,
+                "x",
+                &json!({ "Failing": { "Addr": address } }),
+                2,
+            ),
+        ])));
+        assert_eq!(rig.look_up(), [old]);
+
+        let expiry = event(EventType::Delete, old, &json!({}), 0);
+        rig.take(Input::V3(Update::Events(&[expiry])));
+        assert_eq!(rig.look_up(), served);
+        rig.wait(30);
+        assert_eq!(rig.look_up(), served);
     }
 }
 
