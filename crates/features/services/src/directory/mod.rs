@@ -7,6 +7,7 @@ mod demand;
 mod drains;
 mod expiry;
 mod lookup;
+mod own_checks;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
@@ -29,7 +30,7 @@ pub use drains::AbsentInstance;
 pub(crate) use expiry::{Expiry, Lifetime};
 pub(crate) use lookup::Gap;
 pub use lookup::Unknown;
-pub(crate) use view::OwnCheck;
+pub(crate) use own_checks::OwnCheck;
 
 /// Estimate of what a key takes beside its own bytes.
 const KEY_OVERHEAD: usize = 512;
