@@ -19,6 +19,7 @@ use crate::dns::sockets::{Dns, Port};
 use crate::environment::Environment;
 use crate::follow::Source;
 use crate::limits::ConnectionLimits;
+use crate::mirror::Input;
 use crate::register::{AgentLink, Instances, Publisher};
 use crate::selection::TemplateSocket;
 use crate::settings::Settings;
@@ -132,7 +133,10 @@ impl Server {
             } else {
                 mirror
             });
-            agent.iter().for_each(|agent| agent.cache.restore(&mirror));
+            if let Some(agent) = &agent {
+                agent.cache.restore(&mirror);
+                mirror.apply(Input::OwnChecks(agent.link.withdrawals.borrow().checks()));
+            }
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();
             let datacenter = settings.has_consul.then(|| zones.datacenter.clone());

@@ -25,6 +25,7 @@ mod service;
 mod standalone;
 mod validate;
 mod version;
+mod withdrawal_file;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +52,7 @@ use lease_file::LeaseFile;
 pub use local::Access;
 use local::{Context, Local};
 pub use validate::{Validation, Verdict, outer_keys};
+use withdrawal_file::WithdrawalFile;
 
 /// Time for the cluster to take the last word of an agent that stops, and of a host that leaves.
 const STOP_MAX: Duration = Duration::from_secs(2);
@@ -91,6 +93,7 @@ pub struct Agent {
     locator: Locator,
     link: AgentLink,
     lease_file: Option<LeaseFile>,
+    withdrawal_file: Option<WithdrawalFile>,
     departure: Reporter,
 }
 
@@ -154,6 +157,10 @@ impl Agent {
             None => (format!("{:016x}", fastrand::u64(..)), Default::default()),
         };
         let link = AgentLink::new(host.filter(|_| registers), run, leases);
+        let withdrawal_file = (has_data_dir && registers).then(|| WithdrawalFile::open(&data_dir));
+        if let Some(file) = &withdrawal_file {
+            link.withdrawals.send_replace(file.found.clone());
+        }
         let counters = Arc::<Counters>::default();
         let (mut local, mut socket) = (None, None);
         let registry = if settings.listens() || has_api {
@@ -202,6 +209,7 @@ impl Agent {
             locator,
             link,
             lease_file,
+            withdrawal_file,
         })
     }
 
@@ -265,6 +273,7 @@ impl Agent {
             never = self.locator.follow_members() => never,
             never = self.follow_address() => never,
             Some(never) = async { self.lease_file.as_ref()?.keep(&self.link.leases).await } => never,
+            Some(never) = async { self.withdrawal_file.as_ref()?.keep(&self.link.withdrawals).await } => never,
             Err(why) = serve => Err(why),
             () = check_until_stopped => Ok(()),
         }

@@ -30,6 +30,7 @@ pub use drains::AbsentInstance;
 pub(crate) use expiry::{Expiry, Lifetime};
 pub(crate) use lookup::Gap;
 pub use lookup::Unknown;
+use own_checks::EndedCheck;
 pub(crate) use own_checks::OwnCheck;
 
 /// Estimate of what a key takes beside its own bytes.
@@ -150,6 +151,8 @@ pub(crate) struct Directory {
     /// The keys that the cluster no longer has, with the end of their grace period.
     unconfirmed: BTreeMap<Key, u64>,
     own_checks: BTreeMap<Bytes, OwnCheck>,
+    /// Each lasts until its key changes, so that a withdrawn instance does not return meanwhile.
+    ended_checks: BTreeMap<Key, EndedCheck>,
     demand: Demand,
     /// See [`Directory::take_changes`].
     changes: Option<BTreeSet<Key>>,
@@ -181,6 +184,7 @@ impl Directory {
             drains: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
             own_checks: BTreeMap::new(),
+            ended_checks: BTreeMap::new(),
             demand: Demand::default(),
             changes: None,
             index,
@@ -418,6 +422,7 @@ impl Directory {
         self.index += 1;
         self.budget.refund(&stored.payer, key, stored.bytes);
         self.unconfirmed.remove(key);
+        self.ended_checks.remove(key);
         self.note_change(key);
         match stored.content {
             Content::IgnoredKey(_) => _ = self.ignored.remove(key),

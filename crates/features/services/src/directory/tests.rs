@@ -378,7 +378,57 @@ fn an_own_check_overrides_the_stored_health_of_its_address_only() {
     assert_eq!(served(&directory), set(["10.0.0.2:80", "10.0.0.9:80"]));
     assert!(directory.index_of("a") > index);
     directory.set_own_checks(BTreeMap::new());
+    directory.forget_ended_checks(u64::MAX);
     assert_eq!(served(&directory), set(["10.0.0.1:80", "10.0.0.9:80"]));
+}
+
+#[test]
+fn an_instance_that_is_removed_or_moved_stays_withdrawn_until_the_cluster_has_more_to_say() {
+    let (name, address) = ("services/a/1", "10.0.0.1:80");
+    let checks = |address: &str, failing: Option<&str>| {
+        let check = OwnCheck {
+            address: Address::parse(address).expect("an address"),
+            failing: failing.map(str::to_owned),
+        };
+        BTreeMap::from([(name.into(), check)])
+    };
+    let after = |event: &dyn Fn(&mut Directory)| {
+        [BTreeMap::new(), checks("10.0.0.2:80", None)].map(|next| {
+            let mut directory = directory(&[]);
+            directory.put(
+                Api::V3,
+                name.as_bytes(),
+                address.as_bytes(),
+                Lifetime::Lease(1),
+            );
+            directory.set_time(100);
+            directory.set_own_checks(checks(address, Some("down")));
+            directory.set_own_checks(next);
+            event(&mut directory);
+            served(&directory).len()
+        })
+    };
+
+    assert_eq!(after(&|it| it.forget_ended_checks(100)), [0, 0]);
+    assert_eq!(after(&|it| it.forget_ended_checks(101)), [1, 1]);
+    let in_grace = |it: &mut Directory| {
+        it.vanish(&Key::v3(name.into()), Some(200));
+        it.forget_ended_checks(101);
+    };
+    assert_eq!(after(&in_grace), [0, 0]);
+    let registered_again = |it: &mut Directory| {
+        it.put(
+            Api::V3,
+            name.as_bytes(),
+            address.as_bytes(),
+            Lifetime::Lease(2),
+        );
+    };
+    assert_eq!(after(&registered_again), [1, 1]);
+    assert_eq!(
+        after(&|it| it.set_own_checks(checks(address, None))),
+        [1, 1]
+    );
 }
 
 #[test]

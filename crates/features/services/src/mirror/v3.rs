@@ -157,6 +157,7 @@ impl Mirror {
         for key in self.directory.out_of_grace(at_ms) {
             self.lose(&key, now_ms);
         }
+        self.directory.forget_ended_checks(at_ms);
         self.note_recovery(now_ms);
     }
 

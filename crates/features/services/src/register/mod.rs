@@ -22,6 +22,7 @@ mod remedy;
 mod report;
 mod slot;
 mod transaction;
+mod withdrawals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -44,6 +45,7 @@ pub use publisher::Publisher;
 pub use registration::{FIELDS, Field, Registration};
 pub use relay::{AgentSocket, Relay};
 pub(crate) use report::Reports;
+pub(crate) use withdrawals::Withdrawals;
 
 /// If its first result takes longer, an instance is published without one, before its key expires.
 const FIRST_RESULT_MAX: Duration = Duration::from_millis(250);
@@ -77,6 +79,8 @@ pub struct AgentLink {
     /// The same for all processes that use one data directory during one boot.
     pub(crate) run: String,
     pub(crate) leases: watch::Sender<LeaseIds>,
+    /// At first, those of the previous process.
+    pub(crate) withdrawals: watch::Sender<Withdrawals>,
     pub(crate) progress: watch::Sender<Progress>,
 }
 
@@ -87,6 +91,7 @@ impl AgentLink {
             host,
             run,
             leases: watch::Sender::new(leases),
+            withdrawals: watch::Sender::default(),
             progress: watch::Sender::default(),
         }
     }

@@ -26,7 +26,7 @@ use super::reconcile::{Seen, Step, Write};
 use super::remedy::{self, remedy};
 use super::slot::Slot;
 use super::transaction::transaction;
-use super::{AgentLink, Instances, orphans};
+use super::{AgentLink, Instances, Withdrawals, orphans};
 use crate::calls::{self, operations};
 use crate::counters::Counters;
 use crate::directory::OwnCheck;
@@ -66,6 +66,8 @@ pub struct Publisher<'a> {
     generation: Cell<u64>,
     /// Whether the leases may have keys that no slot knows.
     has_orphans: Cell<bool>,
+    /// Those of the previous process that have no slot yet. The rest ends with the orphans.
+    inherited: RefCell<Withdrawals>,
 }
 
 /// Writes with their slots' names.
@@ -93,6 +95,7 @@ impl<'a> Publisher<'a> {
             taken: Cell::new(None),
             generation: Cell::new(0),
             has_orphans: Cell::new(false),
+            inherited: RefCell::default(),
         }
     }
 
@@ -103,13 +106,14 @@ impl<'a> Publisher<'a> {
         Publisher { presence, ..self }
     }
 
-    /// Also writes the host's record, and continues with the leases of the previous process.
+    /// Also writes the host's record, and continues with the leases and withdrawals of the previous process.
     #[must_use]
     pub fn for_agent(self, link: &AgentLink) -> Self {
         let publisher = Publisher {
             leases: self.leases.saved_in(link.leases.clone()),
             link: Some(link.clone()),
             has_orphans: Cell::new(!link.leases.borrow().is_empty()),
+            inherited: RefCell::new(link.withdrawals.borrow().clone()),
             ..self
         };
         publisher.on_host(link.host.clone())
@@ -150,6 +154,9 @@ impl<'a> Publisher<'a> {
         let share_checks = || {
             if let Some(mirror) = mirror {
                 mirror.apply(Input::OwnChecks(self.own_checks()));
+            }
+            if let Some(link) = &self.link {
+                link.withdrawals.send_replace(self.withdrawals());
             }
         };
         let follow_instances = async {
@@ -231,20 +238,35 @@ impl<'a> Publisher<'a> {
         }
         for (key, desired) in instances.by_key.iter().filter(|_| !has_left) {
             let slot = slots.entry(key.clone());
-            let slot = slot.or_insert_with(|| Slot::new(key, desired));
+            let slot = slot.or_insert_with(|| {
+                let withdrawn = self.inherited.borrow_mut().0.remove(key);
+                let mut slot = Slot::new(key, desired);
+                slot.needs_stored_health = withdrawn.as_ref() != Some(&slot.check.address);
+                slot
+            });
             slot.take(desired, instances.undecided.contains(key));
         }
         self.observed.changed.notify_one();
     }
 
     fn own_checks(&self) -> BTreeMap<Bytes, OwnCheck> {
-        let mut checks = BTreeMap::new();
+        let mut checks = self.inherited.borrow().checks();
         let slots = self.slots.borrow();
         for Slot { claim, check, .. } in slots.values().filter(|slot| !slot.needs_stored_health) {
             let keys = claim.served_keys(&check.address).into_iter();
             checks.extend(keys.map(|key| (key, check.clone())));
         }
         checks
+    }
+
+    fn withdrawals(&self) -> Withdrawals {
+        let mut all = self.inherited.borrow().clone();
+        for (key, slot) in self.slots.borrow().iter() {
+            if !slot.needs_stored_health && slot.check.failing.is_some() {
+                all.0.insert(key.clone(), slot.check.address.clone());
+            }
+        }
+        all
     }
 
     fn count(&self) {
@@ -359,7 +381,11 @@ impl<'a> Publisher<'a> {
             return Ok(true);
         }
 
-        if !self.has_orphans.get() || self.taken.get().is_none() {
+        if self.taken.get().is_none() {
+            return Ok(false);
+        }
+        if !self.has_orphans.get() {
+            self.inherited.take();
             return Ok(false);
         }
         let needed = |lease| self.needed_keys(lease);

@@ -193,6 +193,62 @@ fn a_restart_or_an_edit_applies_the_threshold_and_a_new_address_starts_afresh() 
 }
 
 #[test]
+fn a_restart_during_an_outage_brings_back_no_withdrawn_instance() {
+    let mut server = Server::start(&need!("services", programs::quorate()));
+    let [port] = free_ports();
+    let service = Service::start(port, "200 OK");
+    let file = |failures: u32| {
+        let options =
+            json!({ "check-interval": "50ms", "check-failures": failures, "ttl": "300s" });
+        web(port, options)
+    };
+    let removed = json!({ "name": "web", "id": "2", "address": "10.0.0.2:80", "ttl": "300s" });
+    let mut host = Host::start(
+        &server,
+        "--enable-consul-catalog",
+        &json!([file(3), removed]),
+    );
+    // `None` while the agent does not listen.
+    let served = |host: &Host| {
+        let list: Value = serde_json::from_str(&host.get("/v1/health/service/web?passing")).ok()?;
+        Some(list.as_array()?.len())
+    };
+    until("both pass", || served(&host) == Some(2));
+
+    server.kill();
+    service.respond("503 Busy", Duration::ZERO);
+    host.edit(&file(3));
+    until("both are withdrawn", || served(&host) == Some(0));
+    // From here on, the threshold would keep a passing instance.
+    host.edit(&file(60_000));
+    let stays_withdrawn = |host: &Host| {
+        let before = service.requests();
+        until("ten checks have failed", || {
+            let served = served(host).inspect(|count| assert_eq!(*count, 0));
+            served.is_some() && service.requests() > before + 10
+        });
+    };
+    for _ in 0..2 {
+        host.restart();
+        stays_withdrawn(&host);
+    }
+
+    server.start_again().expect("it starts");
+    until("the cluster knows", || {
+        stored(&server).contains("status 503")
+    });
+    stays_withdrawn(&host);
+    service.respond("200 OK", Duration::ZERO);
+    until("it passes again", || served(&host) == Some(1));
+    let saved = host.folder.path().join("data/withdrawn.json");
+    until("the agent has forgotten both", || {
+        !std::fs::read_to_string(&saved)
+            .expect("a file")
+            .contains("web")
+    });
+}
+
+#[test]
 fn a_key_outlasts_a_restart_whose_first_check_takes_longer_than_the_ttl() {
     let server = Server::start(&need!("services", programs::quorate()));
     let [port] = free_ports();
