@@ -99,13 +99,13 @@ impl ValueChecks {
             Some(Loss::Part) => self.shortened.add(&pair.key),
             None => {}
         }
-        if let Some(old) = old {
-            if has_conflict(new) && !has_conflict(old) {
-                self.conflicts.add(&pair.key);
-            } else if new.starts_with(LFS_POINTER) && !old.starts_with(LFS_POINTER) {
-                self.lfs_pointers.add(&pair.key);
-            } else if self.kind == Kind::Document(Format::Yaml) && continues_with_comment(old, new)
-            {
+        let gains = |has: fn(&[u8]) -> bool| has(new) && !old.is_some_and(has);
+        if gains(has_conflict) {
+            self.conflicts.add(&pair.key);
+        } else if gains(|value| value.starts_with(LFS_POINTER)) {
+            self.lfs_pointers.add(&pair.key);
+        } else if let Some(old) = old {
+            if self.kind == Kind::Document(Format::Yaml) && continues_with_comment(old, new) {
                 self.cut_at_comment.add(&pair.key);
             } else if !old.is_empty() && as_text(old).is_some() && as_text(new).is_none() {
                 self.turned_binary.add(&pair.key);
@@ -183,7 +183,7 @@ impl ValueChecks {
         }
     }
 
-    /// A change of stored values that is probably a mistake.
+    /// A change of values that is probably a mistake.
     fn damage(&self) -> Option<String> {
         if let Some(keys) = self.emptied.summary() {
             let emptied = self.emptied.count();

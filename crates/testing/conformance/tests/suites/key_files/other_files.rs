@@ -148,6 +148,8 @@ fn lost_values_are_shown_and_a_listing_without_values_is_refused() {
             fixture.expect(&format!("import /app/ {path} -y"), 1, cause);
         }
         assert_eq!(fixture.get("/app/"), stored);
+        fixture.expect("import /new/ merge -y", 1, "merge conflict in /new/a");
+        fixture.expect("import /new/ lfs -y", 1, "LFS pointers in /new/a");
 
         fixture.write("cut.yaml", format!("a: ''\nb: 2\nc: {}\n", &long[..70]));
         let plan = fixture.expect(
