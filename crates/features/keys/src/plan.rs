@@ -186,6 +186,25 @@ impl Plan {
         self.size.fits(SERVER_DEFAULT)
     }
 
+    /// Tests the largest change, if the default limits would reject it. Changes no key, and needs no
+    /// permission to write, because a server checks the size first.
+    ///
+    /// # Errors
+    /// It is too large for this cluster.
+    pub async fn check_largest(&mut self, client: &impl Client) -> Result<()> {
+        let largest = [self.largest.clone()];
+        if Size::of(&largest).fits(SERVER_DEFAULT) {
+            return Ok(());
+        }
+        match self.sender(client).probe(&largest).await? {
+            Some(reason @ Rejection::TooLarge) => Err(Error::Rejected {
+                key: self.largest.key.clone(),
+                reason,
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// The mode of an import: one transaction if the cluster accepts it, and otherwise batches, which
     /// must all be permitted. Changes no key. `progress` gets the number of tested changes.
     ///

@@ -22,7 +22,7 @@ pub(super) const ROW: Row = Row {
     description: "\
 Prints a unified diff from the cluster to the files: the changes that `quorate keys import` would
 make with `--prune`. In a pipe or a file, it is input for `patch` and `git apply`. Keys with leases
-are left out.
+are left out, but count as a difference if the files have another value.
 
 The second argument is a prefix if no such path exists, and it begins or ends with a slash.",
     flags: || {
@@ -150,6 +150,7 @@ async fn print(
         }
         if pair.has_lease() {
             leased.add(&pair.key);
+            differs |= pair.in_files.is_some();
         } else if pair.is_drain_marker() {
             drain_markers.add(&pair.key);
         } else {

@@ -96,7 +96,8 @@ fn run(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 async fn apply(given: &ArgMatches, cluster: &Cluster, mut plan: Plan) -> Result<(), CommandError> {
     if plan.count() == 0 || given.is_on("dry-run") {
-        // Asking the cluster for its limits would require permission to write.
+        plan.check_largest(cluster).await.map_err(failure)?;
+        // Asking the cluster for its other limits would require permission to write.
         if !plan.fits_default_limits() {
             say!("With the default limits, these changes do not fit in one transaction.");
         }

@@ -209,7 +209,12 @@ fn edited_files_are_imported_in_one_transaction_that_spares_leases_and_unchanged
 
         fixture.expect("import /app/ out --prune -y", 1, "is one transaction");
         fixture.expect("import /app/ out --prune", 1, "the files: /app/leader.");
+        assert_eq!(
+            fixture.expect("diff /app/ out", 1, "leases: /app/leader"),
+            ""
+        );
         fixture.write("out/leader", "me");
+        fixture.expect("diff /app/ out", 0, "leases: /app/lock");
         fixture.expect("import /app/ out --prune", 0, "Nothing was changed");
         assert_eq!(
             fixture.get("/app/"),
@@ -322,6 +327,35 @@ fn a_reader_can_preview_an_import_but_not_apply_it() {
         0,
         "Keys to create: 2.",
     );
+}
+
+#[test]
+fn a_preview_fails_for_a_value_that_exceeds_the_limit_of_the_cluster() {
+    let etcd = need!(SUITE, programs::etcd_reference());
+    for (limit, code, text) in [
+        ("1572864", 1, "/a/large because it is too large"),
+        ("1900000", 0, "Nothing was changed"),
+    ] {
+        let flags = ["--bcrypt-cost=4", &format!("--max-request-bytes={limit}")];
+        for fixture in [Fixture::quorate(&flags), Fixture::start(&etcd, &flags)] {
+            for line in [
+                "user add root:pw",
+                "user add ci:pw",
+                "role add ci",
+                "role grant-permission ci read /a/ --prefix",
+                "user grant-role ci ci",
+                "auth enable",
+            ] {
+                fixture.ctl(line);
+            }
+            fixture.write("in/large", vec![b'v'; 1_700_000]);
+            for user in ["ci", "root"] {
+                let preview = format!("import /a/ in --dry-run --user={user}:pw");
+                fixture.expect(&preview, code, text);
+            }
+            assert_eq!(fixture.ctl("get /a/large --user=root:pw"), "");
+        }
+    }
 }
 
 #[test]
