@@ -135,7 +135,9 @@ impl Server {
             });
             if let Some(agent) = &agent {
                 agent.cache.restore(&mirror);
-                mirror.apply(Input::OwnChecks(agent.link.withdrawals.borrow().checks()));
+                mirror.apply(Input::Withdrawn(
+                    agent.link.withdrawals.borrow().served_keys(),
+                ));
             }
             let counters = agent.as_ref().map(|agent| agent.counters.clone());
             let counters = counters.unwrap_or_default();

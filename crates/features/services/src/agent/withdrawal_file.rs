@@ -1,7 +1,6 @@
 //! Keeps an agent's [`Withdrawals`] for its next process, also across a reboot.
 //! `docs/internals/formats/agent.md` describes the format.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -18,7 +17,7 @@ const BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
-    instances: BTreeMap<String, String>,
+    instances: Vec<(String, String)>,
 }
 
 impl Record for Saved {}
@@ -90,7 +89,7 @@ mod tests {
         };
         let expected = [
             ("services/db/1", "[fd00::7]:5432"),
-            ("services/job/1", "10.0.0.7"),
+            ("services/web/1", "10.0.0.7"),
             ("services/web/1", "web.example.com:80"),
         ];
         let expected = expected.map(|(key, text)| (key.to_owned(), Address::parse(text).unwrap()));

@@ -151,7 +151,6 @@ pub(crate) struct Directory {
     /// The keys that the cluster no longer has, with the end of their grace period.
     unconfirmed: BTreeMap<Key, u64>,
     own_checks: BTreeMap<Bytes, OwnCheck>,
-    /// Each lasts until its key changes, so that a withdrawn instance does not return meanwhile.
     ended_checks: BTreeMap<Key, EndedCheck>,
     demand: Demand,
     /// See [`Directory::take_changes`].

@@ -15,10 +15,11 @@ pub(crate) struct OwnCheck {
     pub failing: Option<String>,
 }
 
-/// A failing check that has ended, while its key still has the value from before.
+/// What is left of a check after its instance was removed or moved, or its agent restarted. It applies
+/// until the key changes, because the cluster may not have been told yet.
 #[derive(Debug)]
 pub(super) struct EndedCheck {
-    reason: String,
+    failing: Option<String>,
     ended_ms: u64,
 }
 
@@ -31,17 +32,44 @@ impl Directory {
         let changed = all.filter(|key| old.get(*key) != self.own_checks.get(*key));
         let changed: Vec<Key> = changed.cloned().map(Key::v3).collect();
         for key in changed {
-            let stored = self.address_at(&key);
-            let applies = |check: &&OwnCheck| stored == Some(&check.address);
-            let before = old.get(&key.bytes).filter(applies);
-            if self.own_checks.get(&key.bytes).filter(applies).is_some() {
-                self.ended_checks.remove(&key);
-            } else if let Some(reason) = before.and_then(|check| check.failing.clone()) {
-                let ended_ms = self.now_ms();
-                (self.ended_checks).insert(key.clone(), EndedCheck { reason, ended_ms });
+            let stored = self.address_at(&key).cloned();
+            let applies = |check: &&OwnCheck| stored.as_ref() == Some(&check.address);
+            if let Some(before) = old.get(&key.bytes).filter(applies) {
+                self.end_check(&key, before.failing.clone());
+            }
+            if let Some(check) = self.own_checks.get(&key.bytes) {
+                if applies(&check) {
+                    self.ended_checks.remove(&key);
+                } else if let Some(ended) = self.ended_checks.get_mut(&key) {
+                    // An instance that fails at its new address is withdrawn at the old one.
+                    ended.failing = ended.failing.take().or_else(|| check.failing.clone());
+                }
             }
             self.reevaluate(&key);
         }
+    }
+
+    /// Withdraws the keys that still have the address at which an earlier process withdrew them.
+    pub(crate) fn restore_withdrawals(&mut self, keys: Vec<(Key, Address)>) {
+        for (key, address) in keys {
+            if self.address_at(&key) == Some(&address) {
+                let reason = "it was withdrawn before its agent restarted";
+                self.end_check(&key, Some(reason.to_owned()));
+                self.reevaluate(&key);
+            }
+        }
+    }
+
+    fn end_check(&mut self, key: &Key, failing: Option<String>) {
+        let ended_ms = self.now_ms();
+        (self.ended_checks).insert(key.clone(), EndedCheck { failing, ended_ms });
+    }
+
+    /// The keys that only an ended check keeps out of service.
+    pub(crate) fn withdrawn(&self) -> impl Iterator<Item = (&Key, &Address)> {
+        let ended = self.ended_checks.iter();
+        let failed = ended.filter(|(_, check)| check.failing.is_some());
+        failed.filter_map(|(key, _)| Some((key, self.address_at(key)?)))
     }
 
     /// Trusts the stored health again where a key has outlasted its check in the cluster, and so
@@ -57,8 +85,9 @@ impl Directory {
     }
 
     pub(super) fn apply_own_check(&self, entry: &mut Entry) {
-        if let Some(ended) = self.ended_checks.get(&entry.key) {
-            entry.instance.failing = Some(ended.reason.clone());
+        let ended = self.ended_checks.get(&entry.key);
+        if let Some(reason) = ended.and_then(|check| check.failing.clone()) {
+            entry.instance.failing = Some(reason);
         } else if let Some(own) = self.own_checks.get(&entry.key.bytes)
             && entry.key.api == Api::V3
             && own.address == entry.instance.address

@@ -432,6 +432,36 @@ fn an_instance_that_is_removed_or_moved_stays_withdrawn_until_the_cluster_has_mo
 }
 
 #[test]
+fn an_instance_that_fails_at_its_new_address_is_withdrawn_at_the_old_one_also_after_a_restart() {
+    let keys = [
+        ("services/a/1", "10.0.0.1:80"),
+        ("services/a/2", "10.0.0.2:80"),
+    ];
+    let address = |text| Address::parse(text).expect("an address");
+    let mut first = directory(&keys);
+    for (at, failing, count) in [
+        ("10.0.0.1:80", None, 2),
+        ("10.0.0.3:80", None, 2),
+        ("10.0.0.3:80", Some("down"), 1),
+        ("10.0.0.3:80", None, 1),
+    ] {
+        let check = OwnCheck {
+            address: address(at),
+            failing: failing.map(str::to_owned),
+        };
+        // The second key belongs to another host with the same ID.
+        first.set_own_checks(keys.map(|(key, _)| (key.into(), check.clone())).into());
+        assert_eq!(served(&first).len(), count, "{check:?}");
+    }
+
+    let mut saved = Vec::from_iter(first.withdrawn().map(|(key, at)| (key.clone(), at.clone())));
+    saved.push((Key::v3(keys[1].0.into()), address("10.0.0.3:80")));
+    let mut second = directory(&keys);
+    second.restore_withdrawals(saved);
+    assert_eq!(served(&second), set(["10.0.0.2:80"]));
+}
+
+#[test]
 fn an_alias_stands_for_its_original_only_where_that_is_missing() {
     let alias = ("services/a/1@A", "10.0.0.1:80");
     for keys in [&[alias][..], &[alias, ("services/A/1", "10.0.0.1:80")]] {

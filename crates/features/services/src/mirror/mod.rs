@@ -158,6 +158,7 @@ impl Mirror {
             Input::V2(update) => self.take_v2(update, now_ms),
             Input::Restored(saved) => self.restore(saved, now_ms),
             Input::OwnChecks(checks) => self.directory.set_own_checks(checks),
+            Input::Withdrawn(keys) => self.directory.restore_withdrawals(keys),
             Input::Budget(bytes) => self.directory.bytes_max = bytes,
             Input::Found(ticket, finding) => {
                 let is_stale = self.freshness.is_stale(now_ms);

@@ -17,6 +17,8 @@ pub(crate) enum Input<'a> {
     Restored(Saved),
     /// The current results of this host's checks, by key.
     OwnChecks(BTreeMap<Bytes, OwnCheck>),
+    /// The keys that an earlier process has withdrawn. It follows [`Input::Restored`].
+    Withdrawn(Vec<(Key, Address)>),
     /// The memory that the directory may use, in bytes.
     Budget(usize),
     /// The result of an [`Effect::Ask`] or an [`Effect::Probe`]. Each must get one.

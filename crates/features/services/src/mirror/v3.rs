@@ -157,7 +157,10 @@ impl Mirror {
         for key in self.directory.out_of_grace(at_ms) {
             self.lose(&key, now_ms);
         }
-        self.directory.forget_ended_checks(at_ms);
+        // After a fault, this host first needs time to correct its keys.
+        if self.freshness.grace_end_ms(now_ms).is_none() {
+            self.directory.forget_ended_checks(at_ms);
+        }
         self.note_recovery(now_ms);
     }
 

@@ -66,7 +66,7 @@ pub struct Publisher<'a> {
     generation: Cell<u64>,
     /// Whether the leases may have keys that no slot knows.
     has_orphans: Cell<bool>,
-    /// Those of the previous process that have no slot yet. The rest ends with the orphans.
+    /// Those of the previous process, until each instance has its slot.
     inherited: RefCell<Withdrawals>,
 }
 
@@ -156,7 +156,7 @@ impl<'a> Publisher<'a> {
                 mirror.apply(Input::OwnChecks(self.own_checks()));
             }
             if let Some(link) = &self.link {
-                link.withdrawals.send_replace(self.withdrawals());
+                link.withdrawals.send_replace(self.withdrawals(mirror));
             }
         };
         let follow_instances = async {
@@ -239,18 +239,21 @@ impl<'a> Publisher<'a> {
         for (key, desired) in instances.by_key.iter().filter(|_| !has_left) {
             let slot = slots.entry(key.clone());
             let slot = slot.or_insert_with(|| {
-                let withdrawn = self.inherited.borrow_mut().0.remove(key);
                 let mut slot = Slot::new(key, desired);
-                slot.needs_stored_health = withdrawn.as_ref() != Some(&slot.check.address);
+                let place = (key.clone(), slot.check.address.clone());
+                slot.needs_stored_health = !self.inherited.borrow_mut().0.remove(&place);
                 slot
             });
             slot.take(desired, instances.undecided.contains(key));
+        }
+        if instances.is_complete() {
+            self.inherited.take();
         }
         self.observed.changed.notify_one();
     }
 
     fn own_checks(&self) -> BTreeMap<Bytes, OwnCheck> {
-        let mut checks = self.inherited.borrow().checks();
+        let mut checks = BTreeMap::new();
         let slots = self.slots.borrow();
         for Slot { claim, check, .. } in slots.values().filter(|slot| !slot.needs_stored_health) {
             let keys = claim.served_keys(&check.address).into_iter();
@@ -259,11 +262,17 @@ impl<'a> Publisher<'a> {
         checks
     }
 
-    fn withdrawals(&self) -> Withdrawals {
+    fn withdrawals(&self, mirror: Option<&SharedMirror>) -> Withdrawals {
         let mut all = self.inherited.borrow().clone();
         for (key, slot) in self.slots.borrow().iter() {
             if !slot.needs_stored_health && slot.check.failing.is_some() {
-                all.0.insert(key.clone(), slot.check.address.clone());
+                all.0.insert((key.clone(), slot.check.address.clone()));
+            }
+        }
+        if let Some(mirror) = mirror {
+            for (key, address) in mirror.state().directory().withdrawn() {
+                let key = String::from_utf8_lossy(&key.bytes).into_owned();
+                all.0.insert((key, address.clone()));
             }
         }
         all
@@ -381,11 +390,7 @@ impl<'a> Publisher<'a> {
             return Ok(true);
         }
 
-        if self.taken.get().is_none() {
-            return Ok(false);
-        }
-        if !self.has_orphans.get() {
-            self.inherited.take();
+        if !self.has_orphans.get() || self.taken.get().is_none() {
             return Ok(false);
         }
         let needed = |lease| self.needed_keys(lease);

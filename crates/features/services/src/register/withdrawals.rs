@@ -3,32 +3,24 @@
 //! During an outage, the cluster and the agent's cache still have them as passing. Only a check that
 //! passes may bring one back.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
+use std::collections::BTreeSet;
 
 use super::reconcile::Claim;
-use crate::directory::OwnCheck;
+use crate::directory::Key;
 use crate::names::Address;
 
-const REASON: &str = "it was withdrawn before its agent restarted";
-
-/// The addresses, by preferred key.
+/// Each has a key and an address. An instance that has moved can be withdrawn at both of its addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Withdrawals(pub BTreeMap<String, Address>);
+pub(crate) struct Withdrawals(pub BTreeSet<(String, Address)>);
 
 impl Withdrawals {
-    /// The results that stand for their checks until those have run.
-    pub(crate) fn checks(&self) -> BTreeMap<Bytes, OwnCheck> {
-        let mut checks = BTreeMap::new();
+    /// All keys under which a cache may have them.
+    pub(crate) fn served_keys(&self) -> Vec<(Key, Address)> {
+        let mut all = Vec::new();
         for (key, address) in &self.0 {
-            let check = OwnCheck {
-                address: address.clone(),
-                failing: Some(REASON.to_owned()),
-            };
             let keys = Claim::new(key.clone().into()).served_keys(address);
-            checks.extend(keys.into_iter().map(|key| (key, check.clone())));
+            all.extend(keys.into_iter().map(|key| (Key::v3(key), address.clone())));
         }
-        checks
+        all
     }
 }

@@ -193,34 +193,35 @@ fn a_restart_or_an_edit_applies_the_threshold_and_a_new_address_starts_afresh() 
 }
 
 #[test]
-fn a_restart_during_an_outage_brings_back_no_withdrawn_instance() {
+fn a_restart_during_or_after_an_outage_brings_back_no_withdrawn_instance() {
     let mut server = Server::start(&need!("services", programs::quorate()));
-    let [port] = free_ports();
+    let [port, closed] = free_ports();
     let service = Service::start(port, "200 OK");
-    let file = |failures: u32| {
+    let failing = |failures: u32| {
         let options =
             json!({ "check-interval": "50ms", "check-failures": failures, "ttl": "300s" });
         web(port, options)
     };
-    let removed = json!({ "name": "web", "id": "2", "address": "10.0.0.2:80", "ttl": "300s" });
-    let mut host = Host::start(
-        &server,
-        "--enable-consul-catalog",
-        &json!([file(3), removed]),
-    );
+    let unchecked = |id: u8| {
+        let address = format!("10.0.0.{id}:80");
+        json!({ "name": "web", "id": id.to_string(), "address": address, "ttl": "300s" })
+    };
+    let moved = web(closed, json!({ "id": "3", "ttl": "300s" }));
+    let all = json!([failing(3), unchecked(2), unchecked(3)]);
+    let mut host = Host::start(&server, "--enable-consul-catalog", &all);
     // `None` while the agent does not listen.
     let served = |host: &Host| {
         let list: Value = serde_json::from_str(&host.get("/v1/health/service/web?passing")).ok()?;
         Some(list.as_array()?.len())
     };
-    until("both pass", || served(&host) == Some(2));
+    until("all pass", || served(&host) == Some(3));
 
     server.kill();
     service.respond("503 Busy", Duration::ZERO);
-    host.edit(&file(3));
-    until("both are withdrawn", || served(&host) == Some(0));
+    host.edit(&json!([failing(3), moved]));
+    until("all are withdrawn", || served(&host) == Some(0));
     // From here on, the threshold would keep a passing instance.
-    host.edit(&file(60_000));
+    host.edit(&json!([failing(60_000), moved]));
     let stays_withdrawn = |host: &Host| {
         let before = service.requests();
         until("ten checks have failed", || {
@@ -235,16 +236,21 @@ fn a_restart_during_an_outage_brings_back_no_withdrawn_instance() {
 
     server.start_again().expect("it starts");
     until("the cluster knows", || {
-        stored(&server).contains("status 503")
+        assert_eq!(served(&host), Some(0));
+        stored(&server).contains("status 503") && host.process.log().contains("deleted a key")
     });
     stays_withdrawn(&host);
+    // The removed instance is in its grace period.
+    host.restart();
+    stays_withdrawn(&host);
+
     service.respond("200 OK", Duration::ZERO);
     until("it passes again", || served(&host) == Some(1));
     let saved = host.folder.path().join("data/withdrawn.json");
-    until("the agent has forgotten both", || {
+    until("the agent has forgotten its withdrawal", || {
         !std::fs::read_to_string(&saved)
             .expect("a file")
-            .contains("web")
+            .contains("web/1")
     });
 }
 
