@@ -186,14 +186,14 @@ impl Plan {
         self.size.fits(SERVER_DEFAULT)
     }
 
-    /// Tests the largest change, if the default limits would reject it. Changes no key, and needs no
+    /// Tests the largest change, if it exceeds a batch. Changes no key, and needs no
     /// permission to write, because a server checks the size first.
     ///
     /// # Errors
     /// It is too large for this cluster.
     pub async fn check_largest(&mut self, client: &impl Client) -> Result<()> {
         let largest = [self.largest.clone()];
-        if Size::of(&largest).fits(SERVER_DEFAULT) {
+        if Size::of(&largest).fits(BATCH) {
             return Ok(());
         }
         match self.sender(client).probe(&largest).await? {

@@ -140,6 +140,7 @@ async fn print(
 ) -> Result<bool, Error> {
     let mut progress = files::comparison_progress(comparison.source.count);
     let mut leased = Tally::default();
+    let mut differing_leased = Tally::default();
     let mut drain_markers = Tally::default();
     let mut differs = false;
 
@@ -148,9 +149,11 @@ async fn print(
         if !pair.differs() {
             continue;
         }
-        if pair.has_lease() {
+        if pair.has_lease() && pair.in_files.is_some() {
+            differs = true;
+            differing_leased.add(&pair.key);
+        } else if pair.has_lease() {
             leased.add(&pair.key);
-            differs |= pair.in_files.is_some();
         } else if pair.is_drain_marker() {
             drain_markers.add(&pair.key);
         } else {
@@ -165,6 +168,10 @@ async fn print(
     }
 
     files::warn(files::LEASED, &leased);
+    files::warn(
+        "left out keys that differ, but have leases",
+        &differing_leased,
+    );
     files::warn(files::DRAIN_MARKERS, &drain_markers);
     Ok(differs)
 }

@@ -210,7 +210,7 @@ fn edited_files_are_imported_in_one_transaction_that_spares_leases_and_unchanged
         fixture.expect("import /app/ out --prune -y", 1, "is one transaction");
         fixture.expect("import /app/ out --prune", 1, "the files: /app/leader.");
         assert_eq!(
-            fixture.expect("diff /app/ out", 1, "leases: /app/leader"),
+            fixture.expect("diff /app/ out", 1, "differ, but have leases: /app/leader"),
             ""
         );
         fixture.write("out/leader", "me");
