@@ -11,6 +11,7 @@
 
 mod consul;
 mod definition;
+mod disk;
 mod document;
 mod files;
 mod folder;
@@ -273,7 +274,7 @@ impl Agent {
             never = self.locator.follow_members() => never,
             never = self.follow_address() => never,
             Some(never) = async { self.lease_file.as_ref()?.keep(&self.link.leases).await } => never,
-            Some(never) = async { self.withdrawal_file.as_ref()?.keep(&self.link.withdrawals).await } => never,
+            Some(never) = async { self.withdrawal_file.as_ref()?.keep(&self.link.withdrawals, &self.problems).await } => never,
             Err(why) = serve => Err(why),
             () = check_until_stopped => Ok(()),
         }

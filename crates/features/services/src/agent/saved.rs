@@ -6,18 +6,17 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::disk;
 use super::version::Version;
 use crate::problems::Reporter;
 
 pub(super) const NAME: &str = "service-files.saved";
 const HEADER: &str = "quorate-service-files 1";
 const BYTES_MAX: usize = 64 << 20;
-const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
@@ -90,18 +89,9 @@ pub(super) async fn keep(
         };
 
         let path = path.to_owned();
-        let written = tokio::task::spawn_blocking(move || saved.store(&path)).await;
-        match written.unwrap_or_else(|why| Err(why.into())) {
-            Ok(()) => _ = problem.clear(),
-            Err(why) => {
-                problem.report(
-                    "cannot save the last valid version of the service files",
-                    &why.to_string(),
-                    "free some space, or set --data-dir to a directory that the agent may write",
-                );
-                tokio::time::sleep(RETRY).await;
-                wanted.mark_changed();
-            }
+        let message = "cannot save the last valid version of the service files";
+        if !disk::attempt(move || saved.store(&path), &problem, message).await {
+            wanted.mark_changed();
         }
     }
 }

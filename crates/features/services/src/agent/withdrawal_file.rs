@@ -9,7 +9,9 @@ use hosts::Record;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::disk;
 use crate::names::Address;
+use crate::problems::{Kind, Problems};
 use crate::register::Withdrawals;
 
 const NAME: &str = "withdrawn.json";
@@ -35,25 +37,27 @@ impl WithdrawalFile {
         WithdrawalFile { path, found }
     }
 
-    pub(super) async fn keep(&self, withdrawals: &watch::Sender<Withdrawals>) -> ! {
+    pub(super) async fn keep(
+        &self,
+        withdrawals: &watch::Sender<Withdrawals>,
+        problems: &Problems,
+    ) -> ! {
+        let problem = problems.reporter(Kind::Disk, self.path.display().to_string());
         let mut withdrawals = withdrawals.subscribe();
-        let mut taken = self.found.clone();
+        // `None` after a failure.
+        let mut written = Some(self.found.clone());
         loop {
-            let changed = withdrawals.wait_for(|now| *now != taken).await;
-            taken = changed.map(|now| now.clone()).expect("it is borrowed");
+            let changed = withdrawals
+                .wait_for(|now| Some(now) != written.as_ref())
+                .await;
+            let now = changed.map(|now| now.clone()).expect("it is borrowed");
 
-            let (path, bytes) = (self.path.clone(), encode(&taken));
+            let (path, bytes) = (self.path.clone(), encode(&now));
             let write = move || {
                 machine::atomic_file::write(&path, &path.with_extension("tmp"), &bytes, 0o600)
             };
-            if let Ok(Err(why)) = tokio::task::spawn_blocking(write).await {
-                tracing::warn!(
-                    path = %self.path.display(),
-                    error = %why,
-                    "failed to save the withdrawn instances; a restart during an outage could \
-                     serve them again"
-                );
-            }
+            let message = "cannot save the withdrawn instances; a restart could serve them again";
+            written = disk::attempt(write, &problem, message).await.then_some(now);
         }
     }
 }
