@@ -15,8 +15,8 @@ pub(crate) struct OwnCheck {
     pub failing: Option<String>,
 }
 
-/// What is left of a check after its instance was removed or moved, or its agent restarted. It applies
-/// until the key changes, because the cluster may not have been told yet.
+/// The last result of a check whose instance was removed or moved, or whose agent has restarted. It
+/// applies until the key changes, because the cluster may still have the old value.
 #[derive(Debug)]
 pub(super) struct EndedCheck {
     failing: Option<String>,
