@@ -8,8 +8,6 @@ auth:
   jwt:
     enabled: true
 tls:
-  client:
-    enabled: false
   peer:
     enabled: false
 config:

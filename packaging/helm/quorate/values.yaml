@@ -35,8 +35,8 @@ auth:
 # Each side uses existingSecret, cert-manager, or else a generated ten-year certificate.
 tls:
   client:
-    # If unset, an existing release keeps its scheme, and a new one with a password uses TLS.
-    # Only a subchart and `helm template` default to plaintext.
+    # If unset, a new release with a password uses TLS, and an existing release keeps its TLS.
+    # Otherwise a password requires this value, also in a subchart and under `helm template`.
     # enabled: true
     # Accepts only clients with a certificate from the CA.
     requireCertificate: false
@@ -123,9 +123,11 @@ service:
 # Only members may reach the peer port.
 networkPolicy:
   enabled: true
-  # NetworkPolicy peers that may reach these ports. Empty allows all.
-  clientsFrom: []
-  metricsFrom: []
+  # NetworkPolicy peers that may reach the client port and the metrics port. [] admits everything.
+  # If unset, a new release admits only its namespace, and an existing policy keeps its peers.
+  # Otherwise both values are required, also under `helm template`.
+  # clientsFrom: [{podSelector: {}}]
+  # metricsFrom: [{podSelector: {}}]
   # Members need each other, DNS, the API server and the backup repository. The default allows all.
   egress: [{}]
 

@@ -40,7 +40,10 @@ class Adoption(Scenario):
         with self.assertRaisesRegex(CommandFailed, "values-bitnami.yaml"):
             run(HELM, "upgrade", "db", CHART, "--reset-values")
 
-        self.adopt({})
+        with self.assertRaisesRegex(CommandFailed, "(?s)tls.client.enabled.*clientsFrom"):
+            self.adopt({})
+        policy: Json = {"clientsFrom": [], "metricsFrom": []}
+        self.adopt({"tls": {"client": {"enabled": False}}, "networkPolicy": policy})
         self.assertEqual(self.settle(), members)
         self.assertEqual(self.secret("db-etcd-jwt-token", "jwt-token.pem"), token_key)
         self.lose_volumes(1)
@@ -67,6 +70,7 @@ class Adoption(Scenario):
         values["resources"] = {"limits": {"memory": None}}
         values["tls"] = {"peer": {"enabled": True, "autoTLS": True}}
         values["service"] = {"type": "LoadBalancer"}
+        values["networkPolicy"] = {"clientsFrom": []}
         with self.assertRaises(CommandFailed) as refusal:
             self.adopt(values)
         named = set(re.findall(r"\n  \w+/\S*?([-\w]+): ", str(refusal.exception)))

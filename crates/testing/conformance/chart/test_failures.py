@@ -4,7 +4,7 @@ import re
 import time
 
 from scenario import Scenario
-from tools import HELM, KUBECTL, CommandFailed, follow, run, until
+from tools import HELM, KUBECTL, CommandFailed, Json, follow, run, until
 
 
 class Failures(Scenario):
@@ -35,9 +35,10 @@ class Failures(Scenario):
         run(HELM, "uninstall", "db")
         until("no pods", lambda: not self.api.pods())
         run(KUBECTL, "delete", "secret", self.name)
+        policy: Json = {"clientsFrom": [], "metricsFrom": []}
         with self.assertRaisesRegex(CommandFailed, "existing volumes and backups keep their root"):
-            self.apply({})
-        self.apply({"auth": {"rootPassword": self.writer.password}})
+            self.apply({"networkPolicy": policy})
+        self.apply({"auth": {"rootPassword": self.writer.password}, "networkPolicy": policy})
         self.assertEqual(self.settle(), members)
 
     def test_a_drain_evicts_one_member_at_a_time(self) -> None:

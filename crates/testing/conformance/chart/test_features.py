@@ -175,8 +175,10 @@ class Features(Scenario):
         self.apply(OPTIONAL_VALUES)
         run(HELM, "rollback", "db", "1")
         run(HELM, "uninstall", "db")
-        self.apply({"replicaCount": 0})
-        rendered = run(HELM, "template", "db", CHART, "--show-only=templates/secrets.yaml")
+        self.apply({"replicaCount": 0, "networkPolicy": OPTIONAL_VALUES["networkPolicy"]})
+        flags = ["-f-", "--show-only=templates/secrets.yaml"]
+        choices = blocks("Client access", language="yaml")[0]
+        rendered = run(HELM, "template", "db", CHART, *flags, stdin=choices)
         with self.assertRaisesRegex(CommandFailed, "immutable"):
             run(KUBECTL, "apply", "-f-", stdin=rendered)
         for values, message in [

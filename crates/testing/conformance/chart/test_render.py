@@ -28,6 +28,17 @@ MONITORED = (
     "metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true,"
     "metrics.dashboard.enabled=true,backup.url=s3://bucket/prod"
 )
+OWN_NAMESPACE: Json = [{"podSelector": {}}]
+# The values that the chart requires if it cannot read the cluster.
+CHOICES = {
+    "tls": {"client": {"enabled": True}},
+    "networkPolicy": {"clientsFrom": OWN_NAMESPACE, "metricsFrom": OWN_NAMESPACE},
+}
+TLS, CLIENTS, METRICS = (
+    "tls.client.enabled",
+    "networkPolicy.clientsFrom",
+    "networkPolicy.metricsFrom",
+)
 METRIC = re.compile(r"\b((?:etcd|quorate|process|grpc_server)_\w+?)(?:_bucket)?\b")
 
 
@@ -40,6 +51,7 @@ def api_server(objects: Json) -> Iterator[str]:
         "policy/v1": ["PodDisruptionBudget"],
         "networking.k8s.io/v1": ["NetworkPolicy"],
         "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
+        "monitoring.coreos.com/v1": ["ServiceMonitor"],
     }
     listed = [
         {"name": group.removesuffix("/v1"), "versions": [{"groupVersion": group, "version": "v1"}]}
@@ -69,6 +81,9 @@ def api_server(objects: Json) -> Iterator[str]:
             self.end_headers()
             self.wfile.write(json.dumps(found).encode() if found else b"")
 
+        def log_message(self, *_: object, **__: object) -> None:
+            """The requests would bury the message of a failed test."""
+
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         Thread(target=server.serve_forever, args=[0.01]).start()
         try:
@@ -83,9 +98,12 @@ def render(
     namespace: str = "1",
     chart: Path = CHART,
     server: str = "",
+    choices: Json = CHOICES,
 ) -> Json:
     """Returns the objects by KIND/NAME."""
-    flags = ["-n", namespace, "--set", settings, "-f-"]
+    chosen = new_directory() / "choices.json"
+    chosen.write_text(json.dumps(choices))
+    flags = ["-n", namespace, "--set", settings, f"-f{chosen}", "-f-"]
     if server:
         flags += ["--dry-run=server", f"--kube-apiserver={server}"]
         flags += ["--disable-openapi-validation", "--take-ownership"]
@@ -93,6 +111,35 @@ def render(
     # kubectl converts YAML to JSON.
     lines = run(KUBECTL, "label", "--local", "-f-", "a=b", '-ojsonpath={@}{"\\n"}', stdin=text)
     return {f"{o['kind']}/{o['metadata']['name']}": o for o in map(json.loads, lines.splitlines())}
+
+
+def install(existing: Json, settings: str = "", values: str = "", chart: Path = CHART) -> Json:
+    """Renders as `helm upgrade --install` does in a namespace that has `existing`."""
+    with api_server(existing) as server:
+        return render(settings, values, chart=chart, server=server, choices={})
+
+
+def remains(release: Json) -> Json:
+    """The objects that `helm uninstall` leaves."""
+    claim = {"apiVersion": "v1", "metadata": {"name": "data-db-quorate-0"}}
+    secrets = {key: o for key, o in release.items() if key.startswith("Secret/")}
+    return secrets | {"PersistentVolumeClaim/data-db-quorate-0": claim}
+
+
+def parent_chart() -> Path:
+    parent = new_directory()
+    shutil.copytree(CHART, parent / "charts/quorate")
+    (parent / "Chart.yaml").write_text(
+        "{apiVersion: v2, name: app, version: 1.0.0, dependencies: "
+        "[{name: quorate, version: '>=0.0.0-0', alias: etcd, condition: etcd.enabled}]}"
+    )
+    return parent
+
+
+def sources(objects: Json) -> list[Json]:
+    """The peers for clients and for metrics, without the pod of `helm test`. None admits all."""
+    _, clients, metrics = objects["NetworkPolicy/db-quorate"]["spec"]["ingress"]
+    return [clients["from"][:-1] if "from" in clients else None, metrics.get("from")]
 
 
 def pod_spec(objects: Json, name: str = "db-quorate") -> Json:
@@ -105,6 +152,20 @@ def panel_queries(objects: Json) -> list[str]:
 
 
 class Render(unittest.TestCase):
+    @contextmanager
+    def requires(self, *values: str) -> Iterator[None]:
+        """The chart must fail, and name exactly these values."""
+        with self.assertRaises(CommandFailed) as refusal:
+            yield
+        named = re.findall(r"\n  ([.\w]+): ", str(refusal.exception))
+        self.assertEqual(named, list(values), refusal.exception)
+
+    def uses_tls(self, objects: Json) -> bool:
+        env = {v["name"]: v.get("value") for v in pod_spec(objects)["containers"][0]["env"]}
+        is_encrypted: bool = env["ETCD_LISTEN_CLIENT_URLS"].startswith("https:")
+        self.assertEqual("Secret/db-quorate-client-tls" in objects, is_encrypted)
+        return is_encrypted
+
     def test_the_chart_passes_lint_and_has_the_version_of_the_program(self) -> None:
         run(HELM, "lint", "--strict", CHART, "--set", MONITORED)
         self.assertEqual(pod_spec(render())["containers"][0]["image"], IMAGE)
@@ -120,7 +181,7 @@ class Render(unittest.TestCase):
             "auth.rootPassword=123456": "--set-string",
             f"auth.rootPassword={'x' * 73}": "72 bytes",
             "auth.enabled=false,auth.existingSecret=a": "auth.enabled=true",
-            "tls.client.existingSecret=a": "tls.client.enabled=true",
+            "tls.client.enabled=false,tls.client.existingSecret=a": "tls.client.enabled=true",
             "tls.peer.existingSecret=a,tls.peer.certManager.enabled=true": "choose one",
             "backup.restore=true": "backup.url",
             "backup.restore=true,backup.url=s3://a/b": "set auth.rootPassword",
@@ -145,31 +206,83 @@ class Render(unittest.TestCase):
         env = {v["name"]: v.get("value") for v in pod_spec(objects)["containers"][0]["env"]}
         self.assertEqual([env[f"ETCD_{n}"] for n in "ABC"], ["8589934592", "false", "$$(HOME)"])
 
-    def test_a_new_release_encrypts_the_password_and_an_existing_one_keeps_its_scheme(self) -> None:
-        def install(existing: Json, settings: str = "") -> Json:
-            with api_server(existing) as server:
-                return render(settings, server=server)
-
-        def uses_tls(objects: Json) -> bool:
-            env = {v["name"]: v.get("value") for v in pod_spec(objects)["containers"][0]["env"]}
-            is_encrypted: bool = env["ETCD_LISTEN_CLIENT_URLS"].startswith("https:")
-            self.assertEqual("Secret/db-quorate-client-tls" in objects, is_encrypted)
-            return is_encrypted
-
-        encrypted, plain = install({}), install({}, "tls.client.enabled=false")
-        claim = {"apiVersion": "v1", "metadata": {"name": "data-db-quorate-0"}}
-        for release, expected in [(encrypted, True), (plain, False)]:
+    def test_a_password_travels_in_plaintext_only_by_choice(self) -> None:
+        encrypted, plain = install({}), install({}, f"{TLS}=false")
+        self.assertTrue(self.uses_tls(encrypted))
+        self.assertFalse(self.uses_tls(plain))
+        for release in [encrypted, plain]:
             orphaned = {key: o for key, o in release.items() if not key.startswith("StatefulSet/")}
-            uninstalled = {key: o for key, o in release.items() if key.startswith("Secret/")}
-            uninstalled["PersistentVolumeClaim/data-db-quorate-0"] = claim
-            self.assertEqual(uses_tls(release), expected)
-            for existing in [release, orphaned, uninstalled]:
-                self.assertEqual(uses_tls(install(existing)), expected, existing.keys())
+            for existing in [release, orphaned, remains(release)]:
+                policy = "networkPolicy.enabled=false"
+                if release is encrypted:
+                    self.assertTrue(self.uses_tls(install(existing, policy)))
+                else:
+                    with self.requires(TLS):
+                        install(existing, policy)
+        self.assertTrue(self.uses_tls(install(plain, f"{TLS}=true")))
+        self.assertFalse(self.uses_tls(install(plain, f"{TLS}=false")))
 
-        self.assertTrue(uses_tls(install(plain, "tls.client.enabled=true")))
-        self.assertFalse(uses_tls(install({}, "auth.enabled=false")))
-        # Argo CD renders an existing release like this.
-        self.assertFalse(uses_tls(render("auth.existingSecret=root")))
+    def test_every_source_of_a_password_needs_tls_or_a_choice(self) -> None:
+        unprotected = install({}, "auth.enabled=false")
+        self.assertFalse(self.uses_tls(unprotected))
+        self.assertFalse(self.uses_tls(install(unprotected, "auth.enabled=false")))
+        for settings in [
+            "auth.existingSecret=root",
+            "auth.enabled=false,extraEnv[0].name=ETCD_ROOT_PASSWORD,extraEnv[0].value=a",
+            "auth.enabled=false,config.root-password-file=/a",
+        ]:
+            self.assertTrue(self.uses_tls(install({}, settings)), settings)
+            with self.requires(TLS):
+                install(unprotected, settings)
+        with self.requires(TLS):
+            install({}, chart=parent_chart())
+
+    def test_without_the_cluster_no_default_decides_on_access(self) -> None:
+        bitnami = (CHART / "values-bitnami.yaml").read_text()
+        for values in ["", "auth: {existingSecret: root}", bitnami]:
+            with self.requires(TLS, CLIENTS, METRICS):
+                render(values=values, choices={})
+        with self.requires(CLIENTS, METRICS):
+            render("auth.enabled=false", choices={})
+        with self.requires(TLS):
+            render("networkPolicy.enabled=false", choices={})
+
+        documented = render(values=blocks("Client access", language="yaml")[0], choices={})
+        self.assertTrue(self.uses_tls(documented))
+        self.assertEqual(sources(documented)[0], OWN_NAMESPACE)
+
+    def test_a_new_release_admits_its_namespace_and_an_upgrade_keeps_the_sources(self) -> None:
+        new = install({})
+        self.assertEqual(sources(new), [OWN_NAMESPACE, OWN_NAMESPACE])
+        self.assertEqual(sources(install(new)), [OWN_NAMESPACE, OWN_NAMESPACE])
+
+        # The defaults of 0.6.0, which --reuse-values passes on.
+        former = "networkPolicy: {clientsFrom: [], metricsFrom: []}"
+        everything = install({}, values=former)
+        for values in ["", former]:
+            self.assertEqual(sources(install(everything, values=values)), [None, None])
+        self.assertEqual(sources(install(new, values=former)), [None, None])
+
+        peers = [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8"}}]
+        chosen = json.dumps({"networkPolicy": {"clientsFrom": peers, "metricsFrom": []}})
+        self.assertEqual(sources(install(install(new, values=chosen))), [peers, None])
+
+    def test_a_policy_that_may_block_expected_connections_needs_a_choice(self) -> None:
+        new = install({})
+        for existing in [install({}, "networkPolicy.enabled=false"), remains(new)]:
+            with self.requires(CLIENTS, METRICS):
+                install(existing)
+
+        everything = install({}, values="networkPolicy: {clientsFrom: [], metricsFrom: []}")
+        for settings, value in [
+            ("service.type=LoadBalancer", CLIENTS),
+            ("service.externalIPs[0]=192.0.2.1", CLIENTS),
+            ("metrics.serviceMonitor.enabled=true", METRICS),
+        ]:
+            self.assertEqual(sources(install(everything, settings)), [None, None])
+            for existing in [{}, new]:
+                with self.requires(value):
+                    install(existing, settings)
 
     def test_cert_manager_gets_one_ca_per_side_and_a_repeatable_rendering(self) -> None:
         settings = (
@@ -188,17 +301,14 @@ class Render(unittest.TestCase):
             self.assertEqual(issuer["ca"]["secretName"], ca["secretName"])
 
     def test_it_works_as_a_subchart(self) -> None:
-        parent = new_directory()
-        shutil.copytree(CHART, parent / "charts/quorate")
-        (parent / "Chart.yaml").write_text(
-            "{apiVersion: v2, name: app, version: 1.0.0, dependencies: "
-            "[{name: quorate, version: '>=0.0.0-0', alias: etcd, condition: etcd.enabled}]}"
-        )
+        parent = parent_chart()
+        choices = {"etcd": {"networkPolicy": CHOICES["networkPolicy"]}}
         values = "global: {imageRegistry: mirror.test, imagePullSecrets: [pull], other: 1}"
         values += "\n" + blocks("APISIX and Milvus", language="yaml")[2]
         with self.assertRaisesRegex(CommandFailed, "auth.rbac.create"):
-            render("etcd.auth.enabled=true", values, chart=parent)
-        spec = pod_spec(render("etcd.persistence.enabled=true", values, chart=parent), "db-etcd")
+            render("etcd.auth.enabled=true", values, chart=parent, choices=choices)
+        objects = render("etcd.persistence.enabled=true", values, chart=parent, choices=choices)
+        spec = pod_spec(objects, "db-etcd")
         self.assertRegex(spec["containers"][0]["image"], "^mirror.test/quorate:")
         self.assertEqual(spec["imagePullSecrets"], [{"name": "pull"}])
         self.assertFalse(spec["enableServiceLinks"])

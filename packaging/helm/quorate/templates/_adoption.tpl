@@ -140,28 +140,14 @@ form in which both charts agree if they mean the same.
 
 {{/* Takes the root context and a NetworkPolicy's spec. Returns its effect, named like our values. */}}
 {{- define "quorate.policyEffect" -}}
-{{- $root := first . }}
 {{- $spec := last . }}
-{{- $names := list (include "quorate.name" $root) (print (include "quorate.name" $root) "-test") }}
-{{- $sources := dict "2379" list "2381" list }}
-{{- range $rule := $spec.ingress }}
-  {{- range .ports | default (list (dict "port" 2379)) }}
-    {{- $port := toString .port | replace "client" "2379" }}
-    {{- range $rule.from | default (list dict) }}
-      {{- $labels := dig "podSelector" "matchLabels" dict . }}
-      {{- $isOwn := and (not (hasKey . "namespaceSelector")) (has (get $labels "app.kubernetes.io/name") $names)
-        (eq (get $labels "app.kubernetes.io/instance") $root.Release.Name) }}
-      {{- if and (hasKey $sources $port) (not $isOwn) }}
-        {{- $_ := set $sources $port (append (get $sources $port) (toJson .)) }}
-      {{- end }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- $clients := get $sources "2379" | uniq | sortAlpha }}
+{{- $sources := include "quorate.policySources" . | fromJson }}
 {{- $effect := dict "clientsFrom" "all" }}
-{{- if not (has "{}" $clients) }}
-  {{- $_ := set $effect "clientsFrom" (printf "[%s]" (join "," $clients)) }}
-  {{- $_ = set $effect "metricsFrom" (get $sources "2381" | has "{}" | ternary "all" "restricted") }}
+{{- if not (get $sources "2379" | has dict) }}
+  {{- $clients := list }}
+  {{- range get $sources "2379" }}{{ $clients = append $clients (toJson .) }}{{ end }}
+  {{- $_ := set $effect "clientsFrom" (sortAlpha $clients | join "," | printf "[%s]") }}
+  {{- $_ = set $effect "metricsFrom" (get $sources "2381" | has dict | ternary "all" "restricted") }}
 {{- end }}
 {{- if has "Egress" $spec.policyTypes }}
   {{- $_ := set $effect "egress" ($spec.egress | default list | toJson | replace `,"protocol":"TCP"` "") }}

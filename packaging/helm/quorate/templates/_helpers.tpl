@@ -28,28 +28,6 @@
 {{ ternary "https" "http" .enabled }}
 {{- end }}
 
-{{/*
-"true" if clients use TLS although tls.client.enabled is unset. The scheme of an existing release
-must not change, because its clients would fail.
-*/}}
-{{- define "quorate.clientTLSDefault" -}}
-{{- $name := include "quorate.fullname" . }}
-{{- $namespace := .Release.Namespace }}
-{{- $live := lookup "apps/v1" "StatefulSet" $namespace $name }}
-{{- if $live }}
-  {{- $env := include "quorate.effectiveEnv" (list . (first $live.spec.template.spec.containers)) | fromJson }}
-  {{- get $env "ETCD_LISTEN_CLIENT_URLS" | toString | hasPrefix "https" }}
-{{- else if lookup "v1" "Secret" $namespace (print $name "-client-tls") }}
-  {{- true }}
-{{- /* A parent chart configures its own clients. */}}
-{{- else if and .Values.auth.enabled .Chart.IsRoot }}
-  {{- $hasExisted := or (lookup "v1" "Service" $namespace $name)
-    (lookup "v1" "PersistentVolumeClaim" $namespace (print "data-" $name "-0")) }}
-  {{- /* Even an empty list is an object, except under `helm template`, which sees no release. */}}
-  {{- and (empty $hasExisted) (lookup "v1" "Secret" $namespace "" | empty | not) }}
-{{- end }}
-{{- end }}
-
 {{- define "quorate.peerURL" -}}
 {{ include "quorate.scheme" .Values.tls.peer }}://$(POD_NAME).{{ include "quorate.domain" . }}:2380
 {{- end }}
