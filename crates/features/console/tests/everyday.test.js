@@ -127,6 +127,9 @@ test('an export equals that of its command, and staging imports into production'
   await member.put('/production', 'stays');
   await write('Import into', '/prod');
   await confirm('Preview');
+  await sees('a valid value stops parsing: /prod/db');
+  await page.getByLabel('Import it anyway').check();
+  await confirm('Preview');
   await sees('3 new, 1 replaced, 1 deleted');
   await sees('/prod/db would be invalid JSON');
   const [command] = await commands();

@@ -9,14 +9,14 @@ mod document;
 mod export;
 mod import;
 mod label;
+mod left_out;
+mod limits;
 mod patch;
 mod source;
 
 pub use compare::{Comparison, Pair, Snapshot};
 pub use export::{Destination, Exported};
-pub use import::{Action, Import, ImportOptions, Loss, is_same_yaml, yaml_error};
+pub use import::{Action, Checks, Import, ImportOptions, Loss, is_same_yaml, yaml_error};
+pub use limits::VALUE_BYTES_MAX;
 pub use patch::{Patch, PatchStyle};
 pub use source::{Placement, Source, Tally, lacks_slash};
-
-/// The largest file of one key. etcd advises against requests above 10 MiB.
-pub const VALUE_BYTES_MAX: usize = 32 << 20;

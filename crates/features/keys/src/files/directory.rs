@@ -17,8 +17,8 @@ use rustix::fs::{Mode, OFlags};
 
 pub(super) use self::replace::{inspect, replace_contents};
 pub(super) use self::writer::Writer;
-use super::VALUE_BYTES_MAX;
 use super::document::{self, Format};
+use super::limits::{self, VALUE_BYTES_MAX};
 use super::source::{Collector, Placement};
 use crate::error::{Error, Result};
 
@@ -55,14 +55,18 @@ pub(super) fn read(dir: &Path, parent: &[u8], keys: &mut Collector<'_>) -> Resul
                 "an export to it has not finished; repeat that with --overwrite",
             ));
         }
-        if names::is_ignored(file_name) {
-            if !file_name.starts_with(b".git") && !file_name.starts_with(b".quorate") {
-                keys.ignored.add(path.as_os_str().as_bytes());
-            }
+        if file_name == MARKER.as_bytes() {
             return Ok(());
         }
 
         let name = [parent, &names::decode(file_name)].concat();
+        if names::is_ignored(file_name) {
+            if !file_name.starts_with(b".git") && !file_name.starts_with(b".quorate") {
+                keys.ignored.add(path.as_os_str().as_bytes());
+            }
+            return leave_out(&name, kind, keys);
+        }
+
         if kind.is_dir() {
             read(path, &[&name[..], b"/"].concat(), keys)
         } else if kind.is_symlink() {
@@ -82,6 +86,21 @@ pub(super) fn read(dir: &Path, parent: &[u8], keys: &mut Collector<'_>) -> Resul
     })
 }
 
+/// Records the keys that an ignored entry may hold. A link may stand for a file or a folder.
+fn leave_out(name: &[u8], kind: FileType, keys: &mut Collector<'_>) -> Result<()> {
+    if !kind.is_dir()
+        && let Ok(name) = keys.placement.relative(name)
+    {
+        keys.leave_out(name, false)?;
+    }
+    if !kind.is_file()
+        && let Ok(folder) = keys.placement.relative(&[name, b"/"].concat())
+    {
+        keys.leave_out(folder, true)?;
+    }
+    Ok(())
+}
+
 pub(super) fn read_value(path: &Path) -> Result<Vec<u8>> {
     let read = || -> io::Result<Vec<u8>> {
         // The file may have become a link or a pipe since it was listed.
@@ -93,12 +112,7 @@ pub(super) fn read_value(path: &Path) -> Result<Vec<u8>> {
         Ok(value)
     };
     let value = read().map_err(Error::file("read", path))?;
-    if value.len() > VALUE_BYTES_MAX {
-        return Err(Error::invalid(
-            path,
-            format!("a value is limited to {} MiB", VALUE_BYTES_MAX >> 20),
-        ));
-    }
+    limits::check_value(&value).map_err(|why| Error::invalid(path, why))?;
     Ok(value)
 }
 

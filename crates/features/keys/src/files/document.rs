@@ -19,6 +19,7 @@ use encoding_rs_rw::{DecodingReader, MalformedError};
 pub(super) use self::outline::{Continuation, END_LINE, Outline};
 pub(super) use self::writer::Writer;
 use super::label::Label;
+use super::limits::{self, EntryMeter};
 use super::source::{Collector, Kind, without_root};
 use crate::error::{Error, Result};
 use crate::temporary::{Input, Temporary};
@@ -118,10 +119,17 @@ impl Item {
 
 /// Accepts line breaks, which the `base64` command writes.
 fn from_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {
-    let joined = String::from_iter(text.split_ascii_whitespace());
-    STANDARD
-        .decode(joined)
-        .map_err(|_| format!("{name:?} has invalid base64"))
+    limits::check_name(name)?;
+    let value = STANDARD
+        .decode(text)
+        .or_else(|_| STANDARD.decode(String::from_iter(text.split_ascii_whitespace())))
+        .map_err(|_| format!("{name:?} has invalid base64"))?;
+    check_value(name, &value)?;
+    Ok(value)
+}
+
+fn check_value(name: &str, value: &[u8]) -> Result<(), String> {
+    limits::check_value(value).map_err(|limit| format!("{name:?} is too large; {limit}"))
 }
 
 /// Adds the keys of a document, with `parent` before their names.
@@ -149,11 +157,19 @@ pub(super) fn parse(
         return Err(Error::invalid(path, problem));
     }
 
-    let mut emit = |item| add(item, parent, keys);
-    let parsed = match format {
-        Format::Json => json::parse(&mut input, &mut emit).map(|()| None),
-        Format::Yaml => yaml::parse(&mut input, &mut emit),
+    let meter = EntryMeter::default();
+    let mut emit = |item| {
+        meter.finish_entry();
+        add(item, parent, keys)
     };
+    let parsed = match format {
+        // This parser reads single bytes.
+        Format::Json => {
+            json::parse(BufReader::new(meter.reader(&mut input)), &mut emit).map(|()| None)
+        }
+        Format::Yaml => yaml::parse(meter.reader(&mut input), &mut emit),
+    };
+    meter.check().map_err(|why| Error::invalid(path, why))?;
     let last = parsed.map_err(|Problem { text, lines }| {
         let hint = hints::of_lines(&mut input, &lines).unwrap_or_default();
         Error::invalid(path, text + &hint)
@@ -179,6 +195,7 @@ pub(super) fn label(path: &Path, format: Format) -> Result<Option<Label>> {
 
 fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String> {
     let mut placement = keys.placement;
+    let mut is_folder = false;
     let (key, value, has_lease) = match item {
         Item::Named { name, value } => {
             let name = [parent, &name].concat();
@@ -190,15 +207,15 @@ fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String
             value,
             has_lease,
         } => (key, value, has_lease),
-        // Consul stores a folder as an empty key.
-        Item::Consul { key, value, .. } if key.ends_with(b"/") && value.is_empty() => return Ok(()),
         Item::Consul {
             key,
             value,
             has_flags,
             has_session,
         } => {
-            if has_flags {
+            // Consul stores a folder as an empty key.
+            is_folder = key.ends_with(b"/") && value.is_empty();
+            if has_flags && !is_folder {
                 keys.flagged.add(&key);
             }
             if !key.starts_with(b"/") {
@@ -211,9 +228,13 @@ fn add(item: Item, parent: &[u8], keys: &mut Collector<'_>) -> Result<(), String
     keys.kind = Kind::Dump;
     if has_lease {
         keys.leased.add(&key);
-        return Ok(());
     }
-    let added = keys.add_value(placement.of_complete(&key)?, &value);
+    let name = placement.of_complete(&key);
+    let added = if has_lease || is_folder {
+        name.map_or(Ok(()), |name| keys.leave_out(name, false))
+    } else {
+        keys.add_value(name?, &value)
+    };
     added.map_err(|why| why.to_string())
 }
 

@@ -14,11 +14,12 @@ pub use self::syntax::{is_same_yaml, yaml_error};
 use self::truncation::Truncation;
 pub use self::value_checks::Loss;
 use self::value_checks::ValueChecks;
-use super::{Comparison, Pair};
+use super::source::Kind;
+use super::{Comparison, Pair, Source, Tally};
 use crate::error::{Error, Result};
 use crate::plan::Plan;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct ImportOptions {
     /// Delete the keys that the files lack.
     pub prune: bool,
@@ -77,6 +78,80 @@ impl Findings {
     }
 }
 
+/// Judges an import while its keys are compared.
+pub struct Checks<'a> {
+    options: ImportOptions,
+    names: NameChecks<'a>,
+    values: ValueChecks,
+    truncation: Truncation,
+    /// Deleted keys whose files or entries were skipped.
+    left_out: Tally,
+    import: Import,
+}
+
+impl<'a> Checks<'a> {
+    pub fn new(comparison: &Comparison<'a, impl Client>, options: ImportOptions) -> Self {
+        let kind = comparison.source.kind;
+        Checks {
+            options,
+            names: NameChecks::new(comparison.snapshot.prefix, kind, options),
+            values: ValueChecks::new(kind, options),
+            truncation: Truncation::default(),
+            left_out: Tally::default(),
+            import: Import {
+                path: comparison.source.path.clone(),
+                counts: Default::default(),
+                findings: Findings::default(),
+            },
+        }
+    }
+
+    /// Takes each pair of the comparison, before the next one is read.
+    pub fn observe(&mut self, pair: &Pair, source: &mut Source) -> Result<Action> {
+        let action = Action::of(pair, self.options.prune);
+        self.import.counts[action as usize] += 1;
+
+        self.names.observe(pair, action);
+        self.values.observe(pair, action);
+        self.truncation.observe(pair, action, source);
+        if action == Action::Delete && source.left_out.contains(&pair.key)? {
+            self.left_out.add(&pair.key);
+        }
+        Ok(action)
+    }
+
+    pub fn conclude(self, source: &Source) -> Import {
+        let mut import = self.import;
+        if !source.has_exact_keys {
+            self.names.conclude(&mut import.findings);
+        }
+        if !self.options.force {
+            if let Some(problem) = self.truncation.problem(source) {
+                import.findings.refuse(problem);
+            }
+            if let Some(keys) = self.left_out.summary() {
+                import.findings.refuse(format!(
+                    "--prune would delete {keys}, which the files have, but the import ignores. {}. \
+                     To delete the keys, add --force",
+                    left_out_remedy(source.kind)
+                ));
+            }
+        }
+        import.check_deletions(self.options);
+        self.values.conclude(&mut import.findings);
+        import
+    }
+}
+
+fn left_out_remedy(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Directory | Kind::ExportedDirectory => {
+            "To import such a file, escape its name, as in %2Eenv for .env or a%2Ebak for a.bak"
+        }
+        _ => "It leaves out entries with leases, and Consul's folders",
+    }
+}
+
 /// The counts and findings that the user sees before confirming an import.
 pub struct Import {
     path: PathBuf,
@@ -93,29 +168,15 @@ impl Import {
         mut plan: Option<&mut Plan>,
         report: &mut dyn FnMut(&Pair, Action, u64) -> Result<()>,
     ) -> Result<Import> {
-        let path = comparison.source.path.clone();
         if comparison.source.count == 0 {
-            return Err(Error::invalid(&path, "it has no keys; check the path"));
+            let path = &comparison.source.path;
+            return Err(Error::invalid(path, "it has no keys; check the path"));
         }
 
-        let kind = comparison.source.kind;
-        let mut names = NameChecks::new(comparison.snapshot.prefix, kind, options);
-        let mut values = ValueChecks::new(kind, options);
-        let mut import = Import {
-            path,
-            counts: Default::default(),
-            findings: Findings::default(),
-        };
-        let mut truncation = Truncation::default();
-
+        let mut checks = Checks::new(&comparison, options);
         while let Some(pair) = comparison.next_pair().await? {
-            let action = Action::of(&pair, options.prune);
-            import.counts[action as usize] += 1;
-            report(&pair, action, import.count(action))?;
-
-            names.observe(&pair, action);
-            values.observe(&pair, action);
-            truncation.observe(&pair, action, &comparison.source);
+            let action = checks.observe(&pair, &mut comparison.source)?;
+            report(&pair, action, checks.import.count(action))?;
 
             if let Some(plan) = &mut plan
                 && matches!(action, Action::Create | Action::Update | Action::Delete)
@@ -123,17 +184,7 @@ impl Import {
                 plan.add(pair.change())?;
             }
         }
-
-        if !comparison.source.has_exact_keys {
-            names.conclude(&mut import.findings);
-        }
-        let truncated = truncation.problem(&comparison.source);
-        if let Some(problem) = truncated.filter(|_| !options.force) {
-            import.findings.refuse(problem);
-        }
-        import.check_deletions(options);
-        values.conclude(&mut import.findings);
-        Ok(import)
+        Ok(checks.conclude(&comparison.source))
     }
 
     pub fn count(&self, action: Action) -> u64 {

@@ -12,6 +12,7 @@ use client::Client;
 use prost::Message;
 
 use super::document::{self, Format, Outline};
+use super::left_out::{LeftOut, Omission};
 use super::{Snapshot, directory};
 use crate::diff::printable;
 use crate::error::{Error, Result, show_path};
@@ -150,6 +151,7 @@ pub(super) struct Collector<'a> {
     pub(super) outline: Outline,
     shortened: Option<HashSet<Bytes>>,
     entries: Sorter<Entry>,
+    omissions: Sorter<Omission>,
     values: BufWriter<Temporary>,
     values_bytes: u64,
     count: u64,
@@ -175,6 +177,7 @@ impl<'a> Collector<'a> {
             outline: Outline::default(),
             shortened: None,
             entries: Sorter::new(scratch, SORT_BYTES),
+            omissions: Sorter::new(scratch, SORT_BYTES),
             values: BufWriter::new(values),
             values_bytes: 0,
             count: 0,
@@ -195,6 +198,7 @@ impl<'a> Collector<'a> {
             outline: self.outline,
             shortened: self.shortened,
             position: 0,
+            left_out: LeftOut::new(self.omissions.finish()?),
             entries: self.entries.finish()?,
             values: values.map_err(|why| Error::Temporary(why.into_error()))?,
         })
@@ -222,9 +226,21 @@ impl<'a> Collector<'a> {
         self.add(name, entry)
     }
 
-    fn add(&mut self, name: &[u8], mut entry: Entry) -> Result<()> {
-        let bytes = ENTRY_BYTES + self.placement.prefix.len() + name.len() + entry.length as usize;
+    /// Records a name that is skipped. A folder stands for all names that begin with `name`.
+    pub(super) fn leave_out(&mut self, name: &[u8], is_folder: bool) -> Result<()> {
+        self.reserve(name.len())?;
+        let key = [self.placement.prefix, name].concat().into();
+        self.omissions.add(Omission { key, is_folder })
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        let bytes = ENTRY_BYTES + self.placement.prefix.len() + bytes;
         self.room = self.room.checked_sub(bytes).ok_or(Error::TooLarge)?;
+        Ok(())
+    }
+
+    fn add(&mut self, name: &[u8], mut entry: Entry) -> Result<()> {
+        self.reserve(name.len() + entry.length as usize)?;
         self.count += 1;
         (self.progress)(self.count);
         entry.position = self.count;
@@ -252,6 +268,7 @@ pub struct Source {
     pub(super) shortened: Option<HashSet<Bytes>>,
     /// The entry of the last popped value is this one of the document, counting from 1.
     pub(super) position: u64,
+    pub(super) left_out: LeftOut,
     entries: Sorted<Entry>,
     values: Temporary,
 }

@@ -8,7 +8,7 @@ use cli::CommandError;
 use cli::flags::{Given as _, switch};
 use keys::diff::printable;
 use keys::error::{Error, show_path};
-use keys::files::{Comparison, Patch, PatchStyle, Snapshot, Source, Tally};
+use keys::files::{Checks, Comparison, ImportOptions, Patch, PatchStyle, Snapshot, Source, Tally};
 
 use super::files::{self, Arguments};
 use crate::changes::{Cluster, failure};
@@ -22,7 +22,8 @@ pub(super) const ROW: Row = Row {
     description: "\
 Prints a unified diff from the cluster to the files: the changes that `quorate keys import` would
 make with `--prune`. In a pipe or a file, it is input for `patch` and `git apply`. Keys with leases
-are left out, but count as a difference if the files have another value.
+are left out, but count as a difference if the files have another value. It warns if that import
+would be refused.
 
 The second argument is a prefix if no such path exists, and it begins or ends with a slash.",
     flags: || {
@@ -64,9 +65,10 @@ fn run(call: &Invocation<'_>) -> Result<bool, CommandError> {
     let arguments = Arguments::read(given)?;
     let (runtime, cluster) = files::connect(call)?;
     let scratch = Scratch::temporary()?;
+    let other = other_prefix(&arguments, given);
     let comparison = runtime.block_on(async {
-        match other_prefix(&arguments, given) {
-            Some(other) => compare_prefixes(&arguments, &other, given, &cluster, &scratch).await,
+        match &other {
+            Some(other) => compare_prefixes(&arguments, other, given, &cluster, &scratch).await,
             None => arguments.compare(&cluster, &scratch).await,
         }
     })?;
@@ -84,9 +86,18 @@ fn run(call: &Invocation<'_>) -> Result<bool, CommandError> {
     ];
     let patch = Patch::new(style, &arguments.prefix, origins, &scratch.dir).map_err(failure)?;
 
+    // Only files can be imported.
+    let options = ImportOptions {
+        prune: true,
+        ..ImportOptions::default()
+    };
+    let checks = other.is_none().then(|| Checks::new(&comparison, options));
+
     // The temporary files are open by now, and a closed pipe exits without cleaning up.
     drop(scratch);
-    runtime.block_on(print(comparison, patch)).map_err(failure)
+    runtime
+        .block_on(print(comparison, patch, checks))
+        .map_err(failure)
 }
 
 /// The second argument, if it names a prefix.
@@ -137,6 +148,7 @@ async fn compare_prefixes<'a>(
 async fn print(
     mut comparison: Comparison<'_, Cluster>,
     mut patch: Patch<'_>,
+    mut checks: Option<Checks<'_>>,
 ) -> Result<bool, Error> {
     let mut progress = files::comparison_progress(comparison.source.count);
     let mut leased = Tally::default();
@@ -146,6 +158,9 @@ async fn print(
 
     while let Some(pair) = comparison.next_pair().await? {
         progress(&pair);
+        if let Some(checks) = &mut checks {
+            checks.observe(&pair, &mut comparison.source)?;
+        }
         if !pair.differs() {
             continue;
         }
@@ -173,5 +188,14 @@ async fn print(
         &differing_leased,
     );
     files::warn(files::DRAIN_MARKERS, &drain_markers);
+    if let Some(checks) = checks {
+        let import = checks.conclude(&comparison.source);
+        for warning in import.warnings() {
+            eprintln!("warning: {warning}");
+        }
+        if let Err(refusal) = import.check() {
+            eprintln!("warning: `quorate keys import --prune` would refuse {refusal}");
+        }
+    }
     Ok(differs)
 }

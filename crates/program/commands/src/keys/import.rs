@@ -24,8 +24,8 @@ and leaves keys with leases alone; if the files have another value for one, it e
 `quorate keys diff` shows the values.
 
 Names in the files are relative to the prefix. The output of `etcdctl get -w json` and of
-`consul kv export` has complete keys. Files that look truncated, or that probably mean something
-else, are refused.",
+`consul kv export` has complete keys. Files that look truncated or damaged, or that probably mean
+something else, are refused.",
     flags,
     connection: Connection::Used(&["command-timeout"]),
     examples: &[
@@ -60,7 +60,7 @@ fn flags() -> Vec<Arg> {
         files::strip_flag(),
         switch(
             "force",
-            "accept names that repeat the prefix, and files that look truncated or damaged",
+            "accept suspicious names and damaged files, and prune keys whose files are ignored",
         ),
         switch(
             "verbatim",

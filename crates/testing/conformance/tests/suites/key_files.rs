@@ -1,6 +1,7 @@
 //! `quorate keys export`, `diff` and `import`, against Quorate and etcd.
 
 mod bad_input;
+mod damage;
 mod limits;
 mod other_files;
 mod overwrite;

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
+use std::io::{self, BufReader, BufWriter, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use super::names;
 use crate::error::{Error, Result};
 use crate::files::export::create_private;
 use crate::files::label::Label;
+use crate::files::limits::read_line;
 
 pub(super) struct Writer {
     path: PathBuf,
@@ -48,10 +49,12 @@ pub(super) fn read(path: &Path, mut visit: impl FnMut(u64, &[u8])) -> Result<Opt
 
     let mut read = || -> io::Result<Option<Label>> {
         let mut label: Option<Label> = None;
-        for line in BufReader::new(File::open(path)?).split(b'\n') {
-            let line = line?;
+        let mut input = BufReader::new(File::open(path)?);
+        let mut buffer = Vec::new();
+        while read_line(&mut input, &mut buffer)? {
+            let line = buffer.strip_suffix(b"\n").unwrap_or(&buffer);
             // Git may have converted the line endings.
-            let line = line.strip_suffix(b"\r").unwrap_or(&line);
+            let line = line.strip_suffix(b"\r").unwrap_or(line);
             match (&label, entry(line)) {
                 (None, _) => label = Label::parse(line),
                 (Some(label), Some((size, file))) if label.is_current() => visit(size, file),

@@ -4,11 +4,15 @@
 use std::fmt;
 use std::io::Read;
 
+use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, consul, from_base64};
+use super::{
+    BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, check_value, consul, from_base64,
+};
+use crate::files::limits::check_name;
 
 const V2_LISTING: &str = "this is a response of the v2 API, whose keys are separate; convert it to \
     a flat mapping, as docs/develop/config-files.md shows. Its nodes begin";
@@ -39,6 +43,10 @@ impl<'de> Visitor<'de> for Document<'_> {
         f.write_str(MAPPING)
     }
 
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<(), E> {
+        Err(unexpected_string(&self))
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<(), A::Error> {
         consul::read(list, self.0)
     }
@@ -52,6 +60,7 @@ impl<'de> Visitor<'de> for Document<'_> {
         let mut more = None;
 
         while let Some(name) = map.next_key::<String>()? {
+            check_name(&name).map_err(A::Error::custom)?;
             let item = match map.next_value_seed(Field {
                 name: &name,
                 emit: &mut *self.0,
@@ -103,6 +112,11 @@ fn problem<E: de::Error>(name: &str, problem: &str) -> E {
     E::custom(format_args!("{name:?} {problem},"))
 }
 
+/// Serde's own message would quote the string, whatever its size.
+fn unexpected_string<E: de::Error>(expected: &dyn de::Expected) -> E {
+    E::invalid_type(de::Unexpected::Other("string"), expected)
+}
+
 /// The value of a top-level field.
 enum Content {
     Text(String),
@@ -119,6 +133,32 @@ struct Kv {
     value: Option<String>,
     /// A number, or a string from the JSON gateway.
     lease: Option<Box<RawValue>>,
+}
+
+struct KvObject;
+
+impl<'de> DeserializeSeed<'de> for KvObject {
+    type Value = Kv;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Kv, D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for KvObject {
+    type Value = Kv;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with a key and a value")
+    }
+
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<Kv, E> {
+        Err(unexpected_string(&self))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Kv, A::Error> {
+        Kv::deserialize(MapAccessDeserializer::new(map))
+    }
 }
 
 /// Whether a number, which may be in quotes, is not zero. As raw text, an unexpected value takes no
@@ -148,6 +188,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Content, E> {
+        check_value(self.name, text.as_bytes()).map_err(E::custom)?;
         Ok(Content::Text(text.to_owned()))
     }
 
@@ -195,7 +236,7 @@ impl<'de> Visitor<'de> for Field<'_> {
         if self.name != "kvs" {
             return Err(problem(self.name, NESTED));
         }
-        while let Some(kv) = array.next_element::<Kv>()? {
+        while let Some(kv) = array.next_element_seed(KvObject)? {
             let item = Item::Absolute {
                 key: from_base64(&kv.key, &kv.key).map_err(A::Error::custom)?,
                 value: from_base64(&kv.key, &kv.value.unwrap_or_default())

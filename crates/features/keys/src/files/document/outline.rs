@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Seek};
 use yaml::Position;
 
 use crate::files::label::Label;
+use crate::files::limits::read_line;
 
 /// The last line of an export. Unlike after `...`, keys may be appended after a comment.
 pub(in crate::files) const END_LINE: &str = "# end of keys";
@@ -62,8 +63,7 @@ impl Outline {
 
         input.rewind()?;
         for number in 1.. {
-            buffer.clear();
-            if input.read_until(b'\n', &mut buffer)? == 0 {
+            if !read_line(input, &mut buffer)? {
                 break;
             }
             let line = buffer.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffer);

@@ -11,11 +11,14 @@ use rustix::fs::XattrFlags;
 use super::{BASE64_FIELD, BASE64_NAME, END_LINE, Format, LABEL_ATTRIBUTE};
 use crate::diff::{as_text, is_invisible};
 use crate::error::{Error, Result};
+use crate::files::VALUE_BYTES_MAX;
 use crate::files::export::{Sink, create_private};
 use crate::files::label::Label;
 
 /// YAML requires a `?` before a name of more than 1,024 characters.
 const IMPLICIT_NAME_BYTES_MAX: usize = 1000;
+/// A text that escapes make longer than this is written in base64, so that an import can read it.
+const ESCAPED_BYTES_MAX: usize = VALUE_BYTES_MAX / 3 * 4;
 
 pub(in crate::files) struct Writer {
     path: PathBuf,
@@ -77,11 +80,16 @@ impl Sink for Writer {
         let literal_name = str::from_utf8(name)
             .ok()
             .filter(|name| !name.starts_with(BASE64_NAME));
-        let value = match literal_name.and(as_text(value)) {
-            Some(text) if self.format == Format::Yaml && suits_block(text) => block(text),
-            Some(text) => quote(text),
-            None => format!("{{\"{BASE64_FIELD}\": \"{}\"}}", STANDARD.encode(value)),
-        };
+        let text = literal_name.and(as_text(value)).map(|text| {
+            if self.format == Format::Yaml && suits_block(text) {
+                block(text)
+            } else {
+                quote(text)
+            }
+        });
+        let value = text
+            .filter(|text| text.len() <= ESCAPED_BYTES_MAX)
+            .unwrap_or_else(|| format!("{{\"{BASE64_FIELD}\": \"{}\"}}", STANDARD.encode(value)));
 
         let written = match literal_name {
             Some(name) => self.write_entry(name, &value),

@@ -5,7 +5,8 @@ use std::io::Read;
 use yaml::{Kind, Parser, Position};
 
 use super::outline::Span;
-use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, hints};
+use super::{BASE64_FIELD, Emit, Item, MAPPING, NESTED, NULL, Problem, check_value, hints};
+use crate::files::limits::check_name;
 
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
 const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
@@ -102,7 +103,11 @@ impl Reader<'_> {
 
     fn mapping(&mut self, emit: Emit<'_>) -> Result<(), String> {
         loop {
-            match self.event()? {
+            let event = self.event()?;
+            if let Kind::Scalar { text, .. } = &event {
+                check_name(text)?;
+            }
+            match event {
                 Kind::Other => return Ok(()),
                 // An indentation or a separator from a web page would become part of the name.
                 Kind::Scalar { text, is_plain, .. }
@@ -129,7 +134,10 @@ impl Reader<'_> {
                 is_plain,
             } => match tag.as_deref() {
                 None if is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => NULL,
-                None | Some(STRING_TAG) => return Ok(Item::text(name, text)),
+                None | Some(STRING_TAG) => {
+                    check_value(name, text.as_bytes())?;
+                    return Ok(Item::text(name, text));
+                }
                 Some(BINARY_TAG) => return Item::encoded(name, &text),
                 Some(_) => "has an unsupported tag; put text that begins with ! in quotes",
             },

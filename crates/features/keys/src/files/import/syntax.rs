@@ -46,7 +46,11 @@ fn format_of(text: &str) -> Option<Format> {
 
 fn error(value: &[u8], format: Format) -> Option<String> {
     if format == Format::Json {
-        let why = serde_json::from_slice::<IgnoredAny>(value).err()?;
+        // The parser does not check the encoding of strings that it skips.
+        let why = match str::from_utf8(value) {
+            Ok(text) => serde_json::from_str::<IgnoredAny>(text).err()?.to_string(),
+            Err(why) => format!("byte {} is not UTF-8", why.valid_up_to() + 1),
+        };
         return Some(format!("invalid JSON: {why}"));
     }
 

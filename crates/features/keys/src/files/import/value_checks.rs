@@ -58,6 +58,8 @@ pub(super) struct ValueChecks {
     added_newlines: Tally,
     syntax_errors: Vec<String>,
     syntax_error_count: u64,
+    /// The first of these errors that replaces a valid value.
+    first_broken: Option<String>,
 }
 
 impl ValueChecks {
@@ -79,6 +81,7 @@ impl ValueChecks {
             added_newlines: Tally::default(),
             syntax_errors: Vec::new(),
             syntax_error_count: 0,
+            first_broken: None,
         }
     }
 
@@ -94,6 +97,7 @@ impl ValueChecks {
             return;
         }
 
+        self.note_syntax(&pair.key, old, new);
         match Loss::of(pair) {
             Some(Loss::Everything) => return self.emptied.add(&pair.key),
             Some(Loss::Part) => self.shortened.add(&pair.key),
@@ -111,18 +115,27 @@ impl ValueChecks {
                 self.turned_binary.add(&pair.key);
             }
         }
-        if let Some(error) = syntax::regression(&pair.key, old, new) {
-            self.syntax_error_count += 1;
-            if self.syntax_error_count <= SYNTAX_ERRORS_SHOWN {
-                let key = printable(&pair.key);
-                self.syntax_errors.push(format!("{key} would be {error}"));
-            }
-        }
 
         // A document spells out such characters, so there they are no accident.
         let is_directory = matches!(self.kind, Kind::Directory | Kind::ExportedDirectory);
         if is_directory && !self.options.verbatim {
             self.note_editor_changes(&pair.key, old, new);
+        }
+    }
+
+    fn note_syntax(&mut self, key: &[u8], old: Option<&[u8]>, new: &[u8]) {
+        let Some(error) = syntax::regression(key, old, new) else {
+            return;
+        };
+        let text = format!("{} would be {error}", printable(key));
+
+        // Only its name suggests that a new key should parse. It may be a template.
+        if old.is_some() && self.first_broken.is_none() {
+            self.first_broken = Some(text.clone());
+        }
+        self.syntax_error_count += 1;
+        if self.syntax_error_count <= SYNTAX_ERRORS_SHOWN {
+            self.syntax_errors.push(text);
         }
     }
 
@@ -154,6 +167,12 @@ impl ValueChecks {
             findings.refuse(format!(
                 "the import would add a byte order mark or CRLF line endings to {keys}. Save the \
                  files as plain UTF-8 with LF line endings, or add --verbatim"
+            ));
+        }
+        // This comes last, because each problem above can be its cause.
+        if let Some(error) = self.first_broken.filter(|_| !self.options.force) {
+            findings.refuse(format!(
+                "a valid value stops parsing: {error}. If that is intended, add --force"
             ));
         }
 

@@ -257,7 +257,7 @@ fn a_value_is_not_cut_at_a_comment_or_turned_binary_unnoticed() {
 }
 
 #[test]
-fn broken_values_and_the_newline_of_echo_get_a_warning() {
+fn forced_broken_values_and_the_newline_of_echo_get_a_warning() {
     let fixture = Fixture::quorate(&[]);
     fixture.put("/a/", &keys("flags.json={} pool=size:\t1"));
     fixture.write("in/flags.json", r#"{"secret":1,,"#);
@@ -265,7 +265,7 @@ fn broken_values_and_the_newline_of_echo_get_a_warning() {
     fixture.write("in/text", "two\nlines\n");
     fixture.write("in/workers", "8\n");
 
-    let output = process::run(&mut fixture.command("import /a/ in --dry-run"));
+    let output = process::run(&mut fixture.command("import /a/ in --dry-run --force"));
     assert_eq!(
         output.err,
         "warning: a final newline is added to the value: /a/workers\n\

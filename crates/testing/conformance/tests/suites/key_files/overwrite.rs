@@ -203,7 +203,7 @@ fn an_interrupted_export_is_completed() {
 
 #[test]
 fn stored_exports_of_each_version_import_whole_and_can_be_updated() {
-    for archive in ["0.5.0", "keys-2"] {
+    for archive in ["0.5.0", "keys-2", "0.6.0"] {
         let fixture = Fixture::quorate(&[]);
         programs::unpack_fixture(archive, fixture.dir.path());
         let json: serde_json::Value = serde_json::from_str(&read(&fixture, "export.json")).unwrap();
