@@ -1,10 +1,13 @@
-//! Adds the checks of [`strict`] to a compiled template, because MiniJinja has no hooks in its
+//! Adds the checks of [`strict`](super::strict) to a compiled template, because MiniJinja has no hooks in its
 //! operators and conditions. The checks are filters whose names a template cannot spell.
 
+use std::fmt::Debug;
+
 use minijinja::Value;
+use minijinja::machinery::ast::CompareOpKind;
 use minijinja::machinery::{Instruction, Instructions};
 
-use super::strict::{self, CONDITION, ITEM, NOTE, NUMBER, PRESENT, PRINTABLE};
+use super::strict::{CONDITION, ITEM, NOTE, NUMBER, PRESENT, PRINTABLE};
 
 /// Variables that hold the operands above the one that is checked.
 const SPARE: [&str; 3] = ["<1>", "<2>", "<3>"];
@@ -64,8 +67,7 @@ fn expansion<'a>(instruction: &Instruction<'a>) -> Vec<Instruction<'a>> {
         Gte => vec![test(">=")],
         In => vec![test("in")],
         CompareAndPreserve(operator) => {
-            // MiniJinja does not export the type of the operator.
-            let (name, is_negated) = strict::comparison_named(&format!("{operator:?}"));
+            let (name, is_negated) = comparison(operator);
             let mut all = vec![DupTop, StoreLocal(SPARE[0]), test(name)];
             all.extend(is_negated.then_some(Not));
             all.extend([Lookup(SPARE[0]), Swap]);
@@ -85,7 +87,39 @@ fn expansion<'a>(instruction: &Instruction<'a>) -> Vec<Instruction<'a>> {
             all.push(own);
             all
         }
-        _ => vec![own],
+
+        // Without a wildcard, a new instruction fails the build. Decide whether it needs a check,
+        // and whether `checked` must move its jump target.
+        EmitRaw(_) | Emit | StoreLocal(_) | Lookup(_) | GetAttr(_) | SetAttr(_) | LoadConst(_)
+        | BuildMap(_) | BuildKwargs(_) | MergeKwargs(_) | BuildList(_) | UnpackLists(_)
+        | ApplyFilter(..) | PerformTest(..) | CallFunction(..) | CallMethod(..) | CallObject(_)
+        | PushWith | Iterate(_) | PushDidNotIterate | PopFrame | PopLoopFrame | Jump(_)
+        | JumpIfTrueOrPop(_) | PushAutoEscape | PopAutoEscape | BeginCapture(_) | EndCapture
+        | DupTop | DiscardTop | Swap | FastSuper | FastRecurse | CallBlock(_) | LoadBlocks
+        | Include(_) | ExportLocals | BuildMacro(..) | Return | IsUndefined | Enclose(_)
+        | GetClosure => vec![own],
+    }
+}
+
+/// The test for an operator in a chain of comparisons, and whether its result is negated.
+///
+/// MiniJinja does not export the operator's type. Its twin in the syntax tree has the same names,
+/// and matching that one makes a new operator fail the build.
+fn comparison(operator: &impl Debug) -> (&'static str, bool) {
+    use CompareOpKind::*;
+
+    let name = format!("{operator:?}");
+    let mut kinds = [Eq, Ne, Lt, Lte, Gt, Gte, In, NotIn].into_iter();
+    let kind = kinds.find(|kind| format!("{kind:?}") == name);
+    match kind.expect("each operator has a twin in the syntax tree") {
+        Eq => ("==", false),
+        Ne => ("!=", false),
+        Lt => ("<", false),
+        Lte => ("<=", false),
+        Gt => (">", false),
+        Gte => (">=", false),
+        In => ("in", false),
+        NotIn => ("in", true),
     }
 }
 
@@ -116,6 +150,7 @@ impl Path {
             }
             (Instruction::ApplyFilter(name, Some(1), _), None) => format!("({text} | {name})"),
             (Instruction::ApplyFilter(name, ..), _) => format!("(… | {name})"),
+            // Only messages depend on this, and no check does.
             _ => return None,
         };
         Some(self.text.clone())

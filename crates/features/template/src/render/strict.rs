@@ -85,21 +85,6 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
     );
 }
 
-/// The test for an operator in a chain of comparisons, and whether its result is negated.
-pub(super) fn comparison_named(operator: &str) -> (&'static str, bool) {
-    match operator {
-        "Eq" => ("==", false),
-        "Ne" => ("!=", false),
-        "Lt" => ("<", false),
-        "Lte" => ("<=", false),
-        "Gt" => (">", false),
-        "Gte" => (">=", false),
-        "In" => ("in", false),
-        "NotIn" => ("in", true),
-        _ => unreachable!("MiniJinja has no operator {operator}"),
-    }
-}
-
 /// The expression that an error about an undefined value concerns.
 pub(super) fn last_undefined() -> Option<String> {
     LAST.with_borrow(|[name, _]| name.as_ref().map(Value::to_string))

@@ -250,6 +250,10 @@ fn what_people_know_from_jinja_works() {
             "123",
         ),
         (
+            "{% set n = 2 %}{{ n == 2 != 3 > 2 >= n < 3 <= 3 not in [1] in [[1]] == [[1]] }}",
+            "True",
+        ),
+        (
             "{% block a %}{{ 1 < 1 + key('/v') | length <= 4 not in [1] }}{% endblock %}",
             "True",
         ),
