@@ -12,6 +12,8 @@
 #   app12/       a revoked host of that group
 #   app13/       a host of the revoked group `closed`
 #   app14/       a drained host of the group apps, whose agent was stopped
+#   app15/       a host whose instance of `withdrawn` has failed its check after the member's end.
+#                Its cache has that instance as passing
 #   rendered/    a template, its file and the record of the instances in that file
 #   GROUP.token  the token that enrolled the hosts of each group
 #
@@ -59,6 +61,7 @@ enroll() {
 }
 
 "$binary" init --dir m --address 127.0.0.1 --client-port 12379 --peer-port 12380 >>"$log" 2>&1 &
+member=$!
 wait_for grep 'is ready' "$log"
 admin etcdctl put services/web/1 10.0.0.1:80
 admin etcdctl put services/gone/1 10.0.0.2:80
@@ -85,6 +88,10 @@ QUORATE_ETCDCTL_CONF=$PWD/app11/agent.conf "$binary" etcdctl put services/owned/
 wait_for is_listed '"instance_count":2' host list app11 --problems -w json
 wait_for grep 'invalid":{"' app11/service-files.saved
 
+enroll 15 apps
+echo '{name: withdrawn, address: 127.0.0.1:12379, check: tcp, check-interval: 1s}' >app15/services.d/withdrawn.yaml
+wait_for is_listed passing service list withdrawn
+
 mkdir rendered
 echo '{{ service("web")[0].address }} {{ service("gone")[0].address }}' >rendered/source
 admin template rendered/source rendered/file --once
@@ -92,6 +99,10 @@ admin template rendered/source rendered/file --once
 admin etcdctl del services/gone/1
 admin etcdctl put services/late/1 10.0.0.3:80
 wait_for grep -r 10.0.0.3 app11 --include services.journal
+wait_for grep -r 10.0.0.3 app15 --include services.journal
+kill -9 $member
+wait $member 2>/dev/null || true
+wait_for grep services/withdrawn app15/withdrawn.json
 jobs -p | xargs kill -9
 wait 2>/dev/null
 

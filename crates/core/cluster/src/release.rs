@@ -3,7 +3,7 @@
 use state::version::Version;
 
 /// The last release, from which a rolling upgrade starts.
-pub const LAST: &str = "0.5.0";
+pub const LAST: &str = "0.6.0";
 
 /// Whether a member that reports this program, such as `Quorate 0.4.0`, is older than [`LAST`].
 /// False for etcd, and if the version is unknown.
@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn only_quorate_before_the_last_release_is_too_old() {
-        assert!(is_too_old("Quorate 0.1.0") && is_too_old("Quorate 0.4.10"));
+        assert!(is_too_old("Quorate 0.1.0") && is_too_old("Quorate 0.5.10"));
         let last = format!("Quorate {LAST}");
         let own = concat!("Quorate ", env!("CARGO_PKG_VERSION"));
         for program in [&last, own, "Quorate 10.0.0", "Quorate", "etcd 0.4.9", ""] {

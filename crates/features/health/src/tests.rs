@@ -370,7 +370,7 @@ fn the_sample_is_reproduced() {
     );
 }
 
-/// The file is an overview of 0.5.0, without the former names that its manual does not list.
+/// The file is an overview of the last release.
 #[test]
 fn every_field_of_a_released_member_is_preserved() {
     fn contains(new: &Value, old: &Value) -> bool {

@@ -12,7 +12,7 @@ use conformance::{process, releases, wait};
 
 use super::current;
 
-/// Forwards to a peer port. While `is_old` is set, the member's reports name release 0.4.0.
+/// Forwards to a peer port. While `is_old` is set, the member's reports name release 0.5.0.
 fn relay(listener: TcpListener, target: SocketAddr, is_old: Arc<AtomicBool>) {
     for client in listener.incoming().flatten() {
         let Ok(server) = TcpStream::connect(target) else {
@@ -29,7 +29,7 @@ fn relay(listener: TcpListener, target: SocketAddr, is_old: Arc<AtomicBool>) {
 fn forward(mut from: TcpStream, mut to: TcpStream, is_old: &AtomicBool) {
     let own = concat!("\"Quorate ", env!("CARGO_PKG_VERSION"), "\"").as_bytes();
     // JSON allows the padding, which keeps the Content-Length correct.
-    let old = format!("{:1$}", "\"Quorate 0.4.0\"", own.len());
+    let old = format!("{:1$}", "\"Quorate 0.5.0\"", own.len());
 
     let mut buffer = vec![0; 1 << 16];
     while let Ok(length @ 1..) = from.read(&mut buffer) {

@@ -14,6 +14,8 @@ use super::*;
 const FIRST_RELEASE: &str = "0.5.0";
 /// The first build whose fixture has host records, local registrations and a rendered file.
 const WITH_RECORDS: &str = "b70f6ada";
+/// The first release whose fixture has a withdrawn instance.
+const WITH_WITHDRAWAL: &str = "0.6.0";
 /// Names the fixture for a test process whose clock is set back.
 const FIXTURE_VARIABLE: &str = "QUORATE_TEST_FIXTURE";
 const DAY: u64 = 86_400;
@@ -85,6 +87,40 @@ fn host(one: &Member, name: &str) -> Identity {
     Identity::load(&one.path(name), ["ca.crt", "agent.pem", "agent.pem"])
 }
 
+/// Starts a host's agent at the fixture's path, because the saved service files name their
+/// directory. The name claims the host for this machine.
+fn start_agent(one: &Member, name: &str) -> Process {
+    let script = format!(
+        "mount -t tmpfs fixture /srv && mkdir /srv/fixture && mount --bind . /srv/fixture && \
+         exec \"$0\" join --dir /srv/fixture/{name} --name {name}"
+    );
+    let mut agent = one.tool("unshare", "--mount sh -c");
+    Process::spawn(agent.arg(script).arg(&one.program.path))
+}
+
+#[test]
+fn an_instance_that_a_release_has_withdrawn_during_an_outage_is_not_served() {
+    let server = SocketAddr::from(([127, 0, 0, 15], 8600));
+    for release in releases::since(WITH_WITHDRAWAL) {
+        for is_saved in [true, false] {
+            let one = unpack(release);
+            // With this threshold, the new process does not withdraw the instance by itself.
+            let path = "app15/services.d/withdrawn.yaml";
+            let file = read(one.path(path)).replace('}', ", check-failures: 1000}");
+            one.write(path, file);
+            if !is_saved {
+                fs::remove_file(one.path("app15/withdrawn.json")).expect("the file");
+            }
+            let _agent = start_agent(&one, "app15");
+
+            until_resolved(server.ip(), "late", "10.0.0.3");
+            let served = Vec::from_iter((!is_saved).then(|| "127.0.0.1".to_owned()));
+            let found = resolve(server, "withdrawn");
+            assert_eq!(found, Ok(Resolved::Addresses(served)), "{release}");
+        }
+    }
+}
+
 #[test]
 fn an_agent_serves_the_journal_of_a_release_without_its_cluster() {
     let address = IpAddr::from([127, 0, 0, 11]);
@@ -154,13 +190,8 @@ fn the_records_and_registrations_of_a_release_keep_their_effect() {
         let put = host(one, "app11").put(one, "services/owned/1");
         put.expect("its own key");
 
-        // The saved service files name their directory. The name claims the host for this machine.
         one.ctl("del --prefix services/");
-        let script = "mount -t tmpfs fixture /srv && mkdir /srv/fixture && \
-                      mount --bind . /srv/fixture && \
-                      exec \"$0\" join --dir /srv/fixture/app11 --name app11";
-        let mut agent = one.tool("unshare", "--mount sh -c");
-        let _agent = Process::spawn(agent.arg(script).arg(&one.program.path));
+        let _agent = start_agent(one, "app11");
         wait::until(LIMIT, "both registrations", || {
             let keys = one.ctl("get --prefix --keys-only services/");
             keys.contains("services/kept/") && keys.contains("services/local/")
