@@ -5,7 +5,7 @@
 #   scripts/long-tests.sh --status               the latest result of each step, with its commit
 #
 #   QUORATE_ETCD_3_6, QUORATE_ETCD_3_7   directories with those releases' binaries, for "compat etcd"
-#   QUORATE_PREVIOUS_BIN                 the last release in scripts/releases.txt (default: built from the Git history)
+#   QUORATE_PREVIOUS_BIN                 the last release in scripts/releases.txt (default: by scripts/build-last-release.sh)
 #   QUORATE_ARTIFACTS                    what "release" tests (default: built by scripts/release.sh)
 #
 # Logs and results are in target/long-tests. Exit status: 1 if a step failed, 2 for invalid arguments.
@@ -42,7 +42,7 @@ compat() {
     step difftest difftest
     step etcd ignored "$etcd_tests"
     step chart chart
-    step upgrade upgrade
+    step upgrade tests --run-ignored all -E "$upgrade_tests"
     step programs programs
 }
 
@@ -147,19 +147,6 @@ difftest() {
 chart() {
     install_peers helm-3
     ignored "$chart_tests"
-}
-
-upgrade() {
-    if [[ -z ${QUORATE_PREVIOUS_BIN:-} ]]; then
-        local release released_commit source
-        read -r release released_commit < <(tail -n 1 scripts/releases.txt)
-        source=$target/releases/$release
-        mkdir -p "$source"
-        git archive "$released_commit" | tar -x -C "$source"
-        (cd "$source" && cargo build --locked --target-dir target)
-        export QUORATE_PREVIOUS_BIN=$source/target/debug/quorate
-    fi
-    ignored "$upgrade_tests"
 }
 
 programs() {
@@ -284,6 +271,7 @@ fi
 
 link_etcd
 scripts/install-peers.sh "$QUORATE_PEERS"
+[[ -n ${QUORATE_PREVIOUS_BIN:-} ]] || scripts/build-last-release.sh "$QUORATE_PEERS"
 cargo build --release --locked -p quorate -p sim
 
 status=0

@@ -1,8 +1,9 @@
-//! Rolling upgrades from the release in `QUORATE_PREVIOUS_BIN`.
+//! Rolling upgrades from the last release. CI runs those of `under_load` and `too_old`.
 
 mod agents;
 mod manual;
 mod too_old;
+mod under_load;
 
 use crate::discovery;
 use crate::small_disks::{Sole, Wal, Writer};
@@ -10,7 +11,7 @@ use conformance::cluster::{Bootstrap, Cluster, Parameters, Plan, TIMEOUT, admin}
 use conformance::dns::Dns;
 use conformance::programs::{self, Program};
 use conformance::server::{Server, http_with};
-use conformance::wait;
+use conformance::{releases, wait};
 use serde_json::Value;
 
 fn current() -> Program {
@@ -18,9 +19,8 @@ fn current() -> Program {
 }
 
 fn previous() -> Program {
-    let path = std::env::var_os("QUORATE_PREVIOUS_BIN").expect("QUORATE_PREVIOUS_BIN is set");
     Program {
-        path: path.into(),
+        path: releases::last_binary(),
         ..current()
     }
 }
@@ -109,13 +109,13 @@ fn discover(cluster: &mut Cluster, program: &Program, flags: &[String]) {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_static_cluster_is_upgraded() {
     form_and_upgrade(Parameters::plain(3));
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_from_auto_is_upgraded() {
     form_and_upgrade(Parameters {
         bootstrap: Bootstrap::Auto,
@@ -124,13 +124,13 @@ fn a_cluster_from_auto_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_from_init_is_upgraded() {
     form_and_upgrade(Parameters::managed(3));
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_pair_with_a_witness_is_upgraded() {
     form_and_upgrade(Parameters {
         witness: true,
@@ -139,7 +139,7 @@ fn a_pair_with_a_witness_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_that_grew_from_one_member_is_upgraded() {
     let mut cluster = Plan::new(&[previous()]).start().unwrap();
     for _ in 0..2 {
@@ -150,7 +150,7 @@ fn a_cluster_that_grew_from_one_member_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_from_srv_records_is_upgraded() {
     let mut cluster = Cluster::unstarted(&previous(), 3);
     let dns = Dns::start(&discovery::records("etcd-server", "a.test", &cluster)).unwrap();
@@ -163,7 +163,7 @@ fn a_cluster_from_srv_records_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_from_a_discovery_url_is_upgraded() {
     let service = Server::start(&current());
     let url = discovery::create_list(&service, "t", 3);
@@ -173,7 +173,7 @@ fn a_cluster_from_a_discovery_url_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_from_a_discovery_token_is_upgraded() {
     let service = Server::start(&current());
     admin::put(
@@ -193,7 +193,7 @@ fn a_cluster_from_a_discovery_token_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_disk_that_the_previous_release_has_filled_is_freed() {
     for wal in [Wal::Elsewhere, Wal::Beside] {
         for deletes_all in [true, false] {

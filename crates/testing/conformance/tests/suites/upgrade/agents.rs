@@ -127,7 +127,7 @@ impl Fleet {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn members_are_upgraded_before_agents() {
     let mut fleet = Fleet::start();
     fleet.upgrade_members();
@@ -135,7 +135,7 @@ fn members_are_upgraded_before_agents() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn agents_are_upgraded_before_members() {
     let mut fleet = Fleet::start();
     fleet.upgrade_agents();

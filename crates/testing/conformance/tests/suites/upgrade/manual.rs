@@ -12,9 +12,10 @@ use conformance::dns::{Resolved, resolve};
 use conformance::process::LIMIT;
 use conformance::server::http_get;
 use conformance::suite::note;
-use conformance::{programs, wait};
+use conformance::{programs, releases, wait};
 use serde_json::Value;
 
+use super::under_load::until_leases_are_renewed;
 use super::{current, previous};
 use crate::machine::{LOG, Machine, address};
 
@@ -91,7 +92,7 @@ impl Drop for Ending<'_> {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "slow; CI upgrades one cluster"]
 fn a_cluster_with_hosts_and_templates_is_upgraded_under_load() {
     let machines = Machine::connected::<5>(None).unwrap();
     let (members, hosts) = machines.split_at(HOSTS[0]);
@@ -133,13 +134,14 @@ fn a_cluster_with_hosts_and_templates_is_upgraded_under_load() {
                 assert!(said.contains(&format!("restart quorate-{unit}")), "{said}");
             }
             host.wait_for("quorate status");
+            assert_runs_new_binary(host, "quorate-agent");
             settle(format!("host-{}", host.number));
             load.until_all_have_sent();
         }
         until_remaining(first, 0);
 
-        // The instances must outlive the leases of the former agents.
-        until_former_leases_end(first);
+        // The instances must outlive the last renewals of the former agents.
+        until_leases_are_renewed(|line| first.insist(&format!("etcdctl {line}")));
         settle("after".to_owned());
         load.until_all_have_sent();
     });
@@ -217,7 +219,7 @@ fn start_programs(host: &Machine) {
     );
 }
 
-/// Steps 1 and 2, with the changelog's check of the templates.
+/// Steps 1 and 2, and a check of the templates.
 fn check_first(members: &[Machine], hosts: &[Machine]) {
     for machine in members.iter().chain(hosts) {
         machine.insist("./quorate check-config");
@@ -246,24 +248,23 @@ fn until_upgraded(member: &Machine) {
         "quorate status >/srv/status && grep 'is healthy' /srv/status && \
          grep -F {own} /srv/status | grep -F {VERSION}"
     ));
+    assert_runs_new_binary(member, "etcd");
 }
 
-fn until_remaining(member: &Machine, count: usize) {
+/// The version does not show this, because it changes only shortly before a release.
+fn assert_runs_new_binary(machine: &Machine, unit: &str) {
+    machine.insist(&format!(
+        "cmp quorate /proc/$(systemctl show --property MainPID --value {unit})/exe"
+    ));
+}
+
+fn until_remaining(member: &Machine, old_hosts: usize) {
+    let has_new_version = VERSION != releases::last();
+    let count = if has_new_version { old_hosts } else { 0 };
     let list = format!("quorate host list --version-below {VERSION} >/srv/hosts");
     member.wait_for(&format!(
         "{list} && test $(grep -c '^app' /srv/hosts) = {count}"
     ));
-}
-
-/// Only the leases of upgraded agents have keys.
-fn until_former_leases_end(member: &Machine) {
-    wait::until(LIMIT, "the end of the leases without keys", || {
-        let leases = member.insist("etcdctl lease list");
-        leases.lines().skip(1).all(|id| {
-            let said = member.insist(&format!("etcdctl lease timetolive --keys {id}"));
-            said.contains("services/") || said.contains("quorate/hosts/")
-        })
-    });
 }
 
 /// Changes the key of the template, and waits for each host's file.
