@@ -24,11 +24,11 @@ pub struct Usage {
 pub struct AgentUsage {
     /// Whether every running agent has had time to poll since the member got its CAs.
     pub is_settled: bool,
-    /// Some hosts that have recently polled a member of release 0.5.0 with a certificate of an old
-    /// CA. That release writes no records of hosts, and requires this field.
+    /// Always empty. Members of release 0.6.0 require this field.
+    #[serde(default)]
     pub outdated: Vec<String>,
-    /// The latest revocation that the member enforces. `None`: it is of release 0.5.0.
-    pub epoch: Option<u32>,
+    /// The latest revocation that the member enforces.
+    pub epoch: u32,
 }
 
 /// The use of one certificate.

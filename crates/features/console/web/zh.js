@@ -442,7 +442,7 @@ export default {
   'Its agent runs and renews its lease.': '其代理正在运行并续期租约。',
   'The host has crashed, or cannot reach the cluster.': '主机已崩溃，或无法连接集群。',
   'The agent of the host has exited.': '主机的代理已退出。',
-  'Its agent has not started yet, or is of release 0.5.0.': '其代理尚未启动，或版本为 0.5.0。',
+  'Its agent has not started yet, or may not write its record.': '其代理尚未启动，或无权写入其记录。',
   'The host has shut down.': '主机已关机。',
   'The certificate of the host was revoked.': '主机的证书已被吊销。',
   'This leaves no passing instance of {0}.': '以下服务将没有正常的实例：{0}',

@@ -31,7 +31,7 @@ pub enum State {
     /// The agent's lease has expired without a word.
     Failed,
     Revoked,
-    /// Its agent has written no record: it has not started yet, or is of release 0.5.0.
+    /// Its agent has written no record: it has not started yet, or may not write it.
     Unknown,
 }
 

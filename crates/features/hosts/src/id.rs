@@ -9,8 +9,7 @@ use crate::owner::Owner;
 
 /// Precedes `GROUP/NAME/PART` in every key of a host.
 pub const PREFIX: &str = "quorate/hosts/";
-/// The entry of `Meta` in which an instance or a drain marker names its host. Release 0.5.0 drains
-/// only values whose fields it knows, so this is not a field of its own.
+/// The entry of `Meta` in which an instance or a drain marker names its host.
 pub const METADATA_NAME: &str = "quorate_host";
 /// The group of the hosts that have not joined with a token. No group may have this name.
 const NO_GROUP: &str = "-";

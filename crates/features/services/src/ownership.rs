@@ -387,14 +387,12 @@ fn owner_of_marker(kv: &KeyValue) -> Option<Owner> {
     Owner::of_lease(kv.lease).or_else(|| HostId::in_value(&kv.value)?.owner())
 }
 
-/// Any host that finds a drained ID taken may name itself in the marker. Release 0.5.0 drops the
-/// marker's host when it does.
+/// Any host that finds a drained ID taken may name itself in the marker.
 fn changes_only_newcomer(old: &[u8], new: &[u8]) -> bool {
     let (Some(old), Some(new)) = (Marker::parse(old), Marker::parse(new)) else {
         return false;
     };
-    (&old.reason, &old.address) == (&new.reason, &new.address)
-        && (new.host.is_none() || new.host == old.host)
+    (old.reason, old.address, old.host) == (new.reason, new.address, new.host)
 }
 
 /// The keys of a range that have this prefix.

@@ -58,7 +58,7 @@ pub fn settings(config: &Config) -> Result<Option<Settings>, OptionError> {
 }
 
 /// The defect of a key that was given in the wrong place. It turns backups off instead of stopping
-/// the member, because 0.5.0 starts with such options.
+/// the member, because the last release starts with such options.
 pub fn unusable_key(config: &Config) -> Option<String> {
     let given = &config.backups;
     let is_needed = given.has_misplaced_key && !given.url.is_empty();

@@ -107,15 +107,6 @@ impl Watcher for Reader {
     }
 }
 
-/// Members of 0.5.0 refuse these fields, and a search of the backups needs neither.
-fn without_source_fields(body: Bytes) -> Bytes {
-    let Ok(Value::Object(mut fields)) = serde_json::from_slice(&body) else {
-        return body;
-    };
-    fields.retain(|name, value| !(value.is_boolean() && matches!(&**name, "backups" | "scan")));
-    Value::Object(fields).to_string().into()
-}
-
 /// Passes on the member's lines as they arrive. A search may take minutes.
 async fn forward(
     visitor: &Visitor,
@@ -123,7 +114,6 @@ async fn forward(
     body: Bytes,
 ) -> Result<Response<Body>, Status> {
     let endpoint = visitor.reach().await?;
-    let body = without_source_fields(body);
     let request = visitor.http_request(method, &format!("{API}history"), body)?;
 
     let connected = visitor.cluster.http.connect(&endpoint).await;

@@ -38,7 +38,7 @@ export const STATES = {
   alive: { text: t('Alive'), tone: 'good', meaning: t('Its agent runs and renews its lease.') },
   failed: { text: t('Failed'), tone: 'bad', meaning: t('The host has crashed, or cannot reach the cluster.') },
   stopped: { text: t('Stopped'), tone: 'warn', meaning: t('The agent of the host has exited.') },
-  unknown: { text: t('Unknown'), tone: 'warn', meaning: t('Its agent has not started yet, or is of release 0.5.0.') },
+  unknown: { text: t('Unknown'), tone: 'warn', meaning: t('Its agent has not started yet, or may not write its record.') },
   left: { text: t('Left'), tone: '', meaning: t('The host has shut down.') },
   revoked: { text: t('Revoked'), tone: '', meaning: t('The certificate of the host was revoked.') },
 };

@@ -73,8 +73,6 @@ pub(super) struct TranslatedCheck<'a> {
 pub(super) struct Translated<'a> {
     pub source: &'a Value,
     pub pairs: Result<Pairs, String>,
-    /// The reason why `pairs` lack Consul's meaning.
-    pub objection: Option<String>,
 }
 
 /// The fields of one service that were not translated.
@@ -82,7 +80,6 @@ pub(super) struct Translated<'a> {
 struct Leftovers {
     ignored: Vec<String>,
     rejected: Vec<String>,
-    objection: Option<String>,
 }
 
 /// Whether `document` has Consul's form rather than the agent's own. Both may have `port`, which
@@ -137,7 +134,6 @@ pub(super) fn translate(document: &Value) -> Translation<'_> {
         all.services.push(Translated {
             source: document,
             pairs: Err(unsupported(&outer.rejected)),
-            objection: None,
         });
     }
     for (path, service) in services {
@@ -207,7 +203,6 @@ impl<'a> Translation<'a> {
             } else {
                 Err(unsupported(&left.rejected))
             },
-            objection: left.objection,
         });
     }
 
@@ -425,13 +420,15 @@ impl Leftovers {
         if requests.len() > 1 {
             return Err(differs("header, body and method"));
         }
+        if redirects.len() > 1 {
+            return Err(differs("disable_redirects"));
+        }
         for (flag, value) in requests.into_iter().flatten() {
             add(flag, &value);
         }
         if let Some(follows) = redirects.first() {
             add("check-follow-redirects", &follows.to_string());
         }
-        self.objection = (redirects.len() > 1).then(|| differs("disable_redirects"));
         if skips_verification.unwrap_or(skips_after_redirect) {
             add("check-skip-tls-verify", "true");
         }
@@ -627,8 +624,7 @@ mod tests {
         if let Some(why) = all.checks.into_iter().find_map(|check| check.cause) {
             return Err(why);
         }
-        let pairs = |one: Translated<'_>| one.objection.map_or(one.pairs, Err);
-        let services: Result<_, _> = all.services.into_iter().map(pairs).collect();
+        let services: Result<_, _> = all.services.into_iter().map(|one| one.pairs).collect();
         Ok((services?, all.ignored))
     }
 

@@ -25,8 +25,6 @@ pub(super) struct Invalid {
     pub identity: Identity,
     /// Recognizes the entry in the next version of its file.
     pub fingerprint: u32,
-    /// The service that release 0.5.0 registers for this entry, if any.
-    pub formerly: Option<Service>,
 }
 
 #[derive(Debug, Default)]
@@ -84,7 +82,7 @@ fn parse(path: &str, bytes: &[u8]) -> Result<Definitions, Skip> {
             Ok(Value::Null) => {}
             Ok(Value::Array(items)) => items.iter().for_each(|item| all.add_item(item)),
             Ok(item) => all.add_item(&item),
-            Err(broken) => all.add(&broken.text.into(), Err(broken.cause), None),
+            Err(broken) => all.add(&broken.text.into(), Err(broken.cause)),
         }
     }
     Ok(all)
@@ -101,16 +99,15 @@ pub(super) fn is_hcl(text: &str) -> bool {
 impl Definitions {
     fn add_item(&mut self, item: &Value) {
         if !consul::is_definition(item) {
-            return self.add(item, pairs_of(item), empty_check(item));
+            return self.add(item, refuse_empty_check(item, pairs_of(item)));
         }
         if let Some(why) = document::own_defect(item) {
-            return self.add(item, Err(why.to_owned()), None);
+            return self.add(item, Err(why.to_owned()));
         }
         let translation = consul::translate(item);
         self.ignored.extend(translation.ignored);
         for service in translation.services {
-            let objection = service.objection.or_else(|| empty_check(item));
-            self.add(service.source, service.pairs, objection);
+            self.add(service.source, refuse_empty_check(item, service.pairs));
         }
         self.may_hide_checks |= translation.may_hide_checks;
         for check in translation.checks {
@@ -136,17 +133,15 @@ impl Definitions {
         self.checks.push(standalone::Entry { check, cause });
     }
 
-    /// `objection` refuses an entry that release 0.5.0 accepts.
-    fn add(&mut self, source: &Value, pairs: Result<Pairs, String>, objection: Option<String>) {
+    fn add(&mut self, source: &Value, pairs: Result<Pairs, String>) {
         let pairs = document::defect(source).map_or(pairs, |why| Err(why.to_owned()));
         let service = pairs.map(Service).and_then(|service| {
             service.registration(ANY_HOST)?;
             Ok(service)
         });
-        let (why, formerly) = match (service, objection) {
-            (Ok(service), None) => return self.entries.push(Ok(service)),
-            (Ok(service), Some(why)) => (why, Some(service)),
-            (Err(why), _) => (why, None),
+        let why = match service {
+            Ok(service) => return self.entries.push(Ok(service)),
+            Err(why) => why,
         };
 
         let identity = identity_of(source);
@@ -162,7 +157,6 @@ impl Definitions {
             cause,
             identity,
             fingerprint: crc32c::crc32c(text.as_bytes()),
-            formerly,
         }));
     }
 }
@@ -178,12 +172,15 @@ fn identity_of(source: &Value) -> Identity {
 }
 
 /// A template with an unset variable writes `check:`, and a dead instance would then pass.
-fn empty_check(item: &Value) -> Option<String> {
+fn refuse_empty_check(item: &Value, pairs: Result<Pairs, String>) -> Result<Pairs, String> {
+    let pairs = pairs?;
     let is_empty = |name: &&str| (item.get(name)).is_some_and(|it| it.is_null() || *it == "");
-    let name = ["check", "checks"].into_iter().find(is_empty)?;
-    Some(format!(
-        "{name} has no value; give it one, or remove it to register the service without a check"
-    ))
+    match ["check", "checks"].into_iter().find(is_empty) {
+        Some(name) => Err(format!(
+            "{name} has no value; give it one, or remove it to register the service without a check"
+        )),
+        None => Ok(pairs),
+    }
 }
 
 /// Reads an entry in the agent's own format.

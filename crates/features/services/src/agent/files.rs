@@ -48,8 +48,6 @@ pub(super) struct Files {
     needs_location: bool,
     /// The time of the next retry. `None` until the directory has been read.
     retry: Option<Instant>,
-    /// Whether the files are those that release 0.5.0 has registered.
-    is_upgrade: bool,
     wanted: Wanted,
     /// The services that programs have registered, by the name that stands for their file.
     local: BTreeMap<String, Service>,
@@ -89,7 +87,6 @@ impl Files {
             location: Location::default(),
             needs_location: false,
             retry: None,
-            is_upgrade: false,
             wanted: Wanted::new(),
             local: BTreeMap::new(),
             origins: BTreeMap::new(),
@@ -104,11 +101,6 @@ impl Files {
         for (path, version) in versions {
             self.files.entry(path).or_default().version = version;
         }
-    }
-
-    /// Continues after release 0.5.0, which saves no versions.
-    pub(super) fn restore_after_upgrade(&mut self) {
-        self.is_upgrade = true;
     }
 
     /// Takes the current state of the directory. Returns whether the results may have changed.
@@ -211,7 +203,7 @@ impl Files {
             has_changed |= is_due || was_losing != file.is_losing();
             match content {
                 Some(content) if is_due => {
-                    let ignored = file.apply(path, content, is_first && self.is_upgrade);
+                    let ignored = file.apply(path, content);
                     if is_new && !ignored.is_empty() {
                         self.ignored.push((path.clone(), ignored.join(", ")));
                     }
@@ -341,15 +333,12 @@ impl File {
     }
 
     /// Puts `content` into effect. Returns its ignored fields.
-    fn apply(&mut self, path: &str, content: Content, is_upgrade: bool) -> Vec<String> {
+    fn apply(&mut self, path: &str, content: Content) -> Vec<String> {
         let bytes = content.as_ref().map_err(Skip::clone);
         let read = bytes.and_then(|bytes| definition::read(path, bytes));
         if let (Ok(bytes), Err(_)) = (&content, &read) {
             let ids = standalone::service_ids_in(&machine::text_file::decode(bytes));
             self.version.add_hidden_checks(&ids);
-            if is_upgrade {
-                self.version.skip_invalid_checks();
-            }
         }
         self.content = Some(content);
         self.pending = None;
@@ -365,13 +354,7 @@ impl File {
                 return Vec::new();
             }
         };
-        if is_upgrade {
-            self.version = Version::before_upgrade(&read.entries);
-        }
         self.version = self.version.after(&read);
-        if is_upgrade {
-            self.version.skip_invalid_checks();
-        }
         let invalid = read.entries.iter().filter_map(|entry| entry.as_ref().err());
         let faults = invalid.take(SERVICES_MAX).map(|entry| {
             let message = if self.version.keeps(entry) {

@@ -31,29 +31,23 @@ pub(super) struct ServicesDir {
     path: Option<PathBuf>,
     saved_path: PathBuf,
     saved: Result<Option<Saved>, String>,
-    is_upgrade: bool,
     /// Never borrowed across an await.
     pub files: RefCell<Files>,
     pub wanted: watch::Sender<Wanted>,
 }
 
 impl ServicesDir {
-    /// `may_have_run`: an agent may have used `data_dir` before.
-    ///
     /// # Errors
     /// The directory does not exist, and no agent has read it: the flag is probably mistyped.
     pub(super) fn open(
         path: &Path,
         data_dir: &Path,
-        may_have_run: bool,
         prefixes: Prefixes,
     ) -> std::io::Result<ServicesDir> {
         let path = PathBuf::from_iter(std::path::absolute(path)?.components());
         let saved_path = data_dir.join(saved::NAME);
-        let saved = Saved::load(&saved_path);
-        let is_upgrade = may_have_run && saved == Ok(None);
         let is_ours = |saved: &Saved| saved.directory == path.display().to_string();
-        let saved = saved.map(|saved| saved.filter(is_ours));
+        let saved = Saved::load(&saved_path).map(|saved| saved.filter(is_ours));
 
         if let Err(why) = std::fs::read_dir(&path)
             && matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
@@ -66,7 +60,6 @@ impl ServicesDir {
             path: Some(path),
             saved_path,
             saved,
-            is_upgrade,
             wanted: watch::Sender::default(),
         })
     }
@@ -76,7 +69,6 @@ impl ServicesDir {
             path: None,
             saved_path: PathBuf::new(),
             saved: Ok(None),
-            is_upgrade: false,
             files: Files::new("", prefixes).into(),
             wanted: watch::Sender::default(),
         }
@@ -125,7 +117,6 @@ impl ServicesDir {
     ) -> ! {
         match &self.saved {
             Ok(Some(saved)) => self.files.borrow_mut().restore(saved.files.clone()),
-            Ok(None) if self.is_upgrade => self.files.borrow_mut().restore_after_upgrade(),
             Ok(None) => {}
             Err(why) => corruption.report(
                 "the last valid version of the service files is lost",

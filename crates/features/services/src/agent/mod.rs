@@ -129,12 +129,10 @@ impl Agent {
             registers,
             lockout,
         } = options;
-        // Release 0.5.0 leaves no trace of an agent without listeners.
-        let may_have_run = has_served(&data_dir) || !settings.listens();
         let locator = Locator::new(address, &cluster);
         let services_dir = services_dir.filter(|_| registers).map(|path| {
             let prefixes = settings.prefixes.clone();
-            ServicesDir::open(&path, &data_dir, may_have_run, prefixes)
+            ServicesDir::open(&path, &data_dir, prefixes)
                 .map_err(|why| format!("--services-dir {}: {why}", path.display()))
         });
         let has_api = access.admits_any() && registers;

@@ -48,7 +48,8 @@ impl Check {
         self.pairs.is_some()
     }
 
-    /// Whether it was invalid at the upgrade from release 0.5.0, which served its services without it.
+    /// Whether its services are served without it until it is corrected. Release 0.6.0 has saved
+    /// this for the checks that were invalid at its first start.
     pub(super) fn is_skipped(&self) -> bool {
         self.pairs.as_ref().is_some_and(|pairs| pairs.is_empty())
     }

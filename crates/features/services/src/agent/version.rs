@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::definition::{Definitions, Entry, Invalid};
+use super::definition::{Definitions, Invalid};
 use super::service::{Identity, Service};
 use super::standalone::{self, Check};
 
@@ -34,26 +34,6 @@ struct Missing<'a> {
 }
 
 impl Version {
-    /// The version that release 0.5.0 has registered for these entries.
-    pub(super) fn before_upgrade(entries: &[Entry]) -> Version {
-        let invalid = entries.iter().filter_map(|entry| entry.as_ref().err());
-        Version {
-            current: invalid.filter_map(|it| it.formerly.clone()).collect(),
-            ..Version::default()
-        }
-    }
-
-    /// Keeps an upgrade from withdrawing the services that release 0.5.0 has registered. It has
-    /// refused only those in a check's own file.
-    pub(super) fn skip_invalid_checks(&mut self) {
-        let own = BTreeSet::from_iter(self.services().map(|it| it.consul_id().to_owned()));
-        for check in &mut self.checks {
-            if check.service.as_ref().is_none_or(|id| !own.contains(id)) {
-                check.pairs.get_or_insert_default();
-            }
-        }
-    }
-
     /// The version after an edit that leaves the file with these definitions.
     pub(super) fn after(&self, read: &Definitions) -> Version {
         let entries = &read.entries;

@@ -158,22 +158,17 @@ impl<'a> HostDrain<'a> {
         if state == State::Unknown {
             return Some(format!(
                 "its agent has written no record, so any instances that it has are still served. \
-                 It has not started, is of release 0.5.0, or may not use its keys. Start or \
-                 upgrade it, or {BY_INSTANCE}"
+                 It has not started, or may not use its keys. Start it, or {BY_INSTANCE}"
             ));
         }
 
         // A failing instance would return with its next check.
         let mut served = self.named.clone();
         served.retain(|(_, instance)| instance.health != "drained");
-        if state != State::Alive {
-            // An agent that was rolled back to 0.5.0 leaves such a record, and names no host.
-            served.extend(self.nearby.iter().filter(|(_, one)| one.host.is_none()));
-        }
         if !served.is_empty() {
             let advice = match state {
                 State::Alive => "Its agent has not obeyed; run `quorate status` on the host",
-                _ => "Its agent is not running, or is of release 0.5.0. Start or upgrade it",
+                _ => "Its agent is not running. Start it",
             };
             let names = names(&served);
             return Some(format!(

@@ -89,7 +89,7 @@ pub(super) async fn turn(source: &Source) -> Result<Option<Stream>, Error> {
                 sleep(TURN_PAUSE).await
             }
             Err(why) if why.is_unavailable() => return Err(why),
-            // A learner, an earlier release, or a denial that the first page meets too.
+            // A learner, a proxy, or a denial that the first page meets too.
             Err(_) => return Ok(None),
         }
     }

@@ -76,7 +76,7 @@ fn starts(prefixes: &Prefixes) -> Vec<Bytes> {
     spans.map(|span| span.start).collect()
 }
 
-/// An agent without a record, such as one of release 0.5.0, shows only by its leases.
+/// An agent without a record, such as one that may not write it, shows only by its leases.
 fn is_running(host: &Host, leases: &[pb::LeaseStatus]) -> bool {
     let has_lease = |owner: hosts::Owner| {
         let mut ids = leases.iter().map(|lease| lease.id);

@@ -178,6 +178,7 @@ fn a_drain_belongs_to_the_owner_of_its_instance() {
         ("s/taken/id@drained", &marker("other:1", None), 0),
         ("s/taken/id@me:1", "me:1", lease("me")),
     ]);
+    let without_host = r#"{"Drained":{"Reason":"r","Address":"other:1","Newcomer":"me:1"}}"#;
     let with_instance = [put("s/a/new@drained", plain, 0), put("s/a/new", "me:2", 0)];
     let as_newcomer = || {
         let value = marker("other:1", Some("me:1"));
@@ -200,6 +201,7 @@ fn a_drain_belongs_to_the_owner_of_its_instance() {
             (delete("s/taken/id@drained".into()), false),
             (put("s/taken/id@drained", "no marker", 0), false),
             (put("s/taken/id@drained", &marker("me:1", None), 0), false),
+            (put("s/taken/id@drained", without_host, 0), false),
             (as_newcomer(), true),
         ],
     );

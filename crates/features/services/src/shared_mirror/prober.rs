@@ -125,7 +125,7 @@ impl SharedMirror {
     }
 }
 
-/// `None`: the call may succeed later. etcd and earlier releases know of no stranded instance.
+/// `None`: the call may succeed later. etcd and the gRPC proxy know of no stranded instance.
 async fn stranded(source: &Source, instances: Vec<Instance>) -> Option<Vec<bool>> {
     if source.channel.confirmed_server().await? != Server::Quorate {
         return Some(Vec::new());

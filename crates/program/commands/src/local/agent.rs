@@ -27,8 +27,7 @@ pub(crate) const LEAVE_REQUEST: &[u8] = b"leave\n";
 pub(crate) const RESOLVED_CONF: &str = "/etc/systemd/resolved.conf.d/quorate.conf";
 pub(crate) const RESOLVED_UNIT: &str = "systemd-resolved.service";
 pub(crate) const UNIT: &str = "quorate-agent.service";
-/// The default of `--advertise-address`. Release 0.5.0 ignores this variable after a rollback,
-/// whereas it would take `auto` in the flag for a host name.
+/// The default of `--advertise-address`.
 pub(crate) const ADDRESS_VARIABLE: &str = "QUORATE_ADVERTISE_ADDRESS";
 
 /// The default addresses.

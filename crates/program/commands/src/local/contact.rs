@@ -18,8 +18,6 @@ use transport::http_client::{Client, Limits};
 use transport::tls::{AGENT_PROTOCOL, Connector, JOIN_PROTOCOL};
 use transport::url::Url;
 
-use super::agent::evidence;
-
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(30),
@@ -215,7 +213,7 @@ async fn fetch<T: DeserializeOwned>(
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
             Err(Failure::Busy(text()))
         }
-        status if evidence::is_final(status, &text()) => Err(Failure::Ended(text())),
+        status if status == ca::protocol::ACCESS_ENDED => Err(Failure::Ended(text())),
         _ => Err(Failure::Refused(text())),
     }
 }

@@ -1,7 +1,7 @@
 //! Reports the peers that run a release from which no rolling upgrade may start.
 //!
 //! Such a peer still gets Raft messages. Rejecting it could cost the quorum in the middle of an
-//! upgrade, and the Raft headers of 0.4.0 do not differ from those of 0.5.0.
+//! upgrade, and the Raft headers do not name the release.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,6 +1,7 @@
 //! Edits of a services directory, with explicit time.
 
 use super::*;
+use crate::agent::saved::Saved;
 
 const WEB: &str = "- {name: web, port: 80}\n";
 const DB: &str = "- {name: db, port: 81}\n";
@@ -133,17 +134,10 @@ fn a_restart_keeps_the_services_of_a_broken_file_and_not_those_of_a_removed_one(
 }
 
 #[test]
-fn an_empty_check_is_refused_unless_the_last_release_has_registered_it() {
-    let text = "name: web\naddress: b:80\ncheck:\n";
-    assert_eq!(Host::with(text).wait(0), "");
-
-    let mut host = Host::new();
-    host.files.restore_after_upgrade();
-    assert_eq!(host.write("a.yaml", text).wait(0), "web/b:80");
-    host.write("b.yaml", &text.replace("web", "db"));
-    assert_eq!(host.wait(200), "web/b:80");
-    assert_eq!(host.restart().wait(0), "web/b:80");
-    assert_eq!(host.faults().matches("check has no value").count(), 2);
+fn an_empty_check_is_refused_at_the_first_start_too() {
+    let mut host = Host::with("name: web\naddress: b:80\ncheck:\n");
+    assert_eq!(host.wait(0), "");
+    assert!(host.faults().contains("check has no value"));
 }
 
 #[test]
@@ -326,24 +320,25 @@ fn an_invalid_check_keeps_its_last_valid_version_or_else_fails_its_services() {
     }
 }
 
+/// Release 0.6.0 has written the fixture at its first start, for these two files.
 #[test]
-fn an_upgrade_withdraws_no_service_for_an_invalid_check_of_another_file() {
-    for (old, new) in [
-        ("\"tcp\"", "\"args\""),
-        ("}}", "}"),
-        ("service_id", "servce_id"),
-    ] {
-        let mut host = Host::new();
-        host.files.restore_after_upgrade();
-        host.listing = two_services().listing;
-        host.write("c.json", &CHECK.replace(old, new));
-        assert_eq!(host.checks(0), "db: web:", "{new}");
-        assert_eq!(host.restart().checks(0), "db: web:", "{new}");
-        assert!(host.faults().starts_with("c.json"), "{new}");
-
-        assert_eq!(host.write("c.json", CHECK).checks(2_000), "db: web:1");
-        assert_eq!(host.faults(), "");
+fn a_saved_skipped_check_withdraws_no_service_and_runs_once_it_is_corrected() {
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/fixtures/version-1-skipped.saved"
+    );
+    let saved = Saved::load(fixture.as_ref()).unwrap().unwrap();
+    let mut host = Host::new();
+    host.files.restore(saved.files);
+    host.write("/srv/in/a.yaml", "name: web\naddress: b:80\ncheck:\n");
+    host.write("/srv/in/c.json", &CHECK.replace("tcp", "args"));
+    assert_eq!(host.checks(0), "web:");
+    assert_eq!(host.restart().checks(0), "web:");
+    for part in ["previous version stays", "served without it"] {
+        assert!(host.faults().contains(part), "{}", host.faults());
     }
+
+    assert_eq!(host.write("/srv/in/c.json", CHECK).checks(2_000), "web:1");
 }
 
 #[test]

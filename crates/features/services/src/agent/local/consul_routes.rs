@@ -201,12 +201,7 @@ impl Context<'_> {
             .pop()
             .filter(|_| translation.services.is_empty() && translation.checks.is_empty());
         let translated = translated.ok_or_else(|| invalid("expected one service"))?;
-        let mut service = Service(
-            translated
-                .objection
-                .map_or(translated.pairs, Err)
-                .map_err(invalid)?,
-        );
+        let mut service = Service(translated.pairs.map_err(invalid)?);
         if service.value("id").is_none() {
             service.0.push(("id".to_owned(), id.clone()));
         }

@@ -5,20 +5,8 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
-
 use crate::admin::show_time;
 use crate::local::contact::{Failure, SKEW_MAX};
-
-/// Whether a verified member's response to a poll says that the host or its group is revoked or
-/// deleted. Release 0.5.0 says it with the status 400 and these texts.
-pub(crate) fn is_final(status: StatusCode, text: &str) -> bool {
-    let group = text.strip_prefix("the group ");
-    let after_group = group.and_then(|rest| rest.split_once(' '));
-    let is_old_refusal = text.starts_with("this host or its group was revoked.")
-        || after_group.is_some_and(|(_, rest)| rest.starts_with("no longer exists:"));
-    status == ca::protocol::ACCESS_ENDED || status == StatusCode::BAD_REQUEST && is_old_refusal
-}
 
 /// The times after a failed handshake, in seconds since 1970.
 #[derive(Clone, Copy)]
@@ -72,25 +60,6 @@ pub(crate) fn ended<T>(outcomes: &[Result<T, Failure>]) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_revocation_or_a_deleted_group_is_final() {
-        let revoked = "this host or its group was revoked. Run `quorate token create";
-        for (status, text, expected) in [
-            (410, "any text", true),
-            (400, revoked, true),
-            (400, "the group a no longer exists: it was deleted", true),
-            (400, "authentication is disabled, so an agent could", false),
-            (400, "the certificate is not that of an agent with", false),
-            (400, "the user agent/a has the role root", false),
-            (401, "this protocol serves only the enrollment", false),
-            (429, revoked, false),
-            (503, revoked, false),
-        ] {
-            let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(is_final(status, text), expected, "{status} {text}");
-        }
-    }
 
     #[test]
     fn an_expiry_needs_the_clocks_of_the_host_and_of_a_verified_member() {

@@ -157,7 +157,7 @@ impl Managed {
                     .polled_since
                     .is_some_and(|since| now - since >= window),
                 outdated: Vec::new(),
-                epoch: Some(self.agents().epoch()),
+                epoch: self.agents().epoch(),
             },
             ..Usage::default()
         };

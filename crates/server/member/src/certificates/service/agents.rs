@@ -330,13 +330,8 @@ pub(super) async fn check_rotated(
         let has_old_ca = (host.enrollment.as_ref()).is_some_and(|own| own.issuer != *current);
         has_old_ca && host.expires().is_some_and(|expires| expires > now)
     };
-    let recorded = known.iter().filter(is_outdated);
-    let recorded = recorded.map(|host| format!("{} ({})", host.id, host.state().name()));
-    let polled = members
-        .iter()
-        .flatten()
-        .flat_map(|usage| usage.outdated.clone());
-    let outdated = Vec::from_iter(recorded.chain(BTreeSet::from_iter(polled)));
+    let describe = |host: &hosts::Host| format!("{} ({})", host.id, host.state().name());
+    let outdated = Vec::from_iter(known.iter().filter(is_outdated).map(describe));
     if !outdated.is_empty() {
         let mut names = outdated[..outdated.len().min(NAMED_MAX)].join(", ");
         if outdated.len() > NAMED_MAX {

@@ -71,16 +71,6 @@ pub(super) async fn revoke(
     }
     .map_err(Failure::Rejected)?;
 
-    if matches!(&target, Target::Host(name) if name.contains('/')) {
-        rotation::exchange(member, managed).await;
-        if epochs(member, managed).contains(&Some(None)) {
-            return Err(Failure::rejected(
-                "a member of release 0.5.0 cannot revoke a name in only one group. Upgrade it, or \
-                 pass the name without its group and with --force, which revokes it in all groups",
-            ));
-        }
-    }
-
     let epoch = managed.agents().next_epoch(now);
     let fact = Fact::AgentRevoked { target, epoch };
     let expires = now + agent::REVOCATION_LIFETIME;
@@ -118,21 +108,15 @@ pub(super) async fn revoke(
     Ok(warnings)
 }
 
-/// Of each member: `None` if it has not responded, and otherwise [`ca::usage::AgentUsage::epoch`].
-fn epochs(member: &Member, managed: &Managed) -> Vec<Option<Option<u32>>> {
-    let members = managed.clients(&member.view.load()).agents.into_iter();
-    members.map(|usage| Some(usage?.epoch)).collect()
-}
-
 /// Waits for the members that respond. Returns whether all have begun to close the connections.
 async fn is_enforced(member: &Member, managed: &Arc<Managed>, epoch: u32) -> bool {
     let deadline = Instant::now() + SPREAD_MAX;
     loop {
         rotation::exchange(member, managed).await;
-        let epochs = epochs(member, managed);
-        let lags = epochs.iter().flatten().flatten().any(|own| *own < epoch);
+        let members = managed.clients(&member.view.load()).agents;
+        let lags = members.iter().flatten().any(|usage| usage.epoch < epoch);
         if !lags || Instant::now() > deadline {
-            return !lags && !epochs.contains(&None);
+            return !lags && members.iter().all(Option::is_some);
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -228,9 +212,7 @@ fn plan_for_host<'a>(
         }
     }
 
-    // Release 0.5.0 enforces only a name without a group.
-    let has_namesake = enrolled().any(|host| host.id.name() == name && !host.id.is_called(text));
-    let target = match group.filter(|_| has_namesake || hosts.is_empty()) {
+    let target = match group {
         Some(group) => format!("{group}/{name}"),
         None => name,
     };
