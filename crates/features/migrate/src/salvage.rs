@@ -5,7 +5,7 @@
 //! 1. Copy the store. A lost value becomes a placeholder, so that its key still exists.
 //! 2. Apply the log as far as it is intact. [`entry`] finds the writes that depend on lost data, and
 //!    [`doubts`] keeps the keys that they may have changed.
-//! 3. Turn the placeholders into deletions ([`erase`]).
+//! 3. Turn the placeholders, and the keys whose lease has ended, into deletions ([`erase`]).
 
 mod doubts;
 mod entry;
@@ -64,8 +64,9 @@ pub fn salvage(disk: &Arc<dyn Disk>, from: &Layout, scratch: &Path) -> Result<Sa
         uncommitted_after,
         ..doubts.into_report(log.end)
     };
-    if has_placeholders {
-        state = erase::placeholders(state, disk, &scratch.join("erased"), &mut report)?;
+    erase::name_keys_of_ended_leases(&state, &mut report)?;
+    if has_placeholders || report.keys.values().any(|it| *it == Finding::LeaseEnded) {
+        state = erase::copy(state, disk, &scratch.join("erased"), &mut report)?;
     }
     Ok(Salvaged { state, report })
 }

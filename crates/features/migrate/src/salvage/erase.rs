@@ -1,8 +1,9 @@
-//! Turns the placeholders of lost values into deletions at the same revisions.
+//! Turns lost values, and the keys of ended leases, into deletions at the same revisions.
 //!
 //! Records never change, so the state is copied once more. No client can then read a placeholder,
 //! even at a past revision, and no older value takes its place.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +19,39 @@ use storage::segments::{Lost, SegmentsOptions};
 use super::doubts::{Keys, decode};
 use super::report::{Finding, Report};
 
-/// Copies `state` to `dir` without placeholders, which it adds to `report`. Removes the old files.
-pub(super) fn placeholders(
+/// Names the keys that only the loss of their deletion has revived, and that no lease would end.
+pub(super) fn name_keys_of_ended_leases(state: &State, report: &mut Report) -> Result<(), Fault> {
+    let Some(before) = report.unverified_before else {
+        return Ok(());
+    };
+    let view = state.view();
+
+    // The last record of a key decides. A later lease with the same ID does not have the key.
+    let mut keys = BTreeSet::new();
+    state.segments().describe(|meta| {
+        let is_attached = || {
+            let mut attached = view.leases().attached_from(meta.lease, meta.key);
+            attached.next().is_some_and(|key| key == meta.key)
+        };
+        if meta.lease != 0 && meta.revision.main < before && !is_attached() {
+            keys.insert(Bytes::copy_from_slice(meta.key));
+        } else {
+            keys.remove(meta.key);
+        }
+    })?;
+
+    for key in keys {
+        // A compaction may have removed the deletion before the record that it ended.
+        if !Keys::one(&key).read(&view, true)?.is_empty() {
+            report.keys.insert(key, Finding::LeaseEnded);
+        }
+    }
+    Ok(())
+}
+
+/// Copies `state` to `dir` without placeholders, which it adds to `report`, and without the keys of
+/// [`Finding::LeaseEnded`]. Removes the old files.
+pub(super) fn copy(
     state: State,
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -33,7 +65,7 @@ pub(super) fn placeholders(
     view.snapshot_rows(|bucket, key, value| {
         copied = match bucket {
             backup::BUCKET => importer.backup_row(key, value),
-            "key" => copy_record(&mut importer, key, value, report),
+            "key" => copy_record(&mut importer, &view, key, value, report),
             _ => importer.row(bucket, key, Bytes::copy_from_slice(value)),
         };
         if copied.is_ok() {
@@ -52,17 +84,21 @@ pub(super) fn placeholders(
 
 fn copy_record(
     importer: &mut Importer,
+    view: &ReadView,
     row: &[u8],
     kv: &[u8],
     report: &mut Report,
 ) -> Result<(), Fault> {
     let kv = Bytes::copy_from_slice(kv);
     let pair = decode(kv.clone())?;
-    if pair.value != Lost::PLACEHOLDER {
+    if pair.value == Lost::PLACEHOLDER {
+        report.values.push((pair.key.clone(), pair.mod_revision));
+    } else if report.keys.get(&pair.key) != Some(&Finding::LeaseEnded)
+        || Keys::one(&pair.key).read(view, false)?.first() != Some(&pair)
+    {
         return importer.row("key", row, kv);
     }
 
-    report.values.push((pair.key.clone(), pair.mod_revision));
     let tombstone = KeyValue {
         key: pair.key,
         ..KeyValue::default()

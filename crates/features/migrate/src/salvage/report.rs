@@ -38,6 +38,9 @@ pub struct Report {
 pub enum Finding {
     /// Its current value is lost, so it is absent.
     ValueLost,
+    /// Its last intact value has a lease that has ended, so it is absent. A lost write may have given
+    /// it another value and lease.
+    LeaseEnded,
     /// A write may have had another result, so it may be missing, outdated, or present although
     /// deleted.
     Uncertain,

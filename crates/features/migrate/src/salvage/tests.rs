@@ -5,10 +5,11 @@ mod member;
 mod model;
 mod workload;
 
+use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::TargetUnion::{ModRevision, Value};
 use storage::wal::{self, LogEnd};
 
-use super::Finding::{Recounted, Uncertain, ValueLost};
+use super::Finding::{LeaseEnded, Recounted, Uncertain, ValueLost};
 use super::{Finding, Report};
 use member::{Member, compare, delete, put, put_keeping_value, txn};
 
@@ -113,6 +114,39 @@ fn a_put_that_keeps_a_lost_value_leaves_no_placeholder_at_any_revision() {
     assert_eq!(named(&salvaged.report), [("rotten", ValueLost)]);
     for revision in 2..=3 {
         assert_eq!(salvaged.state.view().get(b"rotten", revision), Ok(None));
+    }
+}
+
+#[test]
+fn a_key_whose_deletion_is_lost_does_not_outlive_its_lease() {
+    let grant = |id| pb::InternalRaftRequest {
+        lease_grant: Some(pb::LeaseGrantRequest { id, ttl: 60 }),
+        ..Default::default()
+    };
+    for is_granted_again in [false, true] {
+        let mut member = Member::new(1 << 20, 1);
+        member.request(&grant(1));
+        member.request(&grant(2));
+        member.write(put("lock", "held", 1));
+        member.write(put("live", "held", 2));
+        member.write(put("last", "x", 0));
+        member.checkpoint();
+        let (segment, _) = member.find("seg-", "last");
+        let before_deletion = member.len(&segment);
+
+        member.request(&pb::InternalRaftRequest {
+            lease_revoke: Some(pb::LeaseRevokeRequest { id: 1 }),
+            ..Default::default()
+        });
+        member.checkpoint();
+        if is_granted_again {
+            member.request(&grant(1));
+        }
+        member.truncate(&segment, before_deletion);
+
+        let (keys, report) = member.salvaged();
+        assert_eq!(keys, ["last=x", "live=held"]);
+        assert_eq!(named(&report), [("lock", LeaseEnded)]);
     }
 }
 

@@ -62,7 +62,7 @@ fn search(seeds: Range<u64>) {
     println!("{seen:?}");
     let (count, first) = (failures.len(), &failures[..failures.len().min(20)]);
     assert!(count == 0, "{count} failures:\n{}", first.join("\n"));
-    assert_eq!(seen.len(), 10, "some kind of report never occurred");
+    assert_eq!(seen.len(), 11, "some kind of report never occurred");
 }
 
 /// Returns the kinds of things that the report has.
@@ -86,6 +86,7 @@ fn check(load: &Workload, damage: &[Damage]) -> Result<Vec<&'static str>, String
     let kinds = [
         ("empty", report.is_empty()),
         ("value lost", has(Finding::ValueLost)),
+        ("lease ended", has(Finding::LeaseEnded)),
         ("uncertain", has(Finding::Uncertain)),
         ("recounted", has(Finding::Recounted)),
         ("unverified", report.unverified_before.is_some()),
@@ -108,6 +109,10 @@ fn check_sound(load: &Workload, Salvaged { state, report }: &Salvaged) -> Result
     require!(rows.is_ok() && !has_placeholder, "a placeholder is left");
 
     let saved = Data::of(&view);
+    for pair in saved.pairs.values().filter(|pair| pair.lease != 0) {
+        let has_lease = view.leases().keys(pair.lease).contains(&pair.key.to_vec());
+        require!(has_lease, "no lease ends {:?}", pair.key);
+    }
     if report.is_empty() {
         let (ours, theirs) = (view.hash_kv(0), load.member.state.view().hash_kv(0));
         require!(

@@ -73,6 +73,7 @@ pub(super) fn list(report: &Report, view: &ReadView) -> Vec<String> {
     let keys = report.keys.iter().filter_map(|(key, finding)| {
         let what = match finding {
             Finding::ValueLost => return None,
+            Finding::LeaseEnded => "is not in the file, because its last known lease has ended",
             Finding::Uncertain => MAY_DIFFER,
             Finding::Recounted => {
                 "has the right value, but its version and create_revision may differ"
