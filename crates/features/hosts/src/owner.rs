@@ -40,8 +40,13 @@ impl Owner {
     }
 
     /// An ID for a new lease. It is never that of [`Owner::permanent_lease`].
-    pub fn lease(self, random: u16) -> i64 {
-        self.0 << NUMBER_BITS | i64::from(random.max(1))
+    pub fn lease(self, number: u16) -> i64 {
+        self.0 << NUMBER_BITS | i64::from(number.max(1))
+    }
+
+    /// The part of an ID that differs between the leases of its host.
+    pub fn number_of(id: i64) -> u16 {
+        id as u16
     }
 
     /// The lease of the service keys that the host has put without one.

@@ -10,6 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use hosts::Owner;
 use member::Error;
+use member::host_leases::ChosenId;
 use prost::Message as _;
 use proto::error::{self, Code};
 use proto::etcdserverpb as pb;
@@ -27,6 +28,8 @@ use crate::services::range::read_within_budget;
 
 /// Each further attempt needs a concurrent change of the same key, or grant of the same ID.
 const ATTEMPTS_MAX: usize = 8;
+/// A grant that has lost a race skips up to 1,024 numbers.
+const GAP_BITS_MAX: usize = 10;
 /// What a lease costs of the host's rate: its memory, and its row.
 const LEASE_BYTES: u64 = 256;
 /// Bytes of stored keys that are read at once.
@@ -102,13 +105,20 @@ impl<'a> Host<'a> {
         }
         let _reserved = self.reserve(Counts { leases: 1, keys: 0 }, LEASE_BYTES)?;
 
-        for _ in 0..ATTEMPTS_MAX {
-            let id = match request.id {
-                0 => self.unused_lease(),
-                id => id,
-            };
-            let applied = self.grant_exactly(id, request.ttl).await?;
-            if request.id != 0 || !is_taken(&applied) {
+        if request.id != 0 {
+            return self.grant_exactly(request.id, request.ttl).await;
+        }
+
+        for attempt in 0..ATTEMPTS_MAX {
+            let chosen = self.next_lease(attempt).await?;
+            let applied = self.grant_exactly(chosen.id, request.ttl).await?;
+            if applied.outcome.is_ok() && chosen.has_ended() {
+                // The first holder of this ID could renew or revoke the new lease.
+                let revoke = Some(pb::LeaseRevokeRequest { id: chosen.id });
+                (self.call)
+                    .apply_unrestricted(Cost::Request, |entry| entry.lease_revoke = revoke)
+                    .await?;
+            } else if !is_taken(&applied) {
                 return Ok(applied);
             }
             self.has_written_nothing();
@@ -123,11 +133,15 @@ impl<'a> Host<'a> {
             .await
     }
 
-    fn unused_lease(self) -> i64 {
-        let view = self.call.member().view.load();
-        let ids = std::iter::repeat_with(|| self.owner.lease(fastrand::u16(..)));
-        let unused = ids.take(64).find(|id| view.leases().get(*id).is_none());
-        unused.unwrap_or(self.owner.lease(0))
+    /// The read barrier lets this member learn of the grants through the others.
+    async fn next_lease(self, attempt: usize) -> Result<ChosenId<'a>, Error> {
+        let view = self.call.view(false).await?;
+        // A member that is closer to the leader would win every race for the very next number.
+        let gap = fastrand::u16(..1 << (2 * attempt).min(GAP_BITS_MAX));
+        let in_use = |id| view.leases().get(id).is_some();
+        let leases = &self.call.member().host_leases;
+        let chosen = leases.choose(self.owner, view.applied().0, gap, in_use);
+        chosen.ok_or_else(conflict)
     }
 
     async fn write(self, cost: Cost, request: Request) -> Result<Box<Applied>, Error> {

@@ -13,6 +13,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod defragment;
 mod events;
+pub mod host_leases;
 pub mod host_sweep;
 pub mod intent;
 mod member;

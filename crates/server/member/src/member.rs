@@ -36,6 +36,7 @@ use transport::tls::TlsIdentities;
 use crate::backups::{self, Backups};
 use crate::calls::Outcome;
 use crate::calls::internal_calls::InternalCalls;
+use crate::host_leases::HostLeases;
 use crate::neighbors::Neighbors;
 use crate::notices::Notices;
 use crate::peer::client::PeerClient;
@@ -259,6 +260,7 @@ pub struct Member {
     pub clients: Arc<()>,
     /// Passwords and tokens of users.
     pub credentials: Credentials,
+    pub host_leases: HostLeases,
     /// Queues for messages to the other members.
     pub(crate) links: Arc<PeerQueues>,
     pub(crate) peer_versions: PeerVersions,
@@ -312,6 +314,7 @@ impl Member {
             long_calls: LongCalls::default(),
             clients: Arc::default(),
             credentials: Credentials::new(&parts.settings.auth),
+            host_leases: HostLeases::default(),
             links: Arc::new(PeerQueues::new(
                 parts.member_id,
                 parts.settings.memory.limit(),

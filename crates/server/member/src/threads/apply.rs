@@ -342,11 +342,12 @@ impl Applier {
         let member = &self.to.member;
         let mut has_applied = false;
 
-        // Register tokens first: a reader that finds an entry in the published view must also find
-        // its token.
+        // Register tokens and grants first: a reader that finds an entry in the published view must
+        // also find those.
         for effect in &self.effects {
             if let Effect::Report(input) = effect {
                 member.credentials.learn(input);
+                member.host_leases.learn(input);
             }
             // Count before responding, so that a client finds its completed request in the metrics.
             if let Effect::Report(Input::Applied(done)) = effect {

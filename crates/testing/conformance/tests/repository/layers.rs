@@ -115,7 +115,7 @@ const MEMBER: Layers = Layers {
             reason: "each describes one part of the peer protocol, which the layers below do not know",
         },
         Layer {
-            modules: &["calls", "neighbors", "notices", "placement"],
+            modules: &["calls", "host_leases", "neighbors", "notices", "placement"],
             reason: "they exist only in a running member",
         },
         Layer {

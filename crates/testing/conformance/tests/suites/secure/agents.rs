@@ -3,6 +3,7 @@
 mod access;
 mod fleet_calls;
 mod identity;
+mod lease_ids;
 mod listing;
 mod lockout;
 mod ownership;

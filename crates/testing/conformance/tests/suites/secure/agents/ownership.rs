@@ -23,16 +23,16 @@ const MARKER: &str = "services/db/2@drained";
 const RECORD: &str = "quorate/hosts/apps/victim/agent";
 const DRAINED: &str = r#"{"Drained":{"Reason":""}}"#;
 
-fn hosts<const N: usize>(node: &Member, names: [&str; N]) -> [Identity; N] {
+pub(super) fn hosts<const N: usize>(node: &Member, names: [&str; N]) -> [Identity; N] {
     let token = agent_token(node, "apps --service db");
     names.map(|name| enroll(node, &token, name).expect(name))
 }
 
-async fn connect(host: &Identity, node: &Member) -> Grpc {
+pub(super) async fn connect(host: &Identity, node: &Member) -> Grpc {
     host.connect(node.socket()).await.expect("a connection")
 }
 
-async fn grant(client: &Grpc) -> Result<i64, Failure> {
+pub(super) async fn grant(client: &Grpc) -> Result<i64, Failure> {
     let request = pb::LeaseGrantRequest { id: 0, ttl: 600 };
     let granted = client.call::<_, pb::LeaseGrantResponse>(grpc::LEASE_GRANT, &request);
     Ok(granted.await?.id)
