@@ -27,6 +27,7 @@
 #   consumers/    coredns, prometheus, traefik     conda-forge's, where there is a micromamba (optional)
 #   age/          age, age-keygen             Debian's: it must open encrypted backups
 #   compressors/  zip, xz, zstd, bzip2, lz4   Debian's: `snapshot restore` must recognize their formats
+#   file-systems/  mkfs.xfs, mkfs.btrfs, btrfs     Debian's: disks for the tests of free space
 #   seaweedfs/    weed                        conda-forge's server for S3, where there is a micromamba (optional)
 #   go-client/    client                      a program of ours on etcd's Go client 3.5.0, built with the machine's Go
 #   availability-clients/  clients            the clients of the availability test, on etcd's Go client 3.6.5
@@ -368,6 +369,21 @@ protoc() {
         chmod +x bin/protoc && rm -rf wheel && bin/protoc --version
 }
 
+file_systems() {
+    local name
+    deb xfsprogs btrfs-progs libinih1 liburcu8 liblzo2-2 libudev1 && rm -rf debs root/usr/share && mkdir bin || return 1
+    cat >bin/btrfs <<'END'
+#!/bin/sh
+root=$(dirname "$(readlink -f "$0")")/../root
+for folder in "$root"/usr/lib/*-linux-gnu* "$root"/lib/*-linux-gnu*; do libraries=$libraries:$folder; done
+LD_LIBRARY_PATH=${libraries#:} PATH=$root/sbin:$root/bin exec "${0##*/}" "$@"
+END
+    chmod +x bin/btrfs && bin/btrfs --version || return 1
+    for name in mkfs.xfs mkfs.btrfs; do
+        ln -s btrfs "bin/$name" && "bin/$name" -V || return 1
+    done
+}
+
 debians_strace() {
     deb strace libunwind8 && rm -rf debs root/usr/share && mkdir bin &&
         printf '%s\n' '#!/bin/sh' 'root=$(dirname "$(readlink -f "$0")")/../root' \
@@ -608,6 +624,7 @@ required resolved root/usr/bin/resolvectl resolved
 required nginx bin/nginx nginx
 required age age age
 required compressors bin/zip compressors
+required file-systems bin/btrfs file_systems
 required go-client client go_client "$clients/go"
 required availability-clients clients availability_clients "$clients/go"
 required h2spec h2spec h2spec "$clients/h2spec"

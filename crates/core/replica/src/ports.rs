@@ -132,6 +132,9 @@ pub enum Input {
     /// ([`crate::snapshots::Received`]). The next snapshot arrives only after this one was
     /// [installed](Input::Installed) or [dropped](Effect::DropSnapshot).
     SnapshotReceived(Box<raftpb::Message>),
+    /// The data disk has no room for the snapshot with this index. Until this member has applied
+    /// that index, it reacts as to a full disk.
+    NoRoomForSnapshot(u64),
     /// The received snapshot has replaced the store. The change is durable.
     Installed(Installed),
     /// The answer to [`Effect::AskPast`].

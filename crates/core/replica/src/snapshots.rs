@@ -23,6 +23,12 @@ use state::{Importer, ReadView, RowWalk, State, membership, v2};
 use storage::checkpoint::CheckpointJob;
 use storage::fault::{Fault, FaultKind};
 
+/// Index of the last entry of the snapshot that `message` announces.
+pub fn index_of(message: &raftpb::Message) -> u64 {
+    let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
+    metadata.map_or(0, |metadata| metadata.index())
+}
+
 /// A snapshot that is being sent. It holds its view, and so the files of that view.
 pub struct Outgoing {
     message: raftpb::Message,

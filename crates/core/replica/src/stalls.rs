@@ -46,7 +46,7 @@ pub struct DiskReport {
     /// A stall appears here once it has lasted for the timeout.
     pub states: Disks<DiskState>,
     /// The state of a disk that new entries depend on. They depend on the data disk only once
-    /// memory can no longer buffer them.
+    /// memory can no longer buffer them, or if they follow a snapshot for which it has no room.
     pub blocking: DiskState,
     /// The files may exceed the quota only because the disk could not reclaim space. The other
     /// members enforce it meanwhile.
@@ -87,6 +87,8 @@ pub(crate) struct StallMonitor {
     now: u64,
     states: Disks<DiskState>,
     room: Room,
+    /// The index of the last snapshot that has found no room.
+    refused_snapshot: u64,
     blocked_for: Disks<u64>,
     /// For how long a disk has been blocked while the other members worked.
     alone_for: u64,
@@ -131,6 +133,10 @@ impl StallMonitor {
 
     pub(crate) fn set_room(&mut self, room: Room) {
         self.room = room;
+    }
+
+    pub(crate) fn lack_room_for_snapshot(&mut self, index: u64) {
+        self.refused_snapshot = index;
     }
 
     /// Notes that a quorum of other members has working disks.
@@ -182,10 +188,14 @@ impl StallMonitor {
         let is_left_behind = self.behind_for >= self.election / 2;
         let is_dispensable = self.now < self.dispensable_until;
         let others_work = is_dispensable || is_left_behind && seen.others_keep_up;
-        self.alone_for = count(self.alone_for, others_work && wal.max(data) > 0);
+        // The disk is not full after a refusal, because the partial snapshot is removed.
+        self.refused_snapshot = self.refused_snapshot.min(seen.replicated);
+        let lacks_snapshot = seen.applied < self.refused_snapshot;
+        let is_blocked = wal.max(data) > 0 || lacks_snapshot;
+        self.alone_for = count(self.alone_for, others_work && is_blocked);
 
         let early = self.states_after(self.election / 2);
-        if early != Disks::default() {
+        if early != Disks::default() || lacks_snapshot {
             self.suspect_until = self.now + SUSPECT_TIMEOUTS * self.election;
         }
         let cannot_reclaim = early.data != DiskState::Working && !seen.is_own_quorum;
@@ -216,6 +226,7 @@ impl StallMonitor {
             is_wal_too_slow: holds_writes && is_wal_slow,
             states,
             blocking: match states.wal {
+                DiskState::Working if lacks_snapshot => DiskState::Full,
                 DiskState::Working if waits_for_data_disk => states.data,
                 state => state,
             },

@@ -376,6 +376,7 @@ impl Replica {
             }
             Input::Checkpointed(marker) => self.checkpointed(marker, effects),
             Input::SnapshotSent { to, is_sent } => self.snapshot_sent(to.0, is_sent),
+            Input::NoRoomForSnapshot(index) => self.lack_room_for_snapshot(index),
             Input::WalRead(read, entries) => self.core.wal_read(&read, entries.as_deref()),
             Input::SnapshotReceived(message) if self.is_doubtful(&message) => {
                 self.ask_past(now, effects);

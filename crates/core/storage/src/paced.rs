@@ -57,12 +57,13 @@ impl<'a> PacedFile<'a> {
         Ok(())
     }
 
-    /// Syncs the rest and returns the file.
+    /// Syncs the rest, frees the space beyond the end, and returns the file.
     ///
     /// # Errors
     /// The sync failed. Nothing that this object wrote can be trusted then.
     pub(crate) fn finish(mut self) -> Result<Arc<dyn File>, Fault> {
         self.sync()?;
+        self.file.trim();
         Ok(self.file)
     }
 

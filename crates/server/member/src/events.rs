@@ -304,7 +304,9 @@ pub(crate) fn report_space(member: &Member) {
     }
 
     let mib = report.needed_bytes.div_ceil(1 << 20);
-    let remedy = if mib == 0 {
+    let remedy = if mib == 0 && report.states.data == DiskState::Full {
+        "The file system has refused the last checkpoint, which the member retries".to_owned()
+    } else if mib == 0 {
         "The member is removing compacted key history".to_owned()
     } else if member.raft.is_withdrawn() {
         format!(

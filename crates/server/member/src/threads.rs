@@ -40,6 +40,7 @@ mod hub;
 pub mod metered;
 mod scrub;
 pub(crate) mod snapshots;
+mod space_limits;
 mod wal_reader;
 mod witness_driver;
 

@@ -93,6 +93,12 @@ impl Replica {
         }
     }
 
+    pub(super) fn lack_room_for_snapshot(&mut self, index: u64) {
+        // The heartbeats of an etcd leader do not show that this member lacks commits.
+        self.leader_commit = self.leader_commit.max(index);
+        self.stalls.lack_room_for_snapshot(index);
+    }
+
     /// The voter with the longest log, of those whose disks work.
     pub(super) fn working_successor(&self) -> Option<u64> {
         self.core

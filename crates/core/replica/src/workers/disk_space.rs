@@ -90,7 +90,7 @@ impl DiskSpace {
     }
 
     /// Limits the next rewrite to the free space, unless it may `exceed` that. The estimate can be too
-    /// low: the copy is compressed, and root may use more space than other users.
+    /// low: the copy is compressed, and a file system may report freed space late.
     pub(crate) fn limit_rewrite(&self, state: &mut State, may_exceed: bool) {
         let has_held_files = state.segments().has_held_files();
         let is_unlimited = self.free.is_none() || may_exceed && !has_held_files;

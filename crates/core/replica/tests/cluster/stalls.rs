@@ -33,6 +33,33 @@ fn a_member_withdraws_after_five_seconds_and_returns_once_it_has_caught_up() {
     assert_eq!(health(&cluster, follower), Healthy);
 }
 
+#[test]
+fn a_member_without_room_for_its_snapshot_withdraws_until_it_has_caught_up() {
+    let (mut cluster, leader, follower) = with_a_follower();
+    cluster.deaf = Some(follower);
+    for _ in 0..100 {
+        cluster.put(leader, "a", &"v".repeat(300), 0);
+        cluster.tick(1);
+    }
+    cluster.held = Some(Vec::new());
+    cluster.deaf = None;
+    cluster.tick(3 * ELECTION_TICKS);
+    assert_eq!(health(&cluster, follower), Healthy, "a download takes time");
+
+    let (_, mut snapshot) = cluster.held.take().expect("held").remove(0);
+    let index = cluster.nodes[&leader].replica.status().applied;
+    let node = cluster.nodes.get_mut(&follower).expect("a member");
+    node.inbox.push_back(Input::NoRoomForSnapshot(index));
+    for ticks in [ELECTION_TICKS / 2, 10 * ELECTION_TICKS] {
+        cluster.tick(ticks);
+        assert_eq!(health(&cluster, follower), Stalled);
+    }
+
+    cluster.deliver_snapshot(leader, follower, &mut snapshot);
+    cluster.tick(ELECTION_TICKS);
+    assert_eq!(health(&cluster, follower), Healthy);
+}
+
 /// Raft gets no ticks during an installation. The member's last entry has also been uncommitted for
 /// as long as the member was cut off, which must not make the other disks seem slow.
 #[test]

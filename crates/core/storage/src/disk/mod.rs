@@ -89,8 +89,8 @@ pub trait Disk: Send + Sync {
     /// one.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 
-    /// Bytes that an unprivileged process may still write on the file system of `path`.
-    /// `u64::MAX` if that has no size.
+    /// Bytes that this process may still write on the file system of `path`, as far as that reports
+    /// them: a quota may allow less. `u64::MAX` if it has no size.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
 
     /// The permission bits of a file or directory (`0o700`).
@@ -140,6 +140,10 @@ pub trait File: Send + Sync {
     /// Asks that the next read of these bytes comes from the disk, not from a copy in memory.
     /// The range is rounded outwards to [`CACHE_UNIT_BYTES`].
     fn uncache(&self, _offset: u64, _bytes: u64) {}
+
+    /// Frees the space beyond the end of the file. XFS allocates up to the file's size there while
+    /// it grows, and reports that as used. Only the file's sole writer may call this.
+    fn trim(&self) {}
 }
 
 /// A held lock. Dropping it releases the lock.

@@ -5,8 +5,10 @@
     reason = "this file is what the rest goes through"
 )]
 
+mod space;
+
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -157,12 +159,7 @@ impl Disk for OsDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
-        // ramfs and some FUSE file systems report zeros, although they have room.
-        if stat.f_blocks == 0 {
-            return Ok(u64::MAX);
-        }
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        space::free_bytes(path)
     }
 
     fn mode(&self, path: &Path) -> io::Result<u32> {
@@ -257,6 +254,10 @@ impl File for OsFileUnsynced {
     fn uncache(&self, offset: u64, bytes: u64) {
         File::uncache(&self.0, offset, bytes);
     }
+
+    fn trim(&self) {
+        self.0.trim();
+    }
 }
 
 fn open(location: &Location, how: Open) -> io::Result<std::fs::File> {
@@ -301,6 +302,17 @@ impl File for OsFile {
         // Use fdatasync: it writes the length if that is needed to read the data back, and skips
         // timestamps.
         self.0.sync_data()
+    }
+
+    fn trim(&self) {
+        // More than the rest of a block, and the file's own metadata.
+        const EXCESS_BYTES_MIN: u64 = 256 << 10;
+        if let Ok(file) = self.0.metadata()
+            && file.blocks() * 512 >= file.len() + EXCESS_BYTES_MIN
+        {
+            // After an error, the file system frees them some minutes later.
+            let _ = self.0.set_len(file.len());
+        }
     }
 
     #[cfg(target_os = "linux")]

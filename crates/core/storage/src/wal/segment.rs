@@ -173,6 +173,7 @@ fn fill_until(
         at = end;
     }
     assert_eq!(at, bytes, "only a complete file becomes a segment");
+    file.trim();
     Ok(file)
 }
 

@@ -196,7 +196,7 @@ impl ReplicaHandle {
                 inputs.push(Input::Tick);
 
                 self.look_at_data(alarm);
-                self.look_at_memory(&mut limit_reviewed);
+                self.look_at_memory(disk, &mut limit_reviewed);
                 // After a pause of the process, don't make up for missed ticks.
                 next_tick = Instant::now() + tick;
             }
@@ -230,8 +230,8 @@ impl ReplicaHandle {
     }
 
     /// Measures memory usage, and shrinks the cache to fit. Once a second, rereads the limit and
-    /// renews the notice about disk space.
-    fn look_at_memory(&self, limit_reviewed: &mut Instant) {
+    /// renews the notices about disk space.
+    fn look_at_memory(&self, disk: &MeteredDisk, limit_reviewed: &mut Instant) {
         let driver = self.lock();
         let member = driver.as_ref().map(|driver| driver.member.clone());
         drop(driver);
@@ -241,6 +241,7 @@ impl ReplicaHandle {
         if limit_reviewed.elapsed() >= Duration::from_secs(1) {
             *limit_reviewed = Instant::now();
             events::report_space(&member);
+            super::space_limits::report(&member, &disk.limits);
             if memory.review_limit() {
                 self.follow_limit(&member);
             }

@@ -1,7 +1,8 @@
 //! Measures the writes and syncs of a disk, for each thread.
 //!
 //! The log and the store have no clock, so their threads read here how long the writes and syncs of
-//! a job took. Each operation also counts as [`DiskActivity`] of its directory.
+//! a job took. Each operation also counts as [`DiskActivity`] of its directory, and each
+//! refusal informs its [`SpaceLimits`].
 
 use std::cell::Cell;
 use std::io;
@@ -15,6 +16,7 @@ use storage::datadir::Layout;
 use storage::disk::{Disk, File, HeldDir, Lock, Open};
 
 use super::disk_activity::DiskActivity;
+use super::space_limits::SpaceLimits;
 
 /// A thread's disk writes and syncs since it last called [`take_io_stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +42,7 @@ pub struct MeteredDisk {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dirs: Disks<PathBuf>,
     pub(super) activity: Disks<Arc<DiskActivity>>,
+    pub(super) limits: Disks<Arc<SpaceLimits>>,
     /// Finished writes and syncs of all threads. Each open file shares it.
     finished: Arc<AtomicU64>,
 }
@@ -53,16 +56,28 @@ impl MeteredDisk {
                 data: layout.store_dir(),
             },
             activity: Disks::default(),
+            limits: Disks {
+                wal: Arc::new(SpaceLimits::new(layout.wal_dir())),
+                data: Arc::new(SpaceLimits::new(layout.store_dir())),
+            },
             finished: Arc::default(),
         })
     }
 
     pub(super) fn activity_of(&self, path: &Path) -> &Arc<DiskActivity> {
+        self.select(&self.activity, path)
+    }
+
+    fn limits_of(&self, path: &Path) -> &Arc<SpaceLimits> {
+        self.select(&self.limits, path)
+    }
+
+    fn select<'a, T>(&self, both: &'a Disks<T>, path: &Path) -> &'a T {
         // `--wal-dir` may be an ancestor of the data directory.
         if path.starts_with(&self.dirs.wal) && !path.starts_with(&self.dirs.data) {
-            &self.activity.wal
+            &both.wal
         } else {
-            &self.activity.data
+            &both.data
         }
     }
 
@@ -79,6 +94,7 @@ impl MeteredDisk {
 struct MeteredFile {
     file: Arc<dyn File>,
     activity: Arc<DiskActivity>,
+    limits: Arc<SpaceLimits>,
     finished: Arc<AtomicU64>,
 }
 
@@ -102,19 +118,23 @@ impl Disk for MeteredDisk {
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
         let activity = self.activity_of(path).clone();
+        let limits = self.limits_of(path).clone();
         Ok(Arc::new(MeteredFile {
-            file: activity.change(|| self.disk.open(path, how))?,
+            file: limits.note(activity.change(|| self.disk.open(path, how)))?,
             activity,
+            limits,
             finished: self.finished.clone(),
         }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.activity_of(to).change(|| self.disk.rename(from, to))
+        let renamed = self.activity_of(to).change(|| self.disk.rename(from, to));
+        self.limits_of(to).note(renamed)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.activity_of(path).change(|| self.disk.remove(path))
+        let removed = self.activity_of(path).change(|| self.disk.remove(path));
+        self.limits_of(path).note(removed)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -126,7 +146,8 @@ impl Disk for MeteredDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.activity_of(dir).sync(|| self.disk.sync_dir(dir))
+        let synced = self.activity_of(dir).sync(|| self.disk.sync_dir(dir));
+        self.limits_of(dir).note(synced)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
@@ -134,7 +155,8 @@ impl Disk for MeteredDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        self.disk.free_space(path)
+        let reported = self.disk.free_space(path)?;
+        Ok(self.limits_of(path).usable(path, reported))
     }
 
     fn mode(&self, path: &Path) -> io::Result<u32> {
@@ -163,7 +185,7 @@ impl File for MeteredFile {
             io_stats.writes += 1;
             io_stats.writing += began.elapsed();
         });
-        written
+        self.limits.note(written)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -171,7 +193,8 @@ impl File for MeteredFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.activity.change(|| self.file.set_len(len))
+        let changed = self.activity.change(|| self.file.set_len(len));
+        self.limits.note(changed)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -181,7 +204,7 @@ impl File for MeteredFile {
             io_stats.syncs += 1;
             io_stats.syncing += began.elapsed();
         });
-        synced
+        self.limits.note(synced)
     }
 
     fn has_slow_syncs(&self) -> bool {
@@ -190,6 +213,10 @@ impl File for MeteredFile {
 
     fn uncache(&self, offset: u64, bytes: u64) {
         self.file.uncache(offset, bytes);
+    }
+
+    fn trim(&self) {
+        self.activity.change(|| self.file.trim());
     }
 }
 

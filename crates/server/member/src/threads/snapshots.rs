@@ -8,6 +8,7 @@
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -23,8 +24,12 @@ use storage::segments::{FlushJob, Flushed};
 use tokio::sync::oneshot;
 
 use super::apply::{ApplyHandle, ApplyInput};
-use super::{Alarm, ReplicaHandle};
+use super::{Alarm, NO_SPACE_RETRY, ReplicaHandle};
 use crate::peer_versions::PeerVersion;
+
+/// The longest delay of the refusal of a snapshot that has found no room. The leader sends the next
+/// one as soon as it gets that refusal.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 
 /// The reason that an incoming snapshot was rejected. The sender receives an error, and Raft
 /// retries.
@@ -35,8 +40,20 @@ pub(crate) enum SnapshotError {
     #[error("member stopping")]
     Stopping,
     /// The snapshot is not as announced, or the disk has no room for it.
-    #[error("{0}")]
-    OfferError(Fault),
+    #[error(transparent)]
+    OfferError(#[from] Fault),
+}
+
+impl SnapshotError {
+    pub(crate) fn is_lack_of_room(&self) -> bool {
+        matches!(self, Self::OfferError(fault) if fault.kind() == FaultKind::NoSpace)
+    }
+}
+
+/// The room that a snapshot may take beyond its data. The sender may count the footers of its files
+/// with compression, or not yet at all.
+pub(crate) fn allowance(data_bytes: u64) -> u64 {
+    data_bytes / 8
 }
 
 /// A callback for each row's bucket, key and value. It returns `Break` to stop.
@@ -94,9 +111,20 @@ impl SnapshotReceiver {
     /// The disk space that is missing for a snapshot with this much data, if any. Blocks.
     pub(crate) fn missing_bytes(&self, data_bytes: u64) -> Option<u64> {
         let free = self.disk.free_space(&self.layout.store_dir()).ok()?;
-        // The sender may count the footers of its files with compression, or not yet at all.
-        let needed = data_bytes.saturating_add(data_bytes / 8);
+        let needed = data_bytes.saturating_add(allowance(data_bytes));
         needed.checked_sub(free).filter(|missing| *missing > 0)
+    }
+
+    /// Blocks for [`NO_ROOM_PAUSE`], or until the room that is known to be missing has been added.
+    pub(crate) fn wait_for_room(&self, data_bytes: u64) {
+        let began = Instant::now();
+        let is_known = self.missing_bytes(data_bytes).is_some();
+        while began.elapsed() < NO_ROOM_PAUSE
+            && !self.alarm.is_stopping()
+            && (!is_known || self.missing_bytes(data_bytes).is_some())
+        {
+            std::thread::sleep(NO_SPACE_RETRY / 5);
+        }
     }
 
     /// Stores the snapshot that `message` announces, and passes it to the replica, which installs

@@ -1,5 +1,5 @@
-//! The disk of a member's data: a plain folder, a small memory file system that can be filled, or
-//! an ext4 file system whose power can be cut.
+//! The disk of a member's data: a plain folder, a small memory file system that can be filled, an
+//! ext4 file system whose power can be cut, XFS or btrfs.
 //!
 //! The power cut uses ext4's own emergency shutdown, without writing out its journal. From then on
 //! all I/O fails, and data that was not synced never reaches the image. A process that is still
@@ -7,6 +7,7 @@
 //! recovers from its journal as after a real power cut.
 
 use super::{as_text, tool};
+use crate::programs;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -30,6 +31,10 @@ pub enum Disk {
     Memory(u32),
     /// An ext4 on an image of so many MiB, whose power can be cut.
     Ext4(u32),
+    /// An XFS on an image of so many MiB, at least 300.
+    Xfs(u32),
+    /// A btrfs on an image of so many MiB.
+    Btrfs(u32),
 }
 
 impl Disk {
@@ -55,10 +60,16 @@ impl Disk {
             is_mounted: false,
         };
         std::fs::create_dir(&mounted.folder).map_err(|e| e.to_string())?;
-        if let Disk::Ext4(mib) = self {
-            let size = format!("{mib}M");
-            tool("truncate", &["-s", &size, as_text(&mounted.image)])?;
-            tool("mkfs.ext4", &["-q", "-F", as_text(&mounted.image)])?;
+        if let Disk::Ext4(mib) | Disk::Xfs(mib) | Disk::Btrfs(mib) = self {
+            let image = as_text(&mounted.image);
+            tool("truncate", &["-s", &format!("{mib}M"), image])?;
+            let peer = |name| programs::peer("file-systems", name).map(|it| it.path);
+            match self {
+                Disk::Xfs(_) => tool(as_text(&peer("bin/mkfs.xfs")?), &["-q", image])?,
+                Disk::Btrfs(_) => tool(as_text(&peer("bin/mkfs.btrfs")?), &["-q", image])?,
+                // The default number grows with the size, and a test may use all of them.
+                _ => tool("mkfs.ext4", &["-q", "-F", "-N", "8192", image])?,
+            };
         }
         mounted.mount()?;
         Ok(Some(mounted))
@@ -124,10 +135,16 @@ impl Mounted {
         let mut ballast = ballast.map_err(|e| e.to_string())?;
 
         // Allocating is much faster than writing, which then takes only the rest.
-        const STEP: u64 = 1 << 20;
+        let stat = rustix::fs::statvfs(&self.folder).map_err(|e| e.to_string())?;
+        let mut step = (stat.f_bavail * stat.f_frsize / 16).next_power_of_two();
         let mut end = ballast.metadata().map_err(|e| e.to_string())?.len();
-        while fallocate(&ballast, FallocateFlags::empty(), end, STEP).is_ok() {
-            end += STEP;
+        loop {
+            step = step.max(1 << 20);
+            match fallocate(&ballast, FallocateFlags::empty(), end, step) {
+                Ok(()) => end += step,
+                Err(_) if step > 1 << 20 => step /= 2,
+                Err(_) => break,
+            }
         }
 
         let mut piece = 1 << 20;
@@ -141,7 +158,18 @@ impl Mounted {
         Ok(())
     }
 
-    /// Frees it again.
+    /// Frees this much of it again.
+    pub fn give_back(&self, bytes: u64) -> Result<(), String> {
+        let shrink = || {
+            let ballast = File::options().write(true).open(self.ballast())?;
+            ballast.set_len(ballast.metadata()?.len() - bytes)?;
+            // A file system may report freed space only after its next commit.
+            rustix::fs::syncfs(&ballast).map_err(std::io::Error::from)
+        };
+        shrink().map_err(|e| e.to_string())
+    }
+
+    /// Frees all of it again.
     pub fn free(&self) -> Result<(), String> {
         std::fs::remove_file(self.ballast()).map_err(|e| e.to_string())
     }
@@ -158,7 +186,9 @@ impl Mounted {
                 let size = format!("size={mib}m");
                 tool("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", folder])?
             }
-            Disk::Ext4(_) => tool("mount", &["-o", "loop", as_text(&self.image), folder])?,
+            Disk::Ext4(_) | Disk::Xfs(_) | Disk::Btrfs(_) => {
+                tool("mount", &["-o", "loop", as_text(&self.image), folder])?
+            }
         };
         self.is_mounted = true;
         Ok(())

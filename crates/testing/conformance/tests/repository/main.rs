@@ -57,7 +57,7 @@ const CORE: &[&str] = &[
     "health",
 ];
 
-/// Names that core crates must not use, with the reason. Only the file in `OS_DISK` may.
+/// Names that core crates must not use, with the reason. Only the files in `OS_DISK` may.
 const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
     ("Instant::now", "time comes in as an argument"),
     ("SystemTime", "time comes in as an argument"),
@@ -89,8 +89,11 @@ const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
     ("fs::File", "bytes go down through trait Disk"),
 ];
 
-/// The disk of the operating system: the only core file that opens, reads or writes files.
-const OS_DISK: &[&str] = &["crates/core/storage/src/disk/os.rs"];
+/// The disk of the operating system: the only core files that open, read or write files.
+const OS_DISK: &[&str] = &[
+    "crates/core/storage/src/disk/os.rs",
+    "crates/core/storage/src/disk/os/space.rs",
+];
 
 /// Code that a generator writes. The rules for the head and the length of a file do not apply to it.
 const GENERATED: &str = "crates/core/proto/src/generated/";

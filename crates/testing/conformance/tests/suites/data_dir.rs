@@ -107,7 +107,7 @@ fn a_folder_that_cannot_be_written_is_named() {
 }
 
 /// Runs the program as the current user, or as `nobody` in place of root.
-fn unprivileged(program: &Program, scratch: &Path) -> Launch {
+pub(crate) fn unprivileged(program: &Program, scratch: &Path) -> Launch {
     if !rustix::process::geteuid().is_root() {
         return Launch::new(program);
     }

@@ -22,6 +22,7 @@ mod etcdctl;
 mod etcdctl_defaults;
 mod etcdutl;
 mod failover;
+mod file_systems;
 mod first_use;
 mod gateway;
 mod grpc_proxy;

@@ -22,7 +22,7 @@ const SUITE: &str = "small disks";
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 64 << 10;
 const KEYS_PER_MIB: u64 = MIB / VALUE_BYTES as u64;
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Longer than the delay of a notice's new text.
 const STEADY: Duration = Duration::from_secs(5);
 
@@ -93,7 +93,7 @@ impl Sole {
     }
 }
 
-fn free_bytes(dir: &Path) -> u64 {
+pub(crate) fn free_bytes(dir: &Path) -> u64 {
     let stat = rustix::fs::statvfs(dir).expect("a file system");
     stat.f_bavail * stat.f_frsize
 }
@@ -107,7 +107,7 @@ fn grow(mount_point: &Path, mib: i64) {
     assert!(mount.arg(mount_point).status().expect("mount").success());
 }
 
-fn status_of(member: SocketAddr) -> String {
+pub(crate) fn status_of(member: SocketAddr) -> String {
     let quorate = need!(SUITE, programs::quorate());
     let mut status = Command::new(quorate.path);
     let status = status.args(["status", "--endpoints", &member.to_string()]);
@@ -170,7 +170,7 @@ impl Writer {
     }
 
     /// Adds data until the alarm rejects it. Returns how much it added.
-    fn add_until_alarm(&mut self) -> u64 {
+    pub(crate) fn add_until_alarm(&mut self) -> u64 {
         let (mib, why) = (0..)
             .find_map(|mib| Some((mib, self.add(1).err()?)))
             .expect("the disk is small");
@@ -457,7 +457,7 @@ fn a_follower_catches_up_on_more_entries_than_it_has_room_for() {
 }
 
 #[test]
-fn a_follower_says_how_much_room_its_snapshot_needs() {
+fn a_follower_without_room_for_its_snapshot_withdraws_and_says_how_much_it_needs() {
     let mut cluster = three_on(256);
     let mut writer = Writer::new(cluster.address(0));
     writer.add(40).expect("room");
@@ -474,6 +474,35 @@ fn a_follower_says_how_much_room_its_snapshot_needs() {
         needed_mib(writer.member, "snapshot does not fit")
     });
     assert!(!has_alarm(writer.member));
+    wait::until(TIMEOUT, "it withdraws", || {
+        status_of(writer.member).contains("withdrawn")
+    });
+
+    let etcdctl = need!(SUITE, programs::peer("etcd-3.5.1", "etcdctl"));
+    let run = |members: &[SocketAddr], line: &str| {
+        let endpoints = Vec::from_iter(members.iter().map(SocketAddr::to_string)).join(",");
+        let mut command = Command::new(&etcdctl.path);
+        let command = command.args(["--endpoints", &endpoints]);
+        conformance::process::ok(command.args(line.split(' ')))
+    };
+    for _ in 0..12 {
+        run(&cluster.addresses(), "put new value");
+        assert!(run(&cluster.addresses(), "get new").contains("value"));
+    }
+    let stale = run(&[cluster.address(2)], "get 0/0 --keys-only --consistency=s");
+    assert!(stale.contains("0/0"), "{stale}");
+
+    let attempts = || {
+        cluster
+            .log(2)
+            .matches("receiving database snapshot")
+            .count()
+    };
+    let (before, since) = (attempts(), Instant::now());
+    wait::until(TIMEOUT, "two more attempts", || attempts() >= before + 2);
+    assert!(since.elapsed() >= Duration::from_secs(2), "no pause");
+
     grow(&small, mib);
     cluster.wait_in_step(2, 0).expect("it catches up");
+    wait::until(TIMEOUT, "it serves again", || cluster.is_healthy(2));
 }

@@ -113,6 +113,7 @@ impl World {
             return;
         };
         let to = stream.to;
+        let index = replica::snapshots::index_of(stream.outgoing.message());
         if self.machines[to].life.is_none() {
             return;
         }
@@ -123,8 +124,11 @@ impl World {
         match self.take_slice(to, id, slice) {
             Ok(is_taken) => self.answer_slice(id, is_taken),
             Err(fault) if ends_member(&fault) => self.stopped(to, &fault),
-            Err(_) => {
+            Err(fault) => {
                 self.note(to, "snapshot refused", id, 0);
+                if fault.kind() == FaultKind::NoSpace {
+                    self.input(to, Input::NoRoomForSnapshot(index));
+                }
                 self.abandon_incoming(to);
                 if self.machines[to].life.is_some() {
                     self.answer_slice(id, false);

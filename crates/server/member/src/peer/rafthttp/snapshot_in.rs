@@ -17,6 +17,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
+use replica::Input;
+use replica::snapshots::index_of;
 use state::membership::id_to_hex;
 use storage::bolt::Entry;
 use storage::fault::{Fault, FaultKind};
@@ -30,7 +32,7 @@ use crate::Member;
 use crate::notices::Topic;
 use crate::peer::codec::{self, Malformed};
 use crate::peer_versions::PeerVersion;
-use crate::threads::snapshots::{Form, SnapshotReceiver};
+use crate::threads::snapshots::{self, Form, SnapshotReceiver};
 
 /// Pieces that may wait for the disk. One read from the connection makes one piece.
 const PIECES_AHEAD: usize = 16;
@@ -119,12 +121,6 @@ pub(crate) async fn receive(
     }
 }
 
-/// Index of the last entry that the snapshot includes.
-pub(crate) fn index_of(message: &Message) -> u64 {
-    let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
-    metadata.map_or(0, |metadata| metadata.index())
-}
-
 /// Reads a request body in chunks, with a timeout.
 struct ChunkReader {
     body: Incoming,
@@ -201,15 +197,29 @@ async fn save(
     let mut arriving = BodyReceiver { inbox, bytes: 0 };
 
     let take = move || {
+        // Clients should not wait for a download that is bound to fail. It is still tried, because
+        // the file system may compress it.
+        let index = index_of(&message);
+        if let Some(missing) = door.missing_bytes(data_bytes)
+            && missing > snapshots::allowance(data_bytes)
+        {
+            report_no_room(&member, index, Some(missing));
+        }
+
         let taken = if is_rows {
             take_rows(&door, &mut arriving, message)
         } else {
             take_file(&door, &mut arriving, message, sender)
         };
-        match door.missing_bytes(data_bytes).filter(|_| taken.is_err()) {
-            Some(missing) => report_no_room(&member, missing),
-            None => member.notices().clear(Topic::SNAPSHOT_SPACE),
+        match &taken {
+            Ok(()) => member.notices().clear(Topic::SNAPSHOT_SPACE),
+            Err(why) if why.is_lack_of_room() => {
+                report_no_room(&member, index, door.missing_bytes(data_bytes));
+                door.wait_for_room(data_bytes);
+            }
+            Err(_) => {}
         }
+        let taken = taken.map_err(|why| why.to_string());
         // Fails only if the request was dropped meanwhile.
         let _ = done.send(taken.map(|()| arriving.bytes));
     };
@@ -231,11 +241,14 @@ async fn save(
         .unwrap_or_else(|_| Err("member stopping".to_owned()))
 }
 
-fn report_no_room(member: &Member, missing_bytes: u64) {
+fn report_no_room(member: &Member, index: u64, missing_bytes: Option<u64>) {
+    member.report(Input::NoRoomForSnapshot(index));
+    let amount = missing_bytes.map_or("room".to_owned(), |bytes| {
+        format!("{} MiB more", bytes.div_ceil(1 << 20))
+    });
     let message = format!(
         "this member cannot catch up, because the leader's snapshot does not fit beside its own data. \
-         It needs {} MiB more: free or add disk space, or replace the member",
-        missing_bytes.div_ceil(1 << 20)
+         It needs {amount}: free or add disk space, or replace the member"
     );
     member.notices().report(Topic::SNAPSHOT_SPACE, &message, "");
 }
@@ -248,11 +261,17 @@ struct BodyReceiver {
 }
 
 impl BodyReceiver {
-    fn next(&mut self) -> Result<Option<Bytes>, &'static str> {
-        let piece = self.inbox.blocking_recv().ok_or("the sender aborted")?;
+    fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+        let piece = self.inbox.blocking_recv();
+        let piece = piece.ok_or_else(|| broken(&"the sender aborted"))?;
         self.bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
         Ok(piece)
     }
+}
+
+fn broken(why: &dyn std::fmt::Display) -> Fault {
+    let text = format!("a snapshot from a peer: {why}");
+    Fault::new(FaultKind::Corrupted, text)
 }
 
 /// Stores rows as they arrive.
@@ -260,18 +279,11 @@ fn take_rows(
     door: &SnapshotReceiver,
     arriving: &mut BodyReceiver,
     message: Message,
-) -> Result<(), String> {
-    let taken = door.take(message, Form::Rows, |take| {
-        let broken = |why: &dyn std::fmt::Display| {
-            Fault::new(
-                FaultKind::Corrupted,
-                format!("a snapshot from a peer: {why}"),
-            )
-        };
-
+) -> Result<(), snapshots::SnapshotError> {
+    door.take(message, Form::Rows, |take| {
         let mut rows = Rows::default();
         let mut flow = ControlFlow::Continue(());
-        while let Some(piece) = arriving.next().map_err(|why| broken(&why))? {
+        while let Some(piece) = arriving.next()? {
             let fed = rows.feed(piece, |bucket, key, value| {
                 flow = take(bucket, key, value);
                 flow
@@ -282,8 +294,7 @@ fn take_rows(
             }
         }
         rows.finish().map_err(|why| broken(&why))
-    });
-    taken.map_err(|why| why.to_string())
+    })
 }
 
 /// Collects a backend file, then stores its rows.
@@ -292,14 +303,14 @@ fn take_file(
     arriving: &mut BodyReceiver,
     message: Message,
     sender: PeerVersion,
-) -> Result<(), String> {
-    let mut file = door.incoming_file().map_err(|fault| fault.to_string())?;
+) -> Result<(), snapshots::SnapshotError> {
+    let mut file = door.incoming_file()?;
     while let Some(piece) = arriving.next()? {
-        file.append(&piece).map_err(|fault| fault.to_string())?;
+        file.append(&piece)?;
     }
 
-    let reader = file.reader().map_err(|fault| fault.to_string())?;
-    let taken = door.take(message, Form::File { sender }, |take| {
+    let reader = file.reader()?;
+    door.take(message, Form::File { sender }, |take| {
         reader.for_each(|entry| match entry {
             // Ignore a bucket whose name is not UTF-8: etcd has none, and unknown
             // buckets are ignored anyway.
@@ -309,6 +320,5 @@ fn take_file(
             },
             _ => ControlFlow::Continue(()),
         })
-    });
-    taken.map_err(|why| why.to_string())
+    })
 }

@@ -15,7 +15,7 @@ use futures_util::{TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use proto::raftpb::Message;
-use replica::snapshots::announcement;
+use replica::snapshots::{announcement, index_of};
 use state::ReadView;
 use state::membership::id_to_hex;
 use tokio::sync::{mpsc, oneshot};
@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::error::{NO_ANSWER, PeerError};
 use super::running::Peer;
-use super::snapshot_in::{DATA_BYTES, index_of};
+use super::snapshot_in::DATA_BYTES;
 use super::{pipeline, report, rows};
 use crate::backend_file::{Blob, file_of, no_thread, spawn};
 use crate::peer::codec;

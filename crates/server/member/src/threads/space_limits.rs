@@ -1,0 +1,241 @@
+//! Finds the limits that the free bytes of a disk do not show: quotas and inodes.
+//!
+//! No one system call reports all quotas of users, groups and subvolumes. So where one may apply, the
+//! member measures it by allocating space, and then keeps its reserve as on a small disk. Any other
+//! limit appears only when the file system refuses a write, whose error then names it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use replica::{DiskState, Disks, Pressure};
+use storage::disk::{Disk as _, OsDisk};
+
+use crate::Member;
+use crate::notices::Topic;
+
+/// A quota with this much room counts as none. That exceeds the usual reserve and its margins, plus
+/// the writes between two measurements.
+const HORIZON_BYTES: u64 = 256 << 20;
+/// A measurement is exact to an eighth, or to this size.
+const STEP_BYTES_MIN: u64 = 256 << 10;
+/// The time for which a measurement is used, unless the free bytes change much.
+const LIFETIME: Duration = Duration::from_secs(2);
+/// No write of a member is this large, and no file system keeps this much for itself.
+const AMPLE_BYTES: u64 = 64 << 20;
+/// With less room, XFS also reports that it has no inodes.
+const ROOM_FOR_INODES: u64 = 2 << 20;
+
+/// The reason why a file system takes no more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Limit {
+    /// Its free bytes.
+    #[default]
+    Size,
+    Inodes,
+    Quota,
+    /// It has refused a write, although it reports ample room.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    at: Instant,
+    /// The free bytes that the file system reported then.
+    reported: u64,
+    /// The most that could be allocated.
+    allocated: u64,
+    /// Whether a quota has refused more.
+    is_limited: bool,
+}
+
+/// The limits of one directory.
+#[derive(Default)]
+pub(super) struct SpaceLimits {
+    dir: PathBuf,
+    /// Locked during a measurement, because two at once would take each other's room.
+    last: Mutex<Option<Measurement>>,
+    /// As in the last measurement.
+    is_limited: AtomicBool,
+    /// A write was refused since the last measurement.
+    is_outdated: AtomicBool,
+    has_met_quota: AtomicBool,
+    /// The cause of the last refused write. Locked only to read or write it.
+    refusal: Mutex<Limit>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl SpaceLimits {
+    pub(super) fn new(dir: PathBuf) -> SpaceLimits {
+        SpaceLimits {
+            dir,
+            ..SpaceLimits::default()
+        }
+    }
+
+    /// The part of the `reported` free bytes of `dir` that its quotas allow. Blocks.
+    pub(super) fn usable(&self, dir: &Path, reported: u64) -> u64 {
+        let mut last = lock(&self.last);
+        let is_outdated = self.is_outdated.swap(false, Relaxed);
+        let valid = last.filter(|last| !is_outdated && last.is_valid(reported));
+        let measurement = *last.insert(valid.unwrap_or_else(|| {
+            let may_have_quota = self.has_met_quota.load(Relaxed) || OsDisk.shows_quotas(dir);
+            Measurement::take(reported, |bytes| {
+                let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
+                may_have_quota && OsDisk.try_allocate(dir, bytes).is_err_and(is_refusal)
+            })
+        }));
+        self.is_limited.store(measurement.is_limited, Relaxed);
+        measurement.usable(reported)
+    }
+
+    /// Passes on the result of a change in this directory, and notes the cause of a lack of room.
+    pub(super) fn note<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|error| self.note_error(error))
+    }
+
+    fn note_error(&self, error: &io::Error) {
+        let dir = &self.dir;
+        let limit = match error.kind() {
+            io::ErrorKind::QuotaExceeded => Limit::Quota,
+            io::ErrorKind::StorageFull => match OsDisk.free_space(dir).unwrap_or(0) {
+                ROOM_FOR_INODES.. if OsDisk.lacks_inodes(dir) => Limit::Inodes,
+                AMPLE_BYTES.. => Limit::Unknown,
+                _ => Limit::Size,
+            },
+            _ => return,
+        };
+        *lock(&self.refusal) = limit;
+        self.has_met_quota.fetch_or(limit == Limit::Quota, Relaxed);
+        self.is_outdated.store(true, Relaxed);
+    }
+}
+
+impl Measurement {
+    /// Searches for the largest size that no quota refuses.
+    fn take(reported: u64, is_refused: impl Fn(u64) -> bool) -> Measurement {
+        // Other programs must find room meanwhile.
+        let mut refused = HORIZON_BYTES.min(reported / 2);
+        let is_limited = refused > 0 && is_refused(refused);
+        let mut allocated = if is_limited { 0 } else { refused };
+        while refused - allocated > STEP_BYTES_MIN.max(allocated / 8) {
+            let middle = allocated.midpoint(refused);
+            if is_refused(middle) {
+                refused = middle;
+            } else {
+                allocated = middle;
+            }
+        }
+        Measurement {
+            at: Instant::now(),
+            reported,
+            allocated,
+            is_limited,
+        }
+    }
+
+    fn is_valid(&self, reported: u64) -> bool {
+        self.at.elapsed() < LIFETIME && reported.abs_diff(self.reported) <= self.allocated / 8
+    }
+
+    /// Assumes that the space that was taken since the measurement counts toward the quota.
+    fn usable(&self, reported: u64) -> u64 {
+        if self.is_limited {
+            (self.allocated).saturating_sub(self.reported.saturating_sub(reported))
+        } else {
+            reported
+        }
+    }
+}
+
+/// Names the limit while a disk lacks room, unless its free bytes show the cause. Never waits for a
+/// disk. Call it every second.
+pub(super) fn report(member: &Member, limits: &Disks<Arc<SpaceLimits>>) {
+    let disks = member.raft.disks();
+    let refusal = |limits: &SpaceLimits| *lock(&limits.refusal);
+    let is_wal_full = disks.states.wal == DiskState::Full;
+    let is_data_full =
+        disks.states.data == DiskState::Full || disks.blocking == DiskState::Full && !is_wal_full;
+    let lacks_room = is_data_full || disks.pressure >= Pressure::Lacking;
+
+    let is_measured = lacks_room && limits.data.is_limited.load(Relaxed);
+    let (dir, limit) = if is_measured {
+        ("the data directory", Limit::Quota)
+    } else if is_data_full && refusal(&limits.data) != Limit::Size {
+        ("the data directory", refusal(&limits.data))
+    } else if is_wal_full {
+        ("the WAL", refusal(&limits.wal))
+    } else {
+        ("", Limit::Size)
+    };
+
+    let cause = match limit {
+        Limit::Size => return member.notices().clear(Topic::DISK_LIMIT),
+        Limit::Quota if is_measured => {
+            "limits this member by a disk quota, although it has free space. Raise the quota of \
+             the member's user, group or subvolume, or free space that counts toward it"
+        }
+        Limit::Quota => {
+            "refuses writes because of a disk quota. Raise the quota of the member's user, group \
+             or subvolume, or remove other files that count toward it; deleting keys may need room too"
+        }
+        Limit::Inodes => {
+            "has no free inodes. Remove files of other programs (`df -i` shows the count), or \
+             enlarge it; deleting keys does not help"
+        }
+        Limit::Unknown => {
+            "refuses writes although it reports free space. Check its room for metadata, its \
+             quotas and its storage pool; deleting keys may need room too"
+        }
+    };
+    let message = format!("the file system of {dir} {cause}");
+    member.notices().report(Topic::DISK_LIMIT, &message, "");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_quota_is_measured_closely_in_few_steps_and_never_overestimated() {
+        for quota in (0..HORIZON_BYTES).step_by(777_777) {
+            let steps = Cell::new(0);
+            let measurement = Measurement::take(10_000 * MIB, |bytes| {
+                steps.set(steps.get() + 1);
+                bytes > quota
+            });
+            let usable = measurement.usable(10_000 * MIB);
+            assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / 8));
+            assert!(steps.get() <= 11, "{quota}: {steps:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_quota_the_reported_room_counts_and_half_of_it_stays_free() {
+        for reported in [0, 1, 40 * MIB, u64::MAX] {
+            let measurement = Measurement::take(reported, |bytes| {
+                assert!((1..=reported / 2).contains(&bytes));
+                false
+            });
+            assert_eq!(measurement.usable(reported), reported);
+        }
+    }
+
+    #[test]
+    fn later_writes_count_toward_the_quota_until_they_call_for_a_new_measurement() {
+        let measurement = Measurement::take(1000 * MIB, |bytes| bytes > 64 * MIB);
+        assert_eq!(measurement.usable(996 * MIB), 60 * MIB);
+        assert_eq!(measurement.usable(1004 * MIB), 64 * MIB);
+        assert!(!measurement.is_valid(991 * MIB) && !measurement.is_valid(1009 * MIB));
+    }
+}
