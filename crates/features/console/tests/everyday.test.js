@@ -139,7 +139,7 @@ test('an export equals that of its command, and staging imports into production'
   assert.deepEqual(await member.all('/prod'), { ...wanted, '/production': 'stays' });
 
   await drift();
-  await shell(command, { answer: 'yes' });
+  await assert.rejects(shell(command, { answer: 'yes' }), { code: 1, stdout: /keep values that differ from the files: \/prod\/owner/ });
   assert.deepEqual(await member.all('/prod/'), wanted);
 });
 
