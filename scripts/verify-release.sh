@@ -68,8 +68,7 @@ pgo_profile() {
 }
 
 chart() {
-    "$helm" template db "$release/quorate-$version.tgz" --set tls.client.enabled=true \
-        --set-json 'networkPolicy={"clientsFrom":[],"metricsFrom":[]}' | grep -E "image: .*:$version\"?$"
+    "$helm" template db "$release/quorate-$version.tgz" --set tls.client.enabled=true | grep -E "image: .*:$version\"?$"
 }
 
 image_index() {

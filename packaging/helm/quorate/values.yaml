@@ -125,7 +125,7 @@ networkPolicy:
   enabled: true
   # NetworkPolicy peers that may reach the client port and the metrics port. [] admits everything.
   # If unset, a new release admits only its namespace, and an existing policy keeps its peers.
-  # Otherwise both values are required, also under `helm template`.
+  # `helm template` sees neither, so it admits everything. In other cases, both values are required.
   # clientsFrom: [{podSelector: {}}]
   # metricsFrom: [{podSelector: {}}]
   # Members need each other, DNS, the API server and the backup repository. The default allows all.

@@ -29,11 +29,8 @@ MONITORED = (
     "metrics.dashboard.enabled=true,backup.url=s3://bucket/prod"
 )
 OWN_NAMESPACE: Json = [{"podSelector": {}}]
-# The values that the chart requires if it cannot read the cluster.
-CHOICES = {
-    "tls": {"client": {"enabled": True}},
-    "networkPolicy": {"clientsFrom": OWN_NAMESPACE, "metricsFrom": OWN_NAMESPACE},
-}
+# The value that the chart requires if it cannot read the cluster.
+CHOICES = {"tls": {"client": {"enabled": True}}}
 TLS, CLIENTS, METRICS = (
     "tls.client.enabled",
     "networkPolicy.clientsFrom",
@@ -237,15 +234,13 @@ class Render(unittest.TestCase):
         with self.requires(TLS):
             install({}, chart=parent_chart())
 
-    def test_without_the_cluster_no_default_decides_on_access(self) -> None:
+    def test_without_the_cluster_no_default_exposes_or_cuts_off_clients(self) -> None:
         bitnami = (CHART / "values-bitnami.yaml").read_text()
         for values in ["", "auth: {existingSecret: root}", bitnami]:
-            with self.requires(TLS, CLIENTS, METRICS):
+            with self.requires(TLS):
                 render(values=values, choices={})
-        with self.requires(CLIENTS, METRICS):
-            render("auth.enabled=false", choices={})
-        with self.requires(TLS):
-            render("networkPolicy.enabled=false", choices={})
+        for settings in ["auth.enabled=false", f"auth.existingSecret=root,{TLS}=true"]:
+            self.assertEqual(sources(render(settings, choices={})), [None, None])
 
         documented = render(values=blocks("Client access", language="yaml")[0], choices={})
         self.assertTrue(self.uses_tls(documented))
@@ -302,12 +297,11 @@ class Render(unittest.TestCase):
 
     def test_it_works_as_a_subchart(self) -> None:
         parent = parent_chart()
-        choices = {"etcd": {"networkPolicy": CHOICES["networkPolicy"]}}
         values = "global: {imageRegistry: mirror.test, imagePullSecrets: [pull], other: 1}"
         values += "\n" + blocks("APISIX and Milvus", language="yaml")[2]
         with self.assertRaisesRegex(CommandFailed, "auth.rbac.create"):
-            render("etcd.auth.enabled=true", values, chart=parent, choices=choices)
-        objects = render("etcd.persistence.enabled=true", values, chart=parent, choices=choices)
+            render("etcd.auth.enabled=true", values, chart=parent, choices={})
+        objects = render("etcd.persistence.enabled=true", values, chart=parent, choices={})
         spec = pod_spec(objects, "db-etcd")
         self.assertRegex(spec["containers"][0]["image"], "^mirror.test/quorate:")
         self.assertEqual(spec["imagePullSecrets"], [{"name": "pull"}])

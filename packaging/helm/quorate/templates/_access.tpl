@@ -3,7 +3,8 @@ Sets the values that decide how clients reach the members, where the user has le
 
 A new release gets TLS for its password, and admits only its namespace. An existing one keeps its
 TLS and its sources. If a default might expose a password or cut off clients, the user must choose:
-the result has one line for each such value.
+the result has one line for each such value. Where Helm cannot read the cluster, the release may have
+clients anywhere, so it admits them all.
 */}}
 {{- define "quorate.resolveAccess" -}}
 {{- $name := include "quorate.fullname" . }}
@@ -15,10 +16,11 @@ the result has one line for each such value.
 {{- $isVisible := or $hasExisted (lookup "v1" "Secret" $namespace "") | empty | not }}
 {{- $isNew := and $isVisible (empty $hasExisted) }}
 
-{{- $open := print (include "quorate.resolveClientTLS" (list . $live $isNew))
-  (include "quorate.resolveSources" (list . $isNew)) }}
+{{- $open := include "quorate.resolveClientTLS" (list . $live $isNew) }}
 {{- $open }}
-{{- if and $open (not $isVisible) }}
+{{- if $isVisible }}
+  {{- include "quorate.resolveSources" (list . $isNew) }}
+{{- else if $open }}
 `helm template` and --dry-run cannot tell a new release from an upgrade; --dry-run=server can.
 {{- end }}
 {{- end }}
