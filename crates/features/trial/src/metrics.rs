@@ -23,7 +23,8 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// Serves until the runtime ends.
     pub(crate) async fn start(self, url: &client::Url) -> Result<(), String> {
-        let listener = Listener::bind(url, SocketOptions::default()).await?;
+        let listener = Listener::bind(url, SocketOptions::default()).await;
+        let listener = listener.map_err(|why| why.explain("listen-metrics"))?;
         let limits = transport::Options {
             threads: 1,
             connections_max: 32,

@@ -165,12 +165,37 @@ impl BindError {
     pub fn is_in_use(&self) -> bool {
         self.cause.kind() == io::ErrorKind::AddrInUse
     }
+
+    /// Whether this host lacks the address.
+    pub fn is_missing(&self) -> bool {
+        is_missing(&self.cause)
+    }
+
+    /// The message for an address from the flag `option`. It begins with etcd's.
+    pub fn explain(&self, option: &str) -> String {
+        if !self.is_missing() {
+            return self.to_string();
+        }
+        format!(
+            "{self}: this host has no such address. Set --{option} to one that it has, or start \
+             after its network interface is up: see docs/repair/troubleshooting.md"
+        )
+    }
+
+    /// Like [`BindError::explain`], but names the option for every cause. For options that etcd lacks.
+    pub fn explain_with_option(&self, option: &str) -> String {
+        if self.is_missing() {
+            self.explain(option)
+        } else {
+            format!("--{option}: {self}")
+        }
+    }
 }
 
-impl From<BindError> for String {
-    fn from(why: BindError) -> String {
-        why.to_string()
-    }
+/// Whether a bind has failed because this host lacks the address or its family.
+fn is_missing(why: &io::Error) -> bool {
+    why.kind() == io::ErrorKind::AddrNotAvailable
+        || why.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
 impl Listener {
@@ -474,10 +499,6 @@ fn bind_first(addresses: &[SocketAddr], options: SocketOptions) -> io::Result<Tc
     let mut outcome = Err(io::ErrorKind::AddrNotAvailable.into());
     for address in addresses {
         outcome = bind_one(*address, options);
-        let is_missing = |why: &io::Error| {
-            why.kind() == io::ErrorKind::AddrNotAvailable
-                || why.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
-        };
         if !outcome.as_ref().is_err_and(is_missing) {
             break;
         }
@@ -641,7 +662,8 @@ mod tests {
 
     async fn bind(path: &Path) -> Result<Listener, String> {
         let url = Url::parse(&format!("unix://{}", path.display())).expect("a URL");
-        Ok(Listener::bind(&url, SocketOptions::default()).await?)
+        let bound = Listener::bind(&url, SocketOptions::default()).await;
+        bound.map_err(|why| why.to_string())
     }
 
     #[tokio::test]

@@ -160,8 +160,7 @@ async fn serve(given: &ArgMatches) -> Result<(), CommandError> {
                 .iter()
                 .filter_map(client::Endpoint::host_port)
                 .collect();
-            let gateway = Gateway::bind(address, &servers).await;
-            Some(gateway.map_err(|why| format!("--listen-gateway: {why}"))?)
+            Some(Gateway::bind("listen-gateway", address, &servers).await?)
         }
     };
     let address = match given.text("advertise-address") {

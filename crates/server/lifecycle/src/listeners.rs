@@ -151,8 +151,14 @@ async fn bind_all(config: &Config) -> Result<Vec<Listening>, String> {
 
 impl Listening {
     async fn bind(url: &Url, protocols: Protocols, options: SocketOptions) -> Result<Self, String> {
+        let option = match protocols {
+            Protocols::Both | Protocols::Grpc => "listen-client-urls",
+            Protocols::Http => "listen-client-http-urls",
+            Protocols::Metrics => "listen-metrics-urls",
+        };
+        let listener = Listener::bind(url, options).await;
         Ok(Listening {
-            listener: Listener::bind(url, options).await?,
+            listener: listener.map_err(|why| why.explain(option))?,
             protocols,
             urls: vec![url.clone()],
         })

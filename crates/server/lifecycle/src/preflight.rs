@@ -138,7 +138,7 @@ impl Preflight<'_> {
                 self.report
                     .warn(format!("{why}, presumably by the running member"));
             }
-            Some(Err((option, why))) => self.stop(Finding::new(option, why)),
+            Some(Err((option, why))) => self.stop(Finding::new(option, why.explain(option))),
             _ => {}
         }
     }
@@ -366,7 +366,7 @@ impl Preflight<'_> {
                 self.report
                     .warn(format!("{url} is in use, presumably by the running member"));
             } else {
-                self.stop(Finding::new(option, why).at(url));
+                self.stop(Finding::new(option, why.explain(option)).at(url));
             }
         }
     }

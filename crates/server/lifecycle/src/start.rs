@@ -125,7 +125,7 @@ fn try_start(mut config: Config, control: Arc<Control>) -> Result<Running, Start
     let name_ports = name_ports.map(|bind| control.unless_stopped(&runtime, bind));
     let name_ports = name_ports.transpose()?.transpose();
     let name_ports =
-        name_ports.map_err(|(option, why)| StartError::Listen(format!("--{option}: {why}")))?;
+        name_ports.map_err(|(option, why)| StartError::Listen(why.explain_with_option(option)))?;
     if config.names_bound_ports {
         sockets.name_ports(&mut config);
     }

@@ -72,7 +72,14 @@ pub fn run(
         let checked = Cluster::new(options.clone(), false)?.check().await;
         checked.map_err(|why| why.message)?;
         let url = Url::parse(&format!("http://127.0.0.1:{port}"))?;
-        let listener = Listener::bind(&url, SocketOptions::default()).await?;
+        let listener = Listener::bind(&url, SocketOptions::default()).await;
+        let listener = listener.map_err(|why| {
+            if why.is_missing() {
+                format!("{why}: the console listens only on the loopback interface; bring that up")
+            } else {
+                why.to_string()
+            }
+        })?;
         let limits = transport::Options {
             threads: 1,
             connections_max: 256,

@@ -20,7 +20,7 @@ use transport::Socket;
 use transport::dial::{connect_any, prepare};
 use transport::dns::{self, Srv};
 use transport::go_errors;
-use transport::listen::{Listener, SocketOptions};
+use transport::listen::{BindError, Listener, SocketOptions};
 use transport::url::Url;
 
 use pages::Guarded;
@@ -87,7 +87,9 @@ async fn serve(options: Options) -> Result<!, String> {
     if records.is_empty() {
         return Err("no endpoints found".to_owned());
     }
-    let gateway = Gateway::listen(&options.listen_addr, records, options.retry_delay).await?;
+    let url = Url::parse(&format!("http://{}", options.listen_addr))?;
+    let gateway = Gateway::listen(&url, records, options.retry_delay).await;
+    let gateway = gateway.map_err(|why| why.explain("listen-addr"))?;
     service_manager::tell_ready();
     gateway.serve().await
 }
@@ -105,30 +107,38 @@ impl Gateway {
     /// resolver may be away.
     ///
     /// # Errors
-    /// The address can't be bound or is that of a server, or there is no server.
-    pub async fn bind(address: &str, servers: &[&str]) -> Result<Gateway, String> {
+    /// The address, which is from the flag `option`, can't be bound or is that of a server, or there
+    /// is no server.
+    pub async fn bind(option: &str, address: &str, servers: &[&str]) -> Result<Gateway, String> {
+        let named = |why: String| format!("--{option}: {why}");
         if servers.is_empty() {
-            return Err("the gateway needs an endpoint with a host and a port".to_owned());
+            return Err(named(
+                "the gateway needs an endpoint with a host and a port".to_owned(),
+            ));
         }
         let records = servers.iter().map(|server| record_of(server));
-        let mut records = records.collect::<Result<Vec<_>, _>>()?;
+        let mut records = records.collect::<Result<Vec<_>, _>>().map_err(named)?;
         // Only a server with the same port can be the gateway itself.
         let port = address
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok());
         records.sort_by_key(|record| Some(record.port) != port);
         let same = records.partition_point(|record| Some(record.port) == port);
-        check_addresses(address, &records[..same]).await?;
-        Gateway::listen(&with_host(address), records, RETRY_DELAY).await
+        check_addresses(address, &records[..same])
+            .await
+            .map_err(named)?;
+
+        let url = Url::parse(&format!("http://{}", with_host(address))).map_err(named)?;
+        let gateway = Gateway::listen(&url, records, RETRY_DELAY).await;
+        gateway.map_err(|why| why.explain_with_option(option))
     }
 
     async fn listen(
-        address: &str,
+        url: &Url,
         records: Vec<Srv>,
         retry_delay: Duration,
-    ) -> Result<Gateway, String> {
-        let url = Url::parse(&format!("http://{address}"))?;
-        let listener = Listener::bind(&url, SocketOptions::default()).await?;
+    ) -> Result<Gateway, BindError> {
+        let listener = Listener::bind(url, SocketOptions::default()).await?;
         let servers: Vec<_> = records.into_iter().map(Server::new).collect();
         let addresses: Vec<_> = servers
             .iter()

@@ -94,8 +94,9 @@ async fn serve(options: Arc<Options>) -> Result<!, String> {
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let connections_max = files.saturating_sub(FILES_RESERVED).clamp(8, 1 << 20) as usize;
-    let bind = async |url: &Url, address| {
-        let mut listener = Listener::bind(url, SocketOptions::default()).await?;
+    let bind = async |option: &str, url: &Url, address| {
+        let listener = Listener::bind(url, SocketOptions::default()).await;
+        let mut listener = listener.map_err(|why| why.explain(option))?;
         if url.is_tls() {
             let acceptor = Acceptor::new(identities.clients.clone(), address, connections_max);
             let acceptor = acceptor.map_err(|why| format!("cannot listen on TLS for {url}: {why}"));
@@ -103,12 +104,12 @@ async fn serve(options: Arc<Options>) -> Result<!, String> {
         }
         Ok::<_, String>(listener)
     };
-    let clients = bind(&options.listen, Address::Any).await?;
+    let clients = bind("listen-addr", &options.listen, Address::Any).await?;
     let address = options.listen.host_port();
     tracing::info!(address, "listening for gRPC proxy client requests");
     let mut metrics = None;
     if let Some(url) = &options.metrics {
-        metrics = Some(bind(url, Address::Checked).await?);
+        metrics = Some(bind("metrics-addr", url, Address::Checked).await?);
         tracing::info!(address = %url, "gRPC proxy listening for metrics");
     }
     let relay = Arc::new(relay(&options).await?);

@@ -158,7 +158,8 @@ async fn serve(options: &Options) -> Result<i32, String> {
 }
 
 async fn bind(url: &Url, reuse_port: bool, tls: &TlsIdentities) -> Result<(Url, Listener), String> {
-    let mut listener = Listener::bind(url, SocketOptions { reuse_port }).await?;
+    let listener = Listener::bind(url, SocketOptions { reuse_port }).await;
+    let mut listener = listener.map_err(|why| why.explain("listen-client-urls"))?;
     if url.is_tls() {
         let acceptor = Acceptor::new(tls.clients.clone(), Address::Any, CONNECTIONS_TLS)
             .map_err(|why| format!("cannot listen on TLS for {url}: {why}"))?;

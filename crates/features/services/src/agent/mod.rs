@@ -165,7 +165,7 @@ impl Agent {
         let registry = if settings.listens() || has_api {
             let ports = Ports::bind(&settings)
                 .await
-                .map_err(|(option, why)| format!("--{option}: {why}"))?;
+                .map_err(|(option, why)| why.explain_with_option(option))?;
             let cache = CacheFile::open(&data_dir, source.user().unwrap_or_default());
             let cache = cache.map_err(|why| format!("--data-dir {}: {why}", data_dir.display()))?;
             let mut api = None;

@@ -71,7 +71,8 @@ impl Ports {
         };
         let mut listeners = Vec::new();
         for url in &config.urls.listen_peer {
-            let listener = runtime.block_on(Listener::bind(url, options))?;
+            let listener = runtime.block_on(Listener::bind(url, options));
+            let listener = listener.map_err(|why| why.explain("listen-peer-urls"))?;
             listeners.push((listener, url.clone()));
         }
         Ok(Ports {

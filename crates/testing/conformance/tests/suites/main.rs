@@ -32,6 +32,7 @@ mod install;
 mod keep_alive;
 mod key_files;
 mod lineage_id;
+mod listen_addresses;
 mod machine;
 mod manual;
 mod migration;

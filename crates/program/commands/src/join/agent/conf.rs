@@ -9,6 +9,7 @@ use cli::flags::{self, Given as _};
 use client::endpoints_file::SCHEME;
 use ctl::agent_conf::{AgentConf, OPTIONS};
 use services::agent::{HostAddress, has_served};
+use transport::listen::BindError;
 
 use crate::local::address;
 use crate::local::agent::enrollment::{CA, CERTIFICATE, ENDPOINTS};
@@ -129,9 +130,13 @@ impl Draft {
                 if flag == "listen-dns" {
                     bound = bound.and_then(|()| UdpSocket::bind(address).map(drop));
                 }
-                if let Err(why) = bound {
-                    causes.push(format!("{address}: {why}"));
-                    remedies.push(format!("--set {flag}=ADDRESS"));
+                let Err(why) = bound else { continue };
+                causes.push(format!("{address}: {why}"));
+                remedies.push(format!("--set {flag}=ADDRESS"));
+
+                let why = BindError::of("tcp", &address.to_string())(why);
+                if why.is_missing() {
+                    return Err(why.explain(&format!("set {flag}")));
                 }
             }
         }
