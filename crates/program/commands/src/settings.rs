@@ -24,15 +24,26 @@ fn warn_of(mut notes: Vec<LogRecord>) {
     warn(notes.iter().filter_map(config::warning_text));
 }
 
-/// See [`config::read_for_tool`].
+/// See [`config::read_for_tool`]. Every command reads a member's options through this function, so
+/// each of them can use exported credentials for buckets.
 pub(crate) fn of_member(
     args: &[String],
     env: &Env<'_>,
     service: &Service,
 ) -> Result<(Config, Option<String>), Exit> {
-    let (config, file, notes) = config::read_for_tool(args, env, service)?;
+    let (mut config, file, notes) = config::read_for_tool(args, env, service)?;
     warn_of(notes);
+    add_exported(&mut config.backups.variables, Env::of_this_process().env);
     Ok((config, file))
+}
+
+/// Adds the `exported` variables that the member's `own` ones do not set.
+fn add_exported(own: &mut Vec<(String, String)>, mut exported: Vec<(String, String)>) {
+    let is_set = |wanted: &str| own.iter().any(|(name, _)| name == wanted);
+    // A token belongs to its key.
+    let has_key = is_set("AWS_ACCESS_KEY_ID");
+    exported.retain(|(name, _)| !(is_set(name) || has_key && name == "AWS_SESSION_TOKEN"));
+    own.extend(exported);
 }
 
 /// Reads `flags` and the `ETCD_BACKUP_*` variables, as a member in `data_dir` would.

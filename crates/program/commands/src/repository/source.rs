@@ -214,10 +214,7 @@ impl Source {
             uses_metadata,
         };
         if let Some(own) = member_config(given).map(|config| config.backups) {
-            access
-                .variables
-                .retain(|(name, _)| own.variables.iter().all(|(set, _)| set != name));
-            access.variables.extend(own.variables);
+            access.variables = own.variables;
             access.file = access.file.or(own.credentials_file);
             access.uses_metadata |= own.uses_metadata && !is_given(given, "use-metadata");
         }

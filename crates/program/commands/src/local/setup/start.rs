@@ -64,19 +64,11 @@ pub(crate) fn start(
     thread.map_err(|why| format!("cannot start a thread: {why}"))?;
     (allocator.use_small_pages)();
     let warnings = config::warnings_of(&installation.conf.to_string_lossy());
-    let ended = daemon::serve(allocator, with_credentials(config), &warnings);
+    let ended = daemon::serve(allocator, config, &warnings);
     match (1..=u8::MAX).find(|code| ExitCode::from(*code) == ended) {
         Some(code) => Err(CommandError::bare("", code)),
         None => Ok(()),
     }
-}
-
-/// Lets backups use the credentials in the environment, as they do for `quorate server`.
-fn with_credentials(mut config: Config) -> Config {
-    let mut inherited = config::Env::of_this_process().env;
-    inherited.retain(|(name, _)| config.backups.variables.iter().all(|(set, _)| set != name));
-    config.backups.variables.extend(inherited);
-    config
 }
 
 async fn until_failed() {
