@@ -95,6 +95,7 @@ pub fn lineage_to_adopt(
     leader: u64,
     settled: u64,
     random: u64,
+    without_v2: bool,
 ) -> Option<Lineage> {
     let own_log = own.log?;
     let is_leader = own_log.member_id == leader;
@@ -134,6 +135,7 @@ pub fn lineage_to_adopt(
         start_revision: own_log.revision.unwrap_or(0),
         parents: Vec::new(),
         ancestry: ancestry.cloned().unwrap_or_default(),
+        without_v2,
     })
 }
 
@@ -450,9 +452,12 @@ mod tests {
                 all.map(|(url, found)| (url.to_owned(), PeerStatus::Member(found)))
                     .into(),
             );
-            let adopted = lineage_to_adopt(&own, &survey, leader, 10, 99);
+            let adopted = lineage_to_adopt(&own, &survey, leader, 10, 99, false);
             assert_eq!(adopted.map(|lineage| lineage.id), expected);
         }
-        assert_eq!(lineage_to_adopt(&own, &Survey::default(), 1, 10, 99), None);
+        assert_eq!(
+            lineage_to_adopt(&own, &Survey::default(), 1, 10, 99, false),
+            None
+        );
     }
 }

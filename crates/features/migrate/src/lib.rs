@@ -8,6 +8,7 @@
 //! how to go on. `storage::datadir::conversion` makes the change atomic.
 #![forbid(unsafe_code)]
 
+mod additions;
 mod backup;
 mod client_changes;
 mod dependent_tools;
@@ -27,6 +28,7 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::human;
 
+pub use additions::{Addition, additions};
 pub use backup::{backup, last_revision};
 pub use client_changes::{ClientChange, since as client_changes};
 pub use dependent_tools::{DEPENDENT_TOOLS, DependentTool};

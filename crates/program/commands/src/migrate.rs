@@ -53,10 +53,10 @@ const CHECK: Row = Row {
     name: "check",
     summary: "Check whether etcd's data directory can be migrated",
     usage: "[flags] (--data-dir DIR | FILE)",
-    description:
-        "\
+    description: "\
 Estimates the time and disk space that the migration needs, and lists the changes that clients may
-notice and the tools that would break. It changes nothing and is safe to run while etcd is running.",
+notice, the endpoints that it opens, and the tools that would break. It changes nothing and is safe
+to run while etcd is running.",
     flags: dir_flags,
     examples: &[(
         "Check before migrating",
@@ -268,6 +268,8 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
         );
     }
 
+    report_additions(source.release().ok());
+
     say!("\nnote     These tools expect etcd's binary or files. This check cannot detect them.");
     for tool in migrate::DEPENDENT_TOOLS {
         say!("       - {}:\n         {}.", tool.name, tool.effect);
@@ -320,6 +322,22 @@ fn report(source: &Source, size: Size, free: u64) {
     let rows = ROW_TIME.as_secs_f64() * size.rows as f64;
     let seconds = rows + size.bytes as f64 / BYTES_PER_S as f64;
     say!("time     about {} s", seconds.ceil());
+}
+
+fn report_additions(release: Option<Version>) {
+    say!("\nnote     Quorate listens only on etcd's addresses, but also serves these there.");
+    for addition in migrate::additions(release) {
+        match addition.paths {
+            [] => say!("       - {}:", addition.name),
+            paths => say!("       - {} ({}):", addition.name, paths.join(", ")),
+        }
+        say!("         {}.", addition.access);
+    }
+
+    if release >= Some(Version::new(3, 6, 0)) {
+        say!("\nnote     The v2 API stays off, unless you set ETCD_ENABLE_V2=true.");
+        say!("         A v2 key would block the rollback to this release of etcd.");
+    }
 }
 
 fn clean(layout: &Layout) -> Result<(), CommandError> {

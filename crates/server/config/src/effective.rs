@@ -112,8 +112,8 @@ pub struct Config {
     pub feature_gates: FeatureGates,
     /// Whether the JSON gateway is enabled.
     pub grpc_gateway: bool,
-    /// Whether the v2 API is enabled.
-    pub enable_v2: bool,
+    /// Whether the v2 API is enabled. `None`: the origin of the cluster decides.
+    pub enable_v2: Option<bool>,
     /// Whether to acknowledge writes without waiting for the disk.
     pub unsafe_no_fsync: bool,
     /// Whether to start a cluster with only this member from its data.
@@ -454,7 +454,7 @@ impl Config {
             },
             feature_gates: checked.feature_gates,
             grpc_gateway: given.flag("enable-grpc-gateway"),
-            enable_v2: given.flag("enable-v2"),
+            enable_v2: given.is_given("enable-v2").then(|| given.flag("enable-v2")),
             unsafe_no_fsync: given.flag("unsafe-no-fsync"),
             force_new_cluster: given.flag("force-new-cluster"),
             version_for_peers: checked.version_for_peers,

@@ -34,6 +34,7 @@ pub mod roster;
 pub mod testing;
 pub mod threads;
 pub mod top_report;
+mod v2_default;
 mod verdict;
 pub mod witness_state;
 

@@ -93,8 +93,8 @@ pub struct Settings {
     pub preferences: Preferences,
     /// Version advertised to peers. `None`: our own, or the cluster's if that is lower.
     pub version_for_peers: Option<Version>,
-    /// Whether the v2 API is served.
-    pub enable_v2: bool,
+    /// Read through [`Member::enables_v2`].
+    pub enable_v2: Option<bool>,
     /// This and the next two are read through [`Settings::origin_lists`].
     pub host_whitelist: Vec<String>,
     pub own_names: Vec<String>,
@@ -158,7 +158,7 @@ impl Default for Settings {
             learners_max: 1,
             preferences: Preferences::default(),
             version_for_peers: None,
-            enable_v2: true,
+            enable_v2: None,
             host_whitelist: Vec::new(),
             own_names: Vec::new(),
             cors: Vec::new(),

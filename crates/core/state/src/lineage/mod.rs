@@ -46,6 +46,10 @@ pub struct Lineage {
     /// The lineages that the data came from, newest first.
     pub parents: Vec<Parent>,
     pub ancestry: Ancestry,
+    /// The data was migrated from an etcd without the v2 API, which therefore is off by default.
+    /// No entry's effect depends on this, because older members drop it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_v2: bool,
 }
 
 /// What began a lineage.
@@ -144,6 +148,7 @@ impl Lineage {
             event,
             start_revision: revision,
             parents,
+            without_v2: parent.is_some_and(|parent| parent.without_v2),
             ..Lineage::default()
         };
         child.bounded()

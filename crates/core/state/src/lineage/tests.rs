@@ -158,6 +158,17 @@ fn an_id_that_etcd_has_kept_is_dropped() {
 }
 
 #[test]
+fn only_a_row_that_says_so_is_without_v2_and_its_children_are_too() {
+    const MIGRATED: &str = r#"1 {"ancestry":{"former_urls":[],"replaced":[],"source_members":[]},"event":"upgrade","id":7,"parents":[],"start_revision":5,"without_v2":true}"#;
+    for (row, without_v2) in [(ROW, false), (MIGRATED, true)] {
+        let lineage = Lineage::decode(row).unwrap();
+        assert_eq!(lineage.without_v2, without_v2);
+        assert_eq!(lineage.encode(), row);
+        assert_eq!(Lineage::child_of(Some(&lineage), 9).without_v2, without_v2);
+    }
+}
+
+#[test]
 fn version_1_is_read() {
     let lineage = Lineage::decode(ROW).unwrap();
     assert_eq!(Tag::of(Some(&lineage)).to_string(), "8/7/105");

@@ -10,7 +10,7 @@ const LONG_AGO: &str = "it has had no effect since etcd 2";
 #[rustfmt::skip]
 pub(super) const ACCEPTED: &[Row] = &[
     Row::new("enable-v2", Bool, "true", "2345", Works,
-        "Serve the v2 API under /v2 while v3 authentication is disabled.").shared(Equal),
+        "Serve the v2 API under /v2 while v3 authentication is disabled. After a migration from etcd 3.6 or later, the default is false.").shared(Equal),
     Row::new("v2-deprecation", Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
         "write-only", "567", Ignored("the v2 deprecation stage does not affect Quorate's store"),
         "Deprecation stage of the v2 API."),

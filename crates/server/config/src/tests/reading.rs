@@ -334,7 +334,7 @@ fn the_variables_of_the_walkthrough_are_understood() {
             config.enable_v2,
             config.raft.snapshot_count
         ),
-        ("etcd1", true, 100_000)
+        ("etcd1", Some(true), 100_000)
     );
     assert_eq!(config.bootstrap.initial_cluster.len(), 2);
     assert_eq!(

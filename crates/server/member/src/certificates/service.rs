@@ -105,7 +105,7 @@ pub fn before_serving(member: &Member) {
     let view = member.view.load();
     managed.observe_clients(&view);
 
-    if member.settings().enable_v2 && !view.v2().is_empty() {
+    if member.enables_v2() && !view.v2().is_empty() {
         member.notices().report(
             Topic::HIDDEN_V2,
             "the data has v2 keys, which no client can read, because authentication disables the \

@@ -36,7 +36,9 @@ impl Adoption {
         let found = survey::of(member, &own.members).await;
         let random = u64::from_le_bytes(machine::host::random());
         let leader = member.raft.get().leader;
-        let Some(lineage) = lineage_to_adopt(&own, &found, leader, settled, random) else {
+        let without_v2 = member.is_without_v2();
+        let Some(lineage) = lineage_to_adopt(&own, &found, leader, settled, random, without_v2)
+        else {
             return;
         };
 

@@ -81,7 +81,7 @@ const MEMBER: Layers = Layers {
             reason: "it summarizes the member and its verdict",
         },
         Layer {
-            modules: &["read_replicas", "verdict"],
+            modules: &["read_replicas", "v2_default", "verdict"],
             reason: "they use the member, which must not depend on them in turn",
         },
         Layer {

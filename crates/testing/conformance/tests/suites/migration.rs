@@ -1,6 +1,7 @@
 //! In-place migration: Quorate starts on etcd's data directory, and `quorate migrate back` converts
 //! it for etcd again. `workloads/mixed.rs` does both under load.
 
+mod additions;
 mod refused;
 mod static_pod;
 mod tools;

@@ -427,7 +427,7 @@ impl Session {
     }
 }
 
-const ABSENT: &str = "the server does not serve the v2 API: it was started with --enable-v2=false, or authentication of the v3 API is enabled";
+const ABSENT: &str = "the server does not serve the v2 API: it was started with --enable-v2=false, was migrated from etcd 3.6 or later and lacks --enable-v2, or authentication of the v3 API is enabled";
 
 /// Whether this is the answer of a server without the v2 API.
 fn is_absent(body: &[u8]) -> bool {

@@ -85,7 +85,7 @@ pub(crate) async fn answer(exchange: Exchange<'_>) -> Response<Body> {
 /// The v2 API is off while v3 authentication is enabled: it does not know the v3 users, so it would
 /// bypass their access control.
 fn is_served(member: &Member) -> bool {
-    member.settings().enable_v2 && !member.view.load().auth().is_enabled()
+    member.enables_v2() && !member.view.load().auth().is_enabled()
 }
 
 /// The whole body, up to the size of a request that the log takes.
