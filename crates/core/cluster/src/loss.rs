@@ -4,7 +4,7 @@ use std::fmt;
 
 use state::extent::Extent;
 
-use crate::identity::{Process, Relation, relate};
+use crate::identity::{Event, Process, Relation, relate};
 
 /// Writes that a member may have, and that the cluster which it joins lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +61,28 @@ impl Loss {
     }
 }
 
+/// The revision at which `target` or one of its ancestors left the lineage of `own`, unless a restore
+/// or recovery is known to have done that. A forced start does not show what it loses.
+pub fn unconfirmed_fork(own: &Process, target: &Process) -> Option<i64> {
+    let lineage = target.lineage.as_ref()?;
+    let own_id = own.lineage_id()?;
+
+    // A lineage records only its own event, and not those of its parents.
+    let is_confirmed = if lineage.parents.first()?.id == own_id {
+        lineage.event != Event::Force
+    } else {
+        relate(own, target) == Relation::Successor
+    };
+    lineage.fork_from(own_id).filter(|_| !is_confirmed)
+}
+
+/// Whether the operator has accepted the loss of all writes that `target` lacks, by restoring or
+/// recovering it from the lineage of `own`.
+pub fn is_accepted(own: &Process, target: &Process) -> bool {
+    Loss::of(own, None, false, target).is_none_or(|loss| !loss.needs_consent)
+        && unconfirmed_fork(own, target).is_none()
+}
+
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.shared_revision {
@@ -104,6 +126,15 @@ mod tests {
             lineage: Some(lineage),
             ..Process::default()
         }
+    }
+
+    #[test]
+    fn a_restore_accepts_the_loss_but_a_forced_start_does_not() {
+        let first = &process(1, None);
+        let mut child = process(2, Some(1));
+        assert!(is_accepted(first, &child) && !is_accepted(&child, first));
+        child.lineage.as_mut().unwrap().event = Event::Force;
+        assert!(!is_accepted(first, &child));
     }
 
     #[test]

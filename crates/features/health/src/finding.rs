@@ -84,7 +84,7 @@ templates! {
     MemberNotice => "{0} reports: {1}",
     MemberUnstarted => "{0} was added but has not started.",
     MemberIsolated => "{0} is running but has no leader.",
-    ClientUrlUnreachable => "{0} is connected to its peers but unreachable from here.",
+    ClientUrlUnreachable => "{0} is running, but a client URL that it advertises is unreachable from here.",
     ReadsFailing => "{0} did not serve a linearizable read in time.",
     Lagging => "{0} is {1} log entries behind.",
     Learner => "{0} is a learner and does not vote.",
@@ -133,6 +133,8 @@ templates! {
         fills the quota.",
     BackupsDisabled => "Backups are disabled.",
     BackupsInconsistent => "{0} has different backup settings: {1}.",
+    ReplicaBackupsDiffer => "The read replica {0} lacks the cluster's backup settings, which a \
+        recovery from it needs: {1}.",
     ReleaseTooOld => "{0} runs {1}, which is too old for a rolling upgrade to this release.",
     SettingsDiffer => "{0} has different settings: {1}.",
     BackupsGap => "The backups have a gap: no point between {1} and {2} can be restored.",
@@ -385,6 +387,8 @@ templates! {
     AlignSettingsInFile => "Unless you are changing these options on every member, set them in the \
         YAML configuration file of {0}, and restart it. docs/reference/configuration.md has their keys: {2}",
     AlignSettings => "Unless you are changing these options on every member, restart {0} with: {2}",
+    AlignReplicaBackups => "Give {0} access to the repository, including any credentials. Add these \
+        settings to its configuration file, one per line, and restart it: {2}",
     PreventGaps => "Later points are restorable from the next full backup, which is automatic. \
         To outlast longer outages, raise --backup-max-wal-bytes and keep disk space free.",
     ResumeBackups => "Correct the setting and restart {0}. Uploads then resume from the WAL.",

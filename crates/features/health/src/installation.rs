@@ -121,7 +121,7 @@ impl Installation {
             (FreeDisk, Setup::StatefulSet) => GrowVolume,
             (ConfigureBackups, _) if self.has_yaml => ConfigureBackupsInFile,
             (EnableCompaction, _) if self.has_yaml => EnableCompactionInFile,
-            (AlignSettings, _) if self.has_yaml => AlignSettingsInFile,
+            (AlignSettings | AlignReplicaBackups, _) if self.has_yaml => AlignSettingsInFile,
             _ => remedy,
         }
     }
@@ -135,8 +135,8 @@ impl Installation {
             Recover | RecoverPod | StartPeersOrRecover | KeepMemberData | FinishRecovery
             | RecoverManually => self.recover(""),
             RecoverMoved => self.recover(" --moved"),
-            Rejoin | AddAgain | CompareThenRejoin => self.rejoin("", endpoints),
-            DiscardMemberData | ReissueAndRejoin | CompareClusters | KeepOtherCluster => {
+            Rejoin | AddAgain | CompareThenRejoin | ReissueAndRejoin => self.rejoin("", endpoints),
+            DiscardMemberData | CompareClusters | KeepOtherCluster => {
                 self.rejoin(DISCARD, endpoints)
             }
             JoinOneCluster => self.rejoin(DISCARD, &[]),
@@ -157,6 +157,11 @@ impl Installation {
     /// Each flag begins with a space.
     pub(crate) fn recover(&self, flags: &str) -> Vec<String> {
         self.lines(Operation::Recover(flags))
+    }
+
+    /// A rejoin that keeps the check for lost writes, where that check is expected to pass.
+    pub(crate) fn checked_rejoin(&self, endpoints: &[String]) -> Vec<String> {
+        self.rejoin("", endpoints)
     }
 
     fn rejoin(&self, flags: &str, endpoints: &[String]) -> Vec<String> {

@@ -87,7 +87,7 @@ pub struct Member {
     pub is_learner: bool,
     /// `None` if the member is unreachable.
     pub report: Option<Report>,
-    /// The error of the direct request. If there is a report too, it came through a peer.
+    /// The error of a direct request. If there is a report too, it came through a peer or another URL.
     pub error: Option<String>,
     /// Whether the member served a linearizable read, if one was attempted.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -424,6 +424,13 @@ pub struct Neighbor {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
     pub relation: Relation,
+    /// The older of the two clusters can rejoin the newer one without `--discard-writes`.
+    #[serde(
+        default,
+        rename = "isLossAccepted",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_loss_accepted: bool,
     /// The member that should run at the URL.
     pub listed: Option<Id>,
     /// Its cluster is new, and has never had a quorum.
@@ -439,6 +446,13 @@ pub struct Neighbor {
     /// The user has named it as an endpoint of this cluster.
     #[serde(skip)]
     pub is_endpoint: bool,
+}
+
+impl Neighbor {
+    /// The value of [`Neighbor::is_loss_accepted`] for these two processes.
+    pub fn accepts_loss(one: &identity::Process, other: &identity::Process) -> bool {
+        cluster::loss::is_accepted(one, other) || cluster::loss::is_accepted(other, one)
+    }
 }
 
 /// The cases of [`identity::Relation`] that need different advice.

@@ -46,6 +46,8 @@ pub struct Probe {
     pub overview: Option<Overview>,
     pub metrics: Metrics,
     pub read: Option<Read>,
+    /// One for each other client URL of the responding member that does not lead to it.
+    pub url_errors: Vec<String>,
     /// Unix time at which the server's certificate from the TLS handshake expires.
     pub certificate_end: Option<i64>,
     pub waiting: Option<Waiting>,
@@ -497,6 +499,7 @@ fn with_member_list(probes: &[Probe], cluster: Id, now: i64) -> Assessed {
                 } else {
                     relate(&best.process(), &probe.process()).into()
                 },
+                is_loss_accepted: Neighbor::accepts_loss(&best.process(), &probe.process()),
                 lineage: probe.process().lineage_id().map(Id),
                 revision: probe
                     .own_report()
@@ -610,6 +613,12 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
         ),
         None => probe.failure.text().to_owned(),
     });
+    let mut url_errors: Vec<_> = (responses.iter())
+        .filter(|probe| probe.member() == Some(id))
+        .flat_map(|probe| probe.url_errors.clone())
+        .collect();
+    url_errors.sort();
+    let url_error = (!url_errors.is_empty()).then(|| url_errors.join("; "));
     let read = direct.and_then(|probe| probe.read.filter(|read| *read != Read::OutOfService));
     let at_address = || probes.iter().filter(|probe| probe.is_at(listed));
     let waiting = at_address()
@@ -633,7 +642,9 @@ fn merge(listed: &Member, responses: &[&Probe], probes: &[Probe]) -> Member {
             .chain(silent())
             .find_map(Probe::installation),
         report,
-        error: error.filter(|_| direct.is_none() && blocked.is_none() && waiting.is_none()),
+        error: error
+            .filter(|_| direct.is_none() && blocked.is_none() && waiting.is_none())
+            .or(url_error),
         waiting,
         serves_peers: serves_peers(id, responses),
         serves_reads: read.map(|read| read == Read::Served),

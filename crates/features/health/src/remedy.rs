@@ -40,8 +40,15 @@ pub fn remedy(cause: &Cause, installation: &Installation) -> Advice {
     let values = std::slice::from_ref(&installation.name);
     let advise = |remedy| installation.advise(remedy, values, &cause.endpoints);
     let (first, second) = choices(cause.reason);
+    let mut alternative = second.map(advise);
+    if let Some(discard) = &mut alternative
+        && is_conflict(cause.reason)
+        && !needs_consent(cause.reason)
+    {
+        discard.commands = installation.checked_rejoin(&cause.endpoints);
+    }
     Advice {
-        alternative: second.map(advise).map(Box::new),
+        alternative: alternative.map(Box::new),
         ..advise(first)
     }
 }
@@ -106,4 +113,10 @@ pub(crate) fn choices(reason: Reason) -> (Remedy, Option<Remedy>) {
 /// Whether the member holds one of two histories, between which the operator must choose.
 pub(crate) fn is_conflict(reason: Reason) -> bool {
     choices(reason).1 == Some(Remedy::DiscardMemberData)
+}
+
+/// Whether a rejoin after this conflict needs `--discard-writes`. In the other conflicts, the member
+/// has no writes of its own, or a restore has already given them up.
+fn needs_consent(reason: Reason) -> bool {
+    matches!(reason, Reason::OtherLineage | Reason::Diverged)
 }

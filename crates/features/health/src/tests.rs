@@ -1,6 +1,6 @@
 //! Tables of cluster states with the expected findings.
 
-use ::cluster::identity::{Ancestry, Event, Lineage};
+use ::cluster::identity::{Event, Lineage};
 use ::cluster::state::{MemberState, Reason};
 use proto::etcdserverpb as pb;
 use serde_json::{Value, json};
@@ -286,7 +286,9 @@ fn each_cluster_problem_has_its_finding() {
         ("{}", "Healthy 0"),
         ("{},{}", "Healthy 0 EvenVoters"),
         ("{},{},{},{},{}", "Healthy 2"),
-        (r#"{"backups":{}},{"isLearner":true,"isReadReplica":true,"backups":null}"#, "Healthy 0"),
+        (r#"{"backups":{}},{"isLearner":true,"isReadReplica":true,"backups":null}"#, "Healthy 0 ReplicaBackupsDiffer"),
+        (r#"{"backups":{}},{"isLearner":true,"isReadReplica":true,"backups":{}}"#, "Healthy 0"),
+        (r#"{"backups":null},{"isLearner":true,"isReadReplica":true,"backups":{}}"#, "Healthy 0 BackupsDisabled"),
         ("{},null", "Unavailable - NoQuorum MemberUnreachable"),
         (r#"{},null,{"isLearner":true}"#, "Unavailable - NoQuorum MemberUnreachable"),
         (r#"{"servesReads":true},null"#, "Degraded 0 MemberUnreachable"),
@@ -451,8 +453,7 @@ fn probes_are_combined_by_member_id() {
                     id,
                     event: Event::Founding,
                     start_revision: 1,
-                    parents: Vec::new(),
-                    ancestry: Ancestry::default(),
+                    ..Lineage::default()
                 };
                 probe.overview = Some(Overview {
                     lineage: Some(lineage.encode()),

@@ -101,6 +101,12 @@ pub fn report(member: &Member) -> Report {
         .get(member.member_id)
         .is_some_and(|own| own.peer_urls() != advertised);
 
+    // The default of this option depends on the cluster.
+    let mut settings = member.settings().shared.clone();
+    if let Some(value) = settings.get_mut("ETCD_ENABLE_V2") {
+        *value = member.enables_v2().to_string();
+    }
+
     Report {
         program: concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
         lineage: member
@@ -136,7 +142,7 @@ pub fn report(member: &Member) -> Report {
         neighbors: neighbors.collect(),
         notices: notices(member),
         confirmation_file: member.confirmation_file.load().as_deref().cloned(),
-        settings: member.settings().shared.clone(),
+        settings,
         is_read_replica: member.is_read_replica(),
         is_quarantined: member.raft.is_quarantined(),
         is_disputed: member.verdicts.is_disputed(),
@@ -418,6 +424,7 @@ fn neighbor(
             .map(|it| dialable(&it.client_urls, it.peer_urls(), Vantage::Peer))
             .unwrap_or_default(),
         relation: relation.into(),
+        is_loss_accepted: Neighbor::accepts_loss(&own_status(member).process(), &found.process()),
         listed: listed.map(Id),
         is_unformed: found.is_unformed(),
         token_differs_from: found

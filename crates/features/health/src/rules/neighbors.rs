@@ -104,7 +104,13 @@ impl<'a> Rules<'a> {
 
         finding.commands = hosts.commands(finding.remedy, &self.endpoints());
         if finding.remedy == CompareClusters {
-            let advice = hosts.advise(KeepOtherCluster, &finding.values, &other.endpoints);
+            let mut advice = hosts.advise(KeepOtherCluster, &finding.values, &other.endpoints);
+            match other.relation {
+                _ if !other.is_loss_accepted => {}
+                Relation::Older => finding.commands = hosts.checked_rejoin(&self.endpoints()),
+                Relation::Newer => advice.commands = hosts.checked_rejoin(&other.endpoints),
+                _ => {}
+            }
             finding.alternative = Some(Box::new(advice));
         }
         self.result.add(finding);

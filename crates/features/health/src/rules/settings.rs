@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::Rules;
-use crate::Kind::{BackupsDisabled, BackupsInconsistent, SettingsDiffer};
-use crate::Remedy::{AlignSettings, ConfigureBackups};
+use crate::Kind::{BackupsDisabled, BackupsInconsistent, ReplicaBackupsDiffer, SettingsDiffer};
+use crate::Remedy::{AlignReplicaBackups, AlignSettings, ConfigureBackups};
 use crate::Severity::{Advice, Warning};
 use crate::{Backups, HIDDEN, Member, Report, shell_quote};
 
@@ -30,7 +30,7 @@ const PAIRS: [[&str; 2]; 2] = [
     ["ETCD_HEARTBEAT_INTERVAL", "ETCD_ELECTION_TIMEOUT"],
 ];
 /// Prefixes of the options that a read replica does not use.
-const FOR_VOTERS: [&str; 3] = [BACKUP, "ETCD_WITNESS_", "ETCD_AUTO_COMPACTION_"];
+const FOR_VOTERS: [&str; 2] = ["ETCD_WITNESS_", "ETCD_AUTO_COMPACTION_"];
 /// Prefixes of the options whose difference can cost data or access after a failover.
 const DEGRADING: [&str; 6] = [
     URL,
@@ -79,6 +79,16 @@ impl<'a> Known<'a> {
         }
     }
 
+    /// Whether the member's value applies now. A read replica uploads only after a recovery, so the
+    /// voters never adopt its backup options.
+    fn uses(&self, name: &str) -> bool {
+        self.values.contains_key(name) && !(self.is_read_replica() && name.starts_with(BACKUP))
+    }
+
+    fn is_read_replica(&self) -> bool {
+        self.member.reports(|report| report.is_read_replica)
+    }
+
     /// Higher for a value that is safer to adopt.
     fn safety(&self, name: &str) -> u64 {
         if let Some(position) = RETENTION.iter().position(|period| *period == name) {
@@ -112,7 +122,8 @@ impl Rules<'_> {
             .collect();
         let urls: Vec<_> = all
             .iter()
-            .filter_map(|known| known.values.get(URL))
+            .filter(|known| known.uses(URL))
+            .map(|known| known.values[URL])
             .collect();
         let has_backups = urls.iter().any(|url| !url.is_empty());
         for own in &all {
@@ -130,7 +141,9 @@ impl Rules<'_> {
     fn differences(&mut self, own: &Known<'_>, all: &[Known<'_>], kind: crate::Kind) {
         let (mut severity, mut differences, mut lines) = (Advice, Vec::new(), Vec::new());
         for (&name, &value) in &own.values {
-            let model = self.model(all, name);
+            let Some(model) = self.model(all, name) else {
+                continue;
+            };
             let wanted = model.values[name];
             if value == wanted
                 || value == HIDDEN
@@ -151,26 +164,34 @@ impl Rules<'_> {
                 _ => format!("{name}={}", shell_quote(wanted)),
             });
         }
-        if !lines.is_empty() {
-            self.add(
-                (severity, kind, AlignSettings),
-                Some(own.member),
-                &[&differences.join("; "), &lines.join(" ")],
-            );
+        if lines.is_empty() {
+            return;
         }
+
+        let rule = if kind == BackupsInconsistent && own.is_read_replica() {
+            (Advice, ReplicaBackupsDiffer, AlignReplicaBackups)
+        } else {
+            (severity, kind, AlignSettings)
+        };
+        self.add(
+            rule,
+            Some(own.member),
+            &[&differences.join("; "), &lines.join(" ")],
+        );
     }
 
     /// The member whose value of an option the others should adopt.
-    fn model<'k, 'a>(&self, all: &'k [Known<'a>], name: &str) -> &'k Known<'a> {
-        let candidates = all.iter().filter(|known| known.values.contains_key(name));
-        let best = candidates.max_by_key(|known| {
-            let count = all.iter().filter(|other| known.agrees(other, name)).count();
+    fn model<'k, 'a>(&self, all: &'k [Known<'a>], name: &str) -> Option<&'k Known<'a>> {
+        let candidates = || all.iter().filter(|known| known.uses(name));
+        candidates().max_by_key(|known| {
+            let count = candidates()
+                .filter(|other| known.agrees(other, name))
+                .count();
             let is_failing = known
                 .backups
                 .is_some_and(|backups| backups.is_uploading && backups.error.is_some());
             let is_leader = self.result.leader == Some(known.member.id);
             (known.safety(name), count, !is_failing, is_leader)
-        });
-        best.expect("the name is that of a member's option")
+        })
     }
 }

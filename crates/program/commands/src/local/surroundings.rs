@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use backup::Store as _;
 use cli::say;
-use cluster::identity::{Event, Lineage, Process, Relation, relate};
-use cluster::loss::Loss;
+use cluster::identity::{Lineage, Process, Relation, relate};
+use cluster::loss::{Loss, unconfirmed_fork};
 use cluster::state::Reason;
 use cluster::{RemoteCluster, Survey, Voters};
 use config::Config;
@@ -55,21 +55,6 @@ pub(crate) fn loss(
             && last_revision(config).is_none_or(|last| last > fork);
     }
     Some(loss)
-}
-
-/// The revision at which `target` or one of its ancestors left the lineage of `own`, unless a restore
-/// or recovery is known to have done that. A forced start does not show what it loses.
-fn unconfirmed_fork(own: &Process, target: &Process) -> Option<i64> {
-    let lineage = target.lineage.as_ref()?;
-    let own_id = own.lineage_id()?;
-
-    // A lineage records only its own event, and not those of its parents.
-    let is_confirmed = if lineage.parents.first()?.id == own_id {
-        lineage.event != Event::Force
-    } else {
-        relate(own, target) == Relation::Successor
-    };
-    lineage.fork_from(own_id).filter(|_| !is_confirmed)
 }
 
 /// Replays the member's log on a temporary copy of its data. `None`: that has failed.

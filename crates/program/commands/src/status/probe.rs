@@ -3,7 +3,7 @@
 //! Each response is recorded as it arrives, so a request that hangs hides nothing else.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use transport::http_client::Connection;
 
 use super::hosts::Hosts;
 
-/// Maximum number of probes. Further advertised URLs are skipped.
+/// Maximum number of probes, and of URL checks. Further advertised URLs are skipped.
 const PROBES_MAX: usize = 128;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// A read that had less time than this before the deadline does not count as failed.
@@ -80,7 +80,9 @@ impl Prober {
         let round = Round {
             prober: self,
             deadline: Instant::now() + timeout,
+            url_timeout: timeout / 2,
             probes: RefCell::default(),
+            checked_urls: RefCell::default(),
             has_asked_hosts: Cell::new(false),
         };
         let endpoints = self.options.endpoints.iter();
@@ -106,11 +108,20 @@ impl Prober {
 struct Round<'a> {
     prober: &'a Prober,
     deadline: Instant,
+    /// Time limit for one URL of a member that has responded at another.
+    url_timeout: Duration,
     probes: RefCell<Vec<Probe>>,
+    checked_urls: RefCell<BTreeSet<(Id, String)>>,
     has_asked_hosts: Cell<bool>,
 }
 
 impl Round<'_> {
+    /// Whether the caller should check this URL of a member. Several probes may reach one member.
+    fn claim_url(&self, member: Id, url: &str) -> bool {
+        let mut checked = self.checked_urls.borrow_mut();
+        checked.len() < PROBES_MAX && checked.insert((member, url.to_owned()))
+    }
+
     fn target(&self, endpoint: Endpoint) -> Target<'_> {
         let mut probes = self.probes.borrow_mut();
         probes.push(Probe {
@@ -247,8 +258,79 @@ impl<'a> Target<'a> {
         }
 
         let targets = self.uncovered(&members);
-        self.record().members = members;
-        join_all(targets.into_iter().map(|target| Box::pin(target.probe()))).await;
+        self.record().members.clone_from(&members);
+        let probes = join_all(targets.into_iter().map(|target| Box::pin(target.probe())));
+        join(probes, self.check_urls(&members)).await;
+    }
+
+    /// Tries the other URLs of the member that has responded, because clients switch to them.
+    async fn check_urls(&self, members: &[Member]) {
+        let header = self.record().status.as_ref().and_then(|it| it.header);
+        let Some(header) = header else { return };
+        let Some(own) = members.iter().find(|it| it.id.0 == header.member_id) else {
+            return;
+        };
+
+        let check = async |text: &String| {
+            // Such URLs lead to the member only on its own host, or from its working directory.
+            let url = Url::parse(text).ok()?;
+            if url.is_socket() || url.is_loopback() && self.is_remote() {
+                return None;
+            }
+            if *text == self.endpoint.to_string() || !self.round.claim_url(own.id, text) {
+                return None;
+            }
+
+            let answer = tokio::time::timeout(self.round.url_timeout, self.responder_at(&url));
+            let why = match answer.await.unwrap_or(Err("timed out".to_owned())) {
+                Ok(other) => {
+                    // Several members may advertise one load balancer.
+                    let other = other?;
+                    let mut sharing = members.iter().filter(|it| it.dial_urls.contains(text));
+                    if other.cluster_id == header.cluster_id
+                        && sharing.any(|it| it.id.0 == other.member_id)
+                    {
+                        return None;
+                    }
+                    let [member, cluster] = [other.member_id, other.cluster_id].map(Id);
+                    format!("served by member {member} of cluster {cluster}")
+                }
+                Err(why) => why,
+            };
+            self.record().url_errors.push(format!("{text}: {why}"));
+            Some(())
+        };
+        join_all(own.dial_urls.iter().map(check)).await;
+    }
+
+    /// Asks who serves `url`, and sends no password or token. `None`: it responds, but does not say.
+    async fn responder_at(&self, url: &Url) -> Result<Option<pb::ResponseHeader>, String> {
+        let prober = self.round.prober;
+        if url.is_tls() && !self.uses_tls() {
+            // The user may lack the certificates for a handshake, so only connect.
+            let plain = Endpoint::in_list(&format!("http://{}", url.host_port()));
+            let connected = prober.http.connect_with_certificate(&plain).await;
+            return connected.map(|_| None).map_err(|why| why.to_string());
+        }
+
+        let options = Options {
+            credentials: Credentials::None,
+            ..(prober.options).with_endpoints(vec![Endpoint::in_list(&url.to_string())])
+        };
+        match call_once(options, &pb::StatusRequest {}).await {
+            Ok(status) => Ok(status.header),
+            Err(why) if why.is_denial() => Ok(None),
+            Err(CallError::Dial(why)) => Err(why.text),
+            Err(CallError::Status(why)) => Err(why.message.into_owned()),
+        }
+    }
+
+    fn uses_tls(&self) -> bool {
+        let tls = self.round.prober.options.tls.as_ref();
+        match self.endpoint.to_string().split_once("://") {
+            Some((scheme, _)) => matches!(scheme, "https" | "unixs"),
+            None => tls.is_some_and(|tls| tls.authorities.is_some()),
+        }
     }
 
     /// Adds a target for each member that no probe covers.
@@ -331,13 +413,16 @@ impl<'a> Target<'a> {
     fn is_anonymous_and_remote(&self) -> bool {
         let tls = self.round.prober.options.tls.as_ref();
         let has_certificate = tls.is_some_and(|tls| tls.certificate.is_some());
-        let is_remote = self.endpoint.host_port().is_some_and(|address| {
+        self.is_remote() && !has_certificate && self.token().is_none()
+    }
+
+    fn is_remote(&self) -> bool {
+        self.endpoint.host_port().is_some_and(|address| {
             // An endpoint may omit the port.
             let parse = |port| Url::parse(&format!("http://{address}{port}"));
             let url = parse("").or_else(|_| parse(":2379"));
             url.is_ok_and(|url| !url.is_loopback() && !url.hostname().is_empty())
-        });
-        is_remote && !has_certificate && self.token().is_none()
+        })
     }
 
     /// Makes a call, and logs in only if the server requires it. Records a failure in the probe.
@@ -365,14 +450,8 @@ impl<'a> Target<'a> {
         response.map_err(record).ok()
     }
 
-    /// Makes a single attempt, so that a refused connection is reported immediately.
     async fn call<Q: Request>(&self, request: &Q) -> Result<Q::Response, CallError> {
-        let channel = Channel::new(self.options());
-        let channel = channel.map_err(|why| CallError::Status(Status::internal(why)))?;
-        channel.connect_once().await.map_err(CallError::Dial)?;
-
-        let response = channel.unary_once(Q::METHOD.info().path, request, None);
-        response.await.map_err(|why| CallError::Status(why.into()))
+        call_once(self.options(), request).await
     }
 
     /// Fetches an optional page, and records when the server's certificate expires.
@@ -397,6 +476,16 @@ impl<'a> Target<'a> {
             || response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
         has_content.then(|| response.into_body())
     }
+}
+
+/// Makes a single attempt, so that a refused connection is reported immediately.
+async fn call_once<Q: Request>(options: Options, request: &Q) -> Result<Q::Response, CallError> {
+    let channel = Channel::new(options);
+    let channel = channel.map_err(|why| CallError::Status(Status::internal(why)))?;
+    channel.connect_once().await.map_err(CallError::Dial)?;
+
+    let response = channel.unary_once(Q::METHOD.info().path, request, None);
+    response.await.map_err(|why| CallError::Status(why.into()))
 }
 
 /// The reason that a call has no response.

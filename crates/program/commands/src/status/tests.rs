@@ -167,6 +167,7 @@ fn section(choice: &Advice, reasons: &[(Reason, Advice)]) -> String {
 
     let mut list = String::new();
     let mut alternative_for = Vec::new();
+    let mut variants = String::new();
     for (reason, advice) in reasons {
         let alternative = advice.alternative.as_ref().map(|other| other.remedy);
         if advice.remedy == choice.remedy {
@@ -175,8 +176,14 @@ fn section(choice: &Advice, reasons: &[(Reason, Advice)]) -> String {
                 list += &format!(" (alternative: [{other}](#remedy-{other}))");
             }
             list.push('\n');
-        } else if alternative == Some(choice.remedy) {
+        } else if let Some(other) = &advice.alternative
+            && other.remedy == choice.remedy
+        {
             alternative_for.push(format!("`{}`", reason.name()));
+            if other.commands != choice.commands {
+                let commands = other.commands.join("`, then `");
+                variants += &format!(" For `{}`, run `{commands}`.", reason.name());
+            }
         }
     }
 
@@ -185,7 +192,7 @@ fn section(choice: &Advice, reasons: &[(Reason, Advice)]) -> String {
     }
     if !alternative_for.is_empty() {
         let names = alternative_for.join(", ");
-        section += &format!("\nThis is the alternative for {names}.\n");
+        section += &format!("\nThis is the alternative for {names}.{variants}\n");
     }
     section
 }

@@ -1,5 +1,6 @@
 //! `quorate status` against real clusters. The crate `health` has the tables of its rules.
 
+mod advertised;
 mod advice;
 mod first_start;
 mod histories;

@@ -142,8 +142,17 @@ fn a_restored_member_whose_options_name_no_peers_reports_the_waiting_members() {
     cluster.start(0).unwrap();
     cluster.start(1).unwrap();
 
-    critical(&cluster, 0, "beside-restore");
-    critical(&cluster, 2, "older-cluster");
+    let waiting = critical(&cluster, 0, "beside-restore");
+    let theirs = critical(&cluster, 2, "older-cluster");
+
+    // The restore has given up the later writes.
+    let rejoin = command(&waiting["alternative"]);
+    for line in [&rejoin, &command(&theirs)] {
+        assert!(!line.contains("--discard-writes"), "{line}");
+    }
+    (0..2).for_each(|member| cluster.kill(member));
+    // The second voter stays a learner until it is started.
+    run(&cluster, &format!("{rejoin}; [ $? = 3 ]"));
 }
 
 #[test]
