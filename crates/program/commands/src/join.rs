@@ -280,18 +280,22 @@ async fn enroll(
     }
 
     draft.lifetime = admitted.lifetime;
-    let is_voter = !draft.config(installation)?.raft.read_replica;
-    draft.inherit(&admitted.inherited, is_voter, &installation.conf);
+    draft.inherit(&admitted.inherited, &installation.conf);
     let authority = admitted.authority.ok_or("the cluster has sent no CAs")?;
     authority.check()?;
     installation.store(&state)?;
     let config = setup::commit(installation, &draft, &authority)?;
 
     // The URL may be withheld as a secret, or overridden with --set.
-    if admitted.has_backups && is_voter && config.backups.url.is_empty() {
+    if admitted.has_backups && config.backups.url.is_empty() {
+        let effect = if config.raft.read_replica {
+            "a recovery from this member would ignore and end the cluster's backups"
+        } else {
+            "the cluster's backups pause whenever this member leads"
+        };
         eprintln!(
-            "warning: the cluster's backups pause whenever this member leads. Copy the \
-             ETCD_BACKUP_* options of another member to {}, and restart this one",
+            "warning: {effect}. Copy the ETCD_BACKUP_* options of another member to {}, and \
+             restart this one",
             installation.conf.display()
         );
     }
@@ -324,11 +328,12 @@ async fn negotiate(
     }
 
     let check_all = async |listed: &JoinResponse| {
+        let mut last = None;
         for voter in listed.members.iter().filter(|member| !member.is_learner) {
             let url = voter.peer_urls.first().ok_or("a member has no peer URL")?;
-            ask(contact, url, &check).await?;
+            last = Some(ask(contact, url, &check).await?);
         }
-        Ok::<_, String>(())
+        Ok::<_, String>(last)
     };
 
     let listed = ask(contact, &contact.url, &check).await?;
@@ -339,9 +344,18 @@ async fn negotiate(
         commit: true,
         ..check.clone()
     };
-    let admitted = ask(contact, &contact.url, &commit).await?;
+    let mut admitted = ask(contact, &contact.url, &commit).await?;
     // Each member responds only when it has applied the addition, which the first start needs.
-    check_all(&admitted).await?;
+    let of_voter = check_all(&admitted).await?;
+
+    // A read replica works without some shared options, so it may lack them.
+    let mut learners = admitted.members.iter().filter(|member| member.is_learner);
+    if learners.any(|learner| learner.peer_urls.contains(&contact.url))
+        && let Some(voter) = of_voter
+    {
+        admitted.inherited = voter.inherited;
+        admitted.has_backups = voter.has_backups;
+    }
     Ok(admitted)
 }
 

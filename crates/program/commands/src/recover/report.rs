@@ -99,6 +99,11 @@ pub(super) fn members(config: &Config, facts: &Facts) {
 
 pub(super) fn backups(config: &Config, backups: Option<&Backups>) {
     let state = match backups.map(|backups| backups.timeline.zip(backups.newest())) {
+        None if config.backups.url.is_empty() && config.raft.read_replica => {
+            "not configured on this read replica; if the voters have backups, first add their \
+             ETCD_BACKUP_* options here"
+                .to_owned()
+        }
         None if config.backups.url.is_empty() => "not configured".to_owned(),
         None => "skipped; check with `quorate status` that uploads resume".to_owned(),
         Some(None) => "nothing to restore for this cluster".to_owned(),

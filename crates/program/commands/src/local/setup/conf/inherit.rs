@@ -65,8 +65,9 @@ impl Draft {
         }
     }
 
-    /// Adds the cluster's options, and names the secrets that the operator must copy.
-    pub(crate) fn inherit(&mut self, inherited: &Inherited, is_voter: bool, conf: &Path) {
+    /// Adds the cluster's options, and names the secrets that the operator must copy. A read
+    /// replica gets them all, because a recovery makes it a voter.
+    pub(crate) fn inherit(&mut self, inherited: &Inherited, conf: &Path) {
         // The mode gives the retention its unit.
         let sets_compaction = self.extra.keys().any(|name| name.starts_with(COMPACTION));
         let mut copied = Vec::new();
@@ -75,7 +76,6 @@ impl Draft {
             let is_wanted = match sharing {
                 _ if value.contains(char::is_control) => false,
                 _ if sets_compaction && name.starts_with(COMPACTION) => false,
-                _ if !is_voter && name.starts_with("ETCD_BACKUP_") => false,
                 Sharing::Equal => !self.extra.contains_key(name) || self.kept.contains(name),
                 Sharing::SecretFile => !self.extra.contains_key(name),
                 Sharing::PerMember | Sharing::Secret => false,
