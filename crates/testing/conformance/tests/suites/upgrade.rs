@@ -197,10 +197,9 @@ fn a_cluster_from_a_discovery_token_is_upgraded() {
 fn a_disk_that_the_previous_release_has_filled_is_freed() {
     for wal in [Wal::Elsewhere, Wal::Beside] {
         for deletes_all in [true, false] {
-            let mut sole = Sole::start(&previous(), 110, wal, &[]);
+            let mut sole = Sole::start(&previous(), 64, wal, &[]);
             let mut writer = Writer::new(sole.server.socket());
-            writer.add(80).expect("room");
-            writer.churn(1_000).expect_err("the disk is small");
+            writer.add_until_alarm();
             sole.server.kill();
             sole.server.switch_to(&current());
             sole.server.start_without_waiting().expect("a start");
