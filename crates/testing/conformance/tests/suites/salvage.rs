@@ -157,6 +157,28 @@ fn a_truncated_log_leaves_the_keys_of_the_last_checkpoint() {
     assert!(report.contains("any writes after revision 3"), "{report}");
 }
 
+#[test]
+fn a_lock_whose_deletion_is_cut_off_stays_released() {
+    let mut cluster = sole_member(&[]);
+    let grant = format!("etcdctl lease grant 600 --endpoints {}", cluster.address(0));
+    let granted = cluster[0].ok(&grant);
+    let lease = granted.split(' ').nth(1).expect("an ID");
+    write(&cluster, &[&format!("put lock held --lease {lease}")]);
+    write(&cluster, &["put a 1"]);
+    cluster.stop(0).unwrap();
+    let is_segment = |(path, _): &(PathBuf, _)| path.extension().is_some_and(|end| end == "seg");
+    let (segment, before_deletion) = files(&cluster).into_iter().find(is_segment).unwrap();
+
+    cluster.start_again(0).unwrap();
+    write(&cluster, &[&format!("lease revoke {lease}")]);
+    cluster.stop(0).unwrap();
+    fs::write(segment, before_deletion).unwrap();
+
+    let (report, keys) = salvage(&mut cluster);
+    assert_eq!(keys, ["a=1"]);
+    assert!(report.contains("\"lock\" is not in the file"), "{report}");
+}
+
 /// A transaction of `etcdctl` with one comparison and one operation.
 fn write_if(cluster: &Cluster, comparison: &str, operation: &str) {
     let input = cluster[0].path("txn");
