@@ -155,8 +155,7 @@ impl Disk for MeteredDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        let reported = self.disk.free_space(path)?;
-        Ok(self.limits_of(path).usable(path, reported))
+        self.limits_of(path).usable(&*self.disk, path)
     }
 
     fn mode(&self, path: &Path) -> io::Result<u32> {

@@ -12,15 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use replica::{DiskState, Disks, Pressure};
-use storage::disk::{Disk as _, OsDisk};
+use storage::disk::{Disk, OsDisk};
 
 use crate::Member;
 use crate::notices::Topic;
 
-/// A quota with this much room counts as none. That exceeds the usual reserve and its margins, plus
-/// the writes between two measurements.
+/// With this much room, the exact figure does not matter. It exceeds the usual reserve and its
+/// margins, plus the writes between two measurements.
 const HORIZON_BYTES: u64 = 256 << 20;
-/// A measurement is exact to an eighth, or to this size.
+/// A measurement is exact to this part of its result, or to [`STEP_BYTES_MIN`].
+const PRECISION: u64 = 16;
 const STEP_BYTES_MIN: u64 = 256 << 10;
 /// The time for which a measurement is used, unless the free bytes change much.
 const LIFETIME: Duration = Duration::from_secs(2);
@@ -79,20 +80,26 @@ impl SpaceLimits {
         }
     }
 
-    /// The part of the `reported` free bytes of `dir` that its quotas allow. Blocks.
-    pub(super) fn usable(&self, dir: &Path, reported: u64) -> u64 {
+    /// The free bytes of `dir` on `disk`, as far as its quotas allow them. Blocks.
+    pub(super) fn usable(&self, disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
         let mut last = lock(&self.last);
+        let mut reported = disk.free_space(dir)?;
         let is_outdated = self.is_outdated.swap(false, Relaxed);
-        let valid = last.filter(|last| !is_outdated && last.is_valid(reported));
-        let measurement = *last.insert(valid.unwrap_or_else(|| {
-            let may_have_quota = self.has_met_quota.load(Relaxed) || OsDisk.shows_quotas(dir);
-            Measurement::take(reported, |bytes| {
-                let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
-                may_have_quota && OsDisk.try_allocate(dir, bytes).is_err_and(is_refusal)
-            })
+        if let Some(last) = last.filter(|last| !is_outdated && last.is_valid(reported)) {
+            return Ok(last.usable(reported));
+        }
+
+        if reported < HORIZON_BYTES {
+            OsDisk.settle_free_space(dir);
+            reported = disk.free_space(dir)?;
+        }
+        let may_have_quota = self.has_met_quota.load(Relaxed) || OsDisk.shows_quotas(dir);
+        let measurement = last.insert(Measurement::take(reported, |bytes| {
+            let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
+            may_have_quota && OsDisk.try_allocate(dir, bytes).is_err_and(is_refusal)
         }));
         self.is_limited.store(measurement.is_limited, Relaxed);
-        measurement.usable(reported)
+        Ok(measurement.usable(reported))
     }
 
     /// Passes on the result of a change in this directory, and notes the cause of a lack of room.
@@ -124,7 +131,7 @@ impl Measurement {
         let mut refused = HORIZON_BYTES.min(reported / 2);
         let is_limited = refused > 0 && is_refused(refused);
         let mut allocated = if is_limited { 0 } else { refused };
-        while refused - allocated > STEP_BYTES_MIN.max(allocated / 8) {
+        while refused - allocated > STEP_BYTES_MIN.max(allocated / PRECISION) {
             let middle = allocated.midpoint(refused);
             if is_refused(middle) {
                 refused = middle;
@@ -141,7 +148,8 @@ impl Measurement {
     }
 
     fn is_valid(&self, reported: u64) -> bool {
-        self.at.elapsed() < LIFETIME && reported.abs_diff(self.reported) <= self.allocated / 8
+        self.at.elapsed() < LIFETIME
+            && reported.abs_diff(self.reported) <= self.allocated / PRECISION
     }
 
     /// Assumes that the space that was taken since the measurement counts toward the quota.
@@ -215,7 +223,7 @@ mod tests {
                 bytes > quota
             });
             let usable = measurement.usable(10_000 * MIB);
-            assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / 8));
+            assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / PRECISION));
             assert!(steps.get() <= 11, "{quota}: {steps:?}");
         }
     }
@@ -234,8 +242,8 @@ mod tests {
     #[test]
     fn later_writes_count_toward_the_quota_until_they_call_for_a_new_measurement() {
         let measurement = Measurement::take(1000 * MIB, |bytes| bytes > 64 * MIB);
-        assert_eq!(measurement.usable(996 * MIB), 60 * MIB);
-        assert_eq!(measurement.usable(1004 * MIB), 64 * MIB);
-        assert!(!measurement.is_valid(991 * MIB) && !measurement.is_valid(1009 * MIB));
+        assert_eq!(measurement.usable(997 * MIB), 61 * MIB);
+        assert_eq!(measurement.usable(1003 * MIB), 64 * MIB);
+        assert!(!measurement.is_valid(995 * MIB) && !measurement.is_valid(1005 * MIB));
     }
 }

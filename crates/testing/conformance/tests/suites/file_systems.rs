@@ -143,6 +143,26 @@ fn the_space_that_btrfs_keeps_for_metadata_does_not_count_as_free() {
     }
 }
 
+/// XFS and btrfs report the space of a removed file with a delay.
+#[test]
+fn overwrites_continue_near_the_reserve() {
+    let with_room = |disk| {
+        let shared = Shared::new(disk);
+        shared.leave(User::Root, 100);
+        shared
+    };
+    for (case, shared) in [
+        ("XFS", with_room(Disk::Xfs(512))),
+        ("btrfs", with_room(Disk::Btrfs(768))),
+        ("a quota", Shared::with_quota("100M")),
+    ] {
+        let server = shared.start_quorate(User::Root);
+        let mut writer = Writer::new(server.socket());
+        let written = writer.add(60).and_then(|()| writer.churn(60));
+        written.unwrap_or_else(|why| panic!("{case}: {why}"));
+    }
+}
+
 #[test]
 fn a_member_starts_and_writes_on_a_large_disk_that_is_nearly_full() {
     for disk in [Disk::Ext4, Disk::Xfs, Disk::Btrfs].map(|kind| kind(100 << 10)) {

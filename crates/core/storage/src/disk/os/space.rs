@@ -44,6 +44,12 @@ impl OsDisk {
         system::shows_quotas(dir)
     }
 
+    /// Makes the file system of `dir` report the space that was freed lately. btrfs does so only at
+    /// its next commit, up to 30 seconds later. This forces one, and so writes the data of all programs.
+    pub fn settle_free_space(self, dir: &Path) {
+        system::settle_free_space(dir);
+    }
+
     /// Allocates `bytes` in `dir` without writing them, and frees them again.
     ///
     /// # Errors
@@ -114,6 +120,15 @@ mod system {
         }
     }
 
+    pub(super) fn settle_free_space(dir: &Path) {
+        if kind(dir) == Some(BTRFS)
+            && let Ok(dir) = Location::of(dir).open_dir()
+        {
+            // A failure leaves the figure too low. The next write reports its cause.
+            let _ = rustix::fs::syncfs(dir);
+        }
+    }
+
     pub(super) fn try_allocate(dir: &Path, bytes: u64) -> io::Result<()> {
         // It would take that much memory.
         if kind(dir) == Some(TMPFS) {
@@ -159,6 +174,8 @@ mod system {
     pub(super) fn shows_quotas(_dir: &Path) -> bool {
         false
     }
+
+    pub(super) fn settle_free_space(_dir: &Path) {}
 
     pub(super) fn try_allocate(_dir: &Path, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
