@@ -9,6 +9,8 @@ use state::version::Version;
 pub struct Addition {
     /// The last etcd 3.x for which this row applies. `None`: it applies to all.
     last_minor: Option<u32>,
+    /// `None`: it is always served.
+    pub switch: Option<Switch>,
     pub name: &'static str,
     /// Prefixes of its HTTP paths.
     pub paths: &'static [&'static str],
@@ -16,9 +18,18 @@ pub struct Addition {
     pub access: &'static str,
 }
 
+/// The option that turns an addition off.
+#[derive(Clone, Copy, Debug)]
+pub enum Switch {
+    V2,
+    Console,
+    Gateway,
+}
+
 const ADDITIONS: &[Addition] = &[
     Addition {
         last_minor: Some(5),
+        switch: Some(Switch::V2),
         name: "The v2 API",
         paths: &["/v2/", "/new"],
         access: "Open to every client while v3 authentication is disabled. ETCD_ENABLE_V2=false \
@@ -26,6 +37,7 @@ const ADDITIONS: &[Addition] = &[
     },
     Addition {
         last_minor: None,
+        switch: Some(Switch::Console),
         name: "The web console",
         paths: &["/console"],
         access: "Served over TLS or loopback, with the client's own permissions. ETCD_CONSOLE=off \
@@ -33,6 +45,7 @@ const ADDITIONS: &[Addition] = &[
     },
     Addition {
         last_minor: None,
+        switch: Some(Switch::Gateway),
         name: "Keys as plain text, and older prefixes of the JSON gateway",
         paths: &["/v3/text/", "/v3alpha/", "/v3beta/"],
         access: "The client's own permissions apply. ETCD_ENABLE_GRPC_GATEWAY=false turns the \
@@ -40,24 +53,28 @@ const ADDITIONS: &[Addition] = &[
     },
     Addition {
         last_minor: None,
+        switch: None,
         name: "Administration",
         paths: &["/quorate/top", "/quorate/witness", "/quorate/pki"],
         access: "Needs the role root, if authentication is enabled",
     },
     Addition {
         last_minor: Some(5),
+        switch: None,
         name: "Probes, also at --listen-metrics-urls",
         paths: &["/livez", "/readyz"],
         access: "Open to every client, like /health",
     },
     Addition {
         last_minor: None,
+        switch: None,
         name: "gRPC reflection, and the service quoratepb.Fleet for agents",
         paths: &[],
         access: "Reflection is open to every client, and shows only the schema",
     },
     Addition {
         last_minor: None,
+        switch: None,
         name: "On the peer port, reports and copies of the data",
         paths: &["/members/"],
         access: "For members. As in etcd, only peer certificates protect this port",

@@ -28,7 +28,7 @@ use storage::disk::Disk;
 use storage::fault::{Fault, FaultKind};
 use storage::human;
 
-pub use additions::{Addition, additions};
+pub use additions::{Addition, Switch, additions};
 pub use backup::{backup, last_revision};
 pub use client_changes::{ClientChange, since as client_changes};
 pub use dependent_tools::{DEPENDENT_TOOLS, DependentTool};

@@ -8,9 +8,9 @@ use clap::{Arg, ArgMatches, value_parser};
 use cli::flags::text;
 use cli::memory::watched;
 use cli::{CommandError, path_error, say};
-use config::{Env, StaticPod};
+use config::{Config, Console, Env, StaticPod};
 use ctl::rollback::roll_back;
-use migrate::{Size, Source, Target};
+use migrate::{Size, Source, Switch, Target};
 use state::membership::id_to_hex;
 use state::version::Version;
 use storage::datadir::conversion::{self, Conversion, Owner};
@@ -63,7 +63,7 @@ to run while etcd is running.",
         "quorate migrate check --data-dir /var/lib/etcd",
     )],
     exit_statuses: EXIT_STATUSES,
-    action: Action::Run(|call| watched(|| check(&locate(call.given)?.0))),
+    action: Action::Run(|call| watched(|| check(call.given))),
     ..Row::DEFAULT
 };
 
@@ -122,8 +122,8 @@ fn dir_flags() -> Vec<Arg> {
     ]
 }
 
-/// The member's directories, and its manifest if the command line names one.
-fn locate(given: &ArgMatches) -> Result<(Layout, Option<StaticPod>), String> {
+/// The member's directories, and its options if the command line names its file.
+fn locate(given: &ArgMatches) -> Result<(Layout, Option<Config>), String> {
     if let Some(file) = given.get_one::<OsString>("args") {
         if Path::new(file).is_dir() {
             return Err(format!("{file:?} is a directory; pass it as --data-dir"));
@@ -131,7 +131,7 @@ fn locate(given: &ArgMatches) -> Result<(Layout, Option<StaticPod>), String> {
         let config = read_config(Path::new(file), &Env::without_variables())?;
         let layout = Layout::new(&config.data_dir, config.wal_dir.clone());
         need_member(&layout)?;
-        return Ok((layout, config.static_pod));
+        return Ok((layout, Some(config)));
     }
 
     let data_dir: &PathBuf = given.get_one("data-dir").expect("the flag is required");
@@ -199,7 +199,8 @@ fn check_flags(pod: &StaticPod, release: Version) -> Result<(), String> {
 }
 
 fn back(given: &ArgMatches) -> Result<(), CommandError> {
-    let (layout, pod) = locate(given)?;
+    let (layout, config) = locate(given)?;
+    let pod = config.and_then(|config| config.static_pod);
     let check_options = |release: Version| pod.iter().try_for_each(|pod| check_flags(pod, release));
     let target = Target {
         release: given.get_one::<Version>("to").copied(),
@@ -219,7 +220,8 @@ fn back(given: &ArgMatches) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn check(layout: &Layout) -> Result<(), CommandError> {
+fn check(given: &ArgMatches) -> Result<(), CommandError> {
+    let (layout, config) = &locate(given)?;
     let dir = layout.data_dir().display();
     if conversion::is_interrupted(&OsDisk, layout)? {
         say!("A migration in {dir} was interrupted. The next start of Quorate finishes it.");
@@ -257,6 +259,14 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
     );
     migrate::need_space(&OsDisk, &layout.member_dir(), size.bytes)?;
     migrate::need_space(&OsDisk, &layout.wal_dir(), source.log_bytes())?;
+    for dir in [layout.member_dir(), layout.wal_dir()] {
+        if OsDisk.lacks_inodes(&dir) {
+            let dir = dir.display();
+            return Err(
+                format!("the file system of {dir} has no free inodes; remove other files").into(),
+            );
+        }
+    }
 
     source.warning().inspect(|text| say!("WARNING  {text}"));
     let changes = source.client_changes();
@@ -268,7 +278,7 @@ fn check(layout: &Layout) -> Result<(), CommandError> {
         );
     }
 
-    report_additions(source.release().ok());
+    report_additions(source.release().ok(), config.as_ref());
 
     say!("\nnote     These tools expect etcd's binary or files. This check cannot detect them.");
     for tool in migrate::DEPENDENT_TOOLS {
@@ -324,9 +334,15 @@ fn report(source: &Source, size: Size, free: u64) {
     say!("time     about {} s", seconds.ceil());
 }
 
-fn report_additions(release: Option<Version>) {
+fn report_additions(release: Option<Version>, config: Option<&Config>) {
+    let is_on = |(switch, config): (Switch, &Config)| match switch {
+        Switch::V2 => config.enable_v2 != Some(false),
+        Switch::Console => config.console != Console::Off,
+        Switch::Gateway => config.grpc_gateway,
+    };
     say!("\nnote     Quorate listens only on etcd's addresses, but also serves these there.");
-    for addition in migrate::additions(release) {
+    for addition in migrate::additions(release).filter(|it| it.switch.zip(config).is_none_or(is_on))
+    {
         match addition.paths {
             [] => say!("       - {}:", addition.name),
             paths => say!("       - {} ({}):", addition.name, paths.join(", ")),
@@ -335,7 +351,12 @@ fn report_additions(release: Option<Version>) {
     }
 
     if release >= Some(Version::new(3, 6, 0)) {
-        say!("\nnote     The v2 API stays off, unless you set ETCD_ENABLE_V2=true.");
+        if config.is_some_and(|config| config.enable_v2 == Some(true)) {
+            say!("\nWARNING  The options enable the v2 API, which this etcd does not serve.");
+        } else {
+            say!("\nnote     The v2 API stays off, unless the member has ETCD_ENABLE_V2=true,");
+            say!("         which this etcd ignores.");
+        }
         say!("         A v2 key would block the rollback to this release of etcd.");
     }
 }

@@ -3,8 +3,6 @@
 //! etcd 3.6 and later cannot store v2 keys, so a single one would block the rollback of a cluster
 //! that was migrated from them.
 
-use state::version::Version;
-
 use crate::Member;
 
 impl Member {
@@ -20,12 +18,9 @@ impl Member {
     /// result in the lineage, which reaches all later members.
     pub(crate) fn is_without_v2(&self) -> bool {
         let view = self.view.load();
-        if let Some(lineage) = view.lineage() {
-            return lineage.without_v2;
+        match view.lineage() {
+            Some(lineage) => lineage.without_v2,
+            None => view.resembles_etcd_without_v2(self.peer_versions.migrated_from),
         }
-
-        let decided = view.cluster_version().decided();
-        let release = decided.or(self.peer_versions.migrated_from);
-        release >= Some(Version::new(3, 6, 0)) && view.v2().is_empty()
     }
 }

@@ -26,6 +26,7 @@ use storage::catalog::{Recovered, Table};
 
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::tables::cluster::LINEAGE;
+use crate::version::Version;
 use crate::{ReadView, State};
 pub use ancestry::{Ancestry, Fork};
 pub use own::Own;
@@ -222,6 +223,13 @@ impl ReadView {
     pub fn lineage(&self) -> Option<Arc<Lineage>> {
         current(self.small.lineage.clone(), self.applied.1, self.revision)
     }
+
+    /// The value of [`Lineage::without_v2`] for data that has no lineage yet. `release` stands in
+    /// for a cluster version that is not decided.
+    pub fn resembles_etcd_without_v2(&self, release: Option<Version>) -> bool {
+        let release = self.cluster_version().decided().or(release);
+        release >= Some(Version::new(3, 6, 0)) && self.v2().is_empty()
+    }
 }
 
 /// The lineage of a stopped member, from its last checkpoint and its log.
@@ -285,9 +293,13 @@ impl State {
     /// Applies an encoded [`Change`]. Like etcd, it skips one that it cannot read.
     pub(crate) fn change_lineage(&mut self, change: &str) {
         if let Some(change) = decode::<Change>(change)
-            && let Some(next) =
+            && let Some(mut next) =
                 change.applied_to(self.small.lineage.as_deref(), self.store.revision)
         {
+            // The first start after a migration may be forced, and so precede the adoption.
+            next.without_v2 |= next.event == Event::Force
+                && self.small.lineage.is_none()
+                && self.view().resembles_etcd_without_v2(None);
             self.set_lineage(next);
         }
     }

@@ -54,6 +54,35 @@ fn v2_stays_off_after_etcd_3_6_also_on_a_later_member() {
 }
 
 #[test]
+fn v2_stays_off_if_the_first_start_is_forced() {
+    let mut cluster = stopped_etcd("3.6");
+    cluster.start_with(0, &["--force-new-cluster"]);
+    cluster.wait_ready(0).unwrap();
+    cluster.put(0, "new");
+    assert_eq!(write_v2(&cluster, 0), 404);
+}
+
+#[test]
+fn the_check_follows_the_options_in_the_members_file() {
+    let cluster = stopped_etcd("3.6");
+    let dir = cluster.data_dir(0);
+    let options = format!(
+        "data-dir: {}\nenable-v2: true\nconsole: 'off'\n",
+        dir.display()
+    );
+    cluster[0].write("etcd.yml", options);
+    let said = process::ok(&mut cluster.tool(0, "migrate check etcd.yml"));
+    assert!(
+        said.contains("WARNING  The options enable the v2 API"),
+        "{said}"
+    );
+    assert!(
+        !said.contains("stays off") && !said.contains("/console"),
+        "{said}"
+    );
+}
+
+#[test]
 fn the_check_lists_what_opens_and_the_option_enables_v2() {
     for (release, has_v2) in [("3.5", true), ("3.7", false)] {
         let mut cluster = stopped_etcd(release);
