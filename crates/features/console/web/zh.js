@@ -800,6 +800,7 @@ export const findings = {
   'replace-and-disarm': '请比较哈希值并替换不一致的成员（docs/repair/corruption.md），之后再解除告警。',
   'reclaim-space': '请调大 --quota-backend-bytes，或删除无用的键并回收空间。压缩会丢弃键的历史，请先运行 "quorate top" 查明原因。',
   'reclaim-disk': '请释放或增加磁盘空间，或删除无用的键后压缩。压缩会丢弃键的历史，请先运行 "quorate top" 查明原因。',
+  'lift-disk-limit': '请解除成员所报告的文件系统限制。写入会自动恢复。',
   'reclaim-memory': '请增加内存，或删除无用的键后压缩。压缩会丢弃键的历史。如果写入仍然失败，请写入一个小键，然后再次压缩。',
   'restart-for-memory': '其内存用量远超数据所需。请增加内存。如果已删除键并压缩，请逐个重启成员以归还这些内存。',
   'separate-memory': '请调高其 cgroup 的上限，或将其他进程和文件移出该 cgroup。',

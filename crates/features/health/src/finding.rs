@@ -357,6 +357,8 @@ templates! {
         Compaction discards the key history, so first find the cause with \"quorate top\".",
     ReclaimDisk => "Free or add disk space, or delete unused keys and compact. Compaction discards \
         the key history, so first find the cause with \"quorate top\".",
+    LiftDiskLimit => "Remove the limit of the file system that a member reports. Writes resume \
+        automatically.",
     ReclaimMemory => "Give it more memory, or delete unused keys and compact. Compaction discards \
         the key history. If puts still fail, put one small key and compact again.",
     RestartForMemory => "It uses far more than its data needs. Give it more memory. If you have \

@@ -501,6 +501,8 @@ pub struct Notice {
 impl Notice {
     /// The topic of a stalled or full data directory.
     pub const DATA_DISK: &str = "data-disk";
+    /// The topic of a file system that refuses writes for another reason than its free bytes.
+    pub const DISK_LIMIT: &str = "disk-limit";
     /// The topic for [`identity::is_separate`], which has its own kind of finding.
     pub const SEPARATE: &str = "separate-cluster";
     /// The topic for [`crate::Kind::AddedAsNew`], which the rules find by themselves.

@@ -380,7 +380,16 @@ impl<'a> Rules<'a> {
             self.add((Critical, NospaceAlarm, ReclaimSpace), None, &[]);
         }
         if !of_disks.is_empty() {
-            self.add((Critical, DiskAlarm, ReclaimDisk), None, &[]);
+            // A compaction would discard history, and this disk could not reclaim the space.
+            let is_limited = |report: &Report| {
+                (report.notices.iter()).any(|it| it.topic == crate::Notice::DISK_LIMIT)
+            };
+            let remedy = if self.voters.iter().any(|it| it.reports(is_limited)) {
+                LiftDiskLimit
+            } else {
+                ReclaimDisk
+            };
+            self.add((Critical, DiskAlarm, remedy), None, &[]);
         }
         // The alarm of a quarantined member does not stop the others.
         let Overview {

@@ -53,7 +53,8 @@ impl Topic {
     pub const SLOW_DISK: Topic = Topic::lasting("slow-disk").advice();
     pub const DATA_DISK: Topic = Topic::lasting(health::Notice::DATA_DISK);
     pub const DISK_SPACE: Topic = Topic::lasting("disk-space");
-    pub const DISK_LIMIT: Topic = Topic::lasting("disk-limit");
+    pub const DISK_LIMIT: Topic = Topic::lasting(health::Notice::DISK_LIMIT);
+    pub const DISK_QUOTA: Topic = Topic::lasting("disk-quota");
     pub const SNAPSHOT_SPACE: Topic = Topic::recurring("snapshot-space");
     pub const ENDED_DOWNLOADS: Topic = Topic::recurring("ended-downloads").advice();
     pub const DNS: Topic = Topic::lasting("dns");

@@ -90,12 +90,12 @@ impl Disk for OsDisk {
         }
         match created {
             Err(_) if at.stat(AtFlags::empty()).is_ok_and(is_directory) => Ok(()),
-            created => Ok(created?),
+            created => created.map_err(|error| space::explain(error.into(), path)),
         }
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(OsFile(open(&Location::of(path), how)?)))
+        Ok(Arc::new(OsFile(open(&Location::of(path), path, how)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -143,7 +143,7 @@ impl Disk for OsDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         loop {
             let location = Location::of(path);
-            let file = open(&location, Open::Create)?;
+            let file = open(&location, path, Open::Create)?;
             file.try_lock()?;
             // The previous holder may have removed the file just before it released the lock. Then
             // this lock is on a file without a name, so try again.
@@ -185,7 +185,7 @@ impl Disk for OsDiskUnsynced {
     }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        let file = OsFile(open(&Location::of(path), how)?);
+        let file = OsFile(open(&Location::of(path), path, how)?);
         Ok(Arc::new(OsFileUnsynced(file)))
     }
 
@@ -260,14 +260,15 @@ impl File for OsFileUnsynced {
     }
 }
 
-fn open(location: &Location, how: Open) -> io::Result<std::fs::File> {
+fn open(location: &Location, path: &Path, how: Open) -> io::Result<std::fs::File> {
     let flags = match how {
         Open::Read => OFlags::RDONLY,
         Open::Write => OFlags::RDWR,
         Open::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
         Open::Create => OFlags::RDWR | OFlags::CREATE,
     };
-    Ok(location.open(flags | OFlags::NOFOLLOW)?.into())
+    let opened = location.open(flags | OFlags::NOFOLLOW);
+    Ok(opened.map_err(|error| space::explain(error, path))?.into())
 }
 
 impl File for OsFile {

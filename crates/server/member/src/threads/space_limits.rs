@@ -27,8 +27,6 @@ const STEP_BYTES_MIN: u64 = 256 << 10;
 const LIFETIME: Duration = Duration::from_secs(2);
 /// No write of a member is this large, and no file system keeps this much for itself.
 const AMPLE_BYTES: u64 = 64 << 20;
-/// With less room, XFS also reports that it has no inodes.
-const ROOM_FOR_INODES: u64 = 2 << 20;
 
 /// The reason why a file system takes no more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,9 +109,9 @@ impl SpaceLimits {
         let dir = &self.dir;
         let limit = match error.kind() {
             io::ErrorKind::QuotaExceeded => Limit::Quota,
-            io::ErrorKind::StorageFull => match OsDisk.free_space(dir).unwrap_or(0) {
-                ROOM_FOR_INODES.. if OsDisk.lacks_inodes(dir) => Limit::Inodes,
-                AMPLE_BYTES.. => Limit::Unknown,
+            io::ErrorKind::StorageFull if OsDisk.lacks_inodes(dir) => Limit::Inodes,
+            io::ErrorKind::StorageFull => match OsDisk.free_space(dir) {
+                Ok(AMPLE_BYTES..) => Limit::Unknown,
                 _ => Limit::Size,
             },
             _ => return,
@@ -166,44 +164,55 @@ impl Measurement {
 /// disk. Call it every second.
 pub(super) fn report(member: &Member, limits: &Disks<Arc<SpaceLimits>>) {
     let disks = member.raft.disks();
-    let refusal = |limits: &SpaceLimits| *lock(&limits.refusal);
     let is_wal_full = disks.states.wal == DiskState::Full;
     let is_data_full =
         disks.states.data == DiskState::Full || disks.blocking == DiskState::Full && !is_wal_full;
-    let lacks_room = is_data_full || disks.pressure >= Pressure::Lacking;
 
-    let is_measured = lacks_room && limits.data.is_limited.load(Relaxed);
-    let (dir, limit) = if is_measured {
-        ("the data directory", Limit::Quota)
-    } else if is_data_full && refusal(&limits.data) != Limit::Size {
-        ("the data directory", refusal(&limits.data))
-    } else if is_wal_full {
-        ("the WAL", refusal(&limits.wal))
+    let full = [
+        (is_data_full, "the data directory", &limits.data),
+        (is_wal_full, "the WAL", &limits.wal),
+    ];
+    let refusal = full.iter().find_map(|(is_full, dir, limits)| {
+        let cause = lock(&limits.refusal).explanation().filter(|_| *is_full)?;
+        Some(format!("the file system of {dir} {cause}"))
+    });
+    match &refusal {
+        Some(message) => member.notices().report(Topic::DISK_LIMIT, message, ""),
+        None => member.notices().clear(Topic::DISK_LIMIT),
+    }
+
+    // The reserve is intact, so deleting keys helps too.
+    if refusal.is_none()
+        && disks.pressure >= Pressure::Lacking
+        && limits.data.is_limited.load(Relaxed)
+    {
+        let message = "the file system of the data directory limits this member by a disk quota. \
+                       To add space, raise the quota of its user, group or subvolume";
+        member.notices().report(Topic::DISK_QUOTA, message, "");
     } else {
-        ("", Limit::Size)
-    };
+        member.notices().clear(Topic::DISK_QUOTA);
+    }
+}
 
-    let cause = match limit {
-        Limit::Size => return member.notices().clear(Topic::DISK_LIMIT),
-        Limit::Quota if is_measured => {
-            "limits this member by a disk quota, although it has free space. Raise the quota of \
-             the member's user, group or subvolume, or free space that counts toward it"
-        }
-        Limit::Quota => {
-            "refuses writes because of a disk quota. Raise the quota of the member's user, group \
-             or subvolume, or remove other files that count toward it; deleting keys may need room too"
-        }
-        Limit::Inodes => {
-            "has no free inodes. Remove files of other programs (`df -i` shows the count), or \
-             enlarge it; deleting keys does not help"
-        }
-        Limit::Unknown => {
-            "refuses writes although it reports free space. Check its room for metadata, its \
-             quotas and its storage pool; deleting keys may need room too"
-        }
-    };
-    let message = format!("the file system of {dir} {cause}");
-    member.notices().report(Topic::DISK_LIMIT, &message, "");
+impl Limit {
+    fn explanation(self) -> Option<&'static str> {
+        Some(match self {
+            Limit::Size => return None,
+            Limit::Quota => {
+                "refuses writes because of a disk quota. Raise the quota of the member's user, \
+                 group or subvolume well above its usage, or remove other files that count toward \
+                 it; deleting keys needs room too"
+            }
+            Limit::Inodes => {
+                "has no free inodes. Remove files of other programs (`df -i` shows the count), or \
+                 enlarge it; deleting keys does not help"
+            }
+            Limit::Unknown => {
+                "refuses writes although it reports free space. Check its room for metadata, its \
+                 quotas and its storage pool; deleting keys needs room too"
+            }
+        })
+    }
 }
 
 #[cfg(test)]

@@ -130,6 +130,30 @@ fn another_user_keeps_its_reserve_below_those_blocks() {
 }
 
 #[test]
+fn every_user_of_roots_overlayfs_uses_those_blocks() {
+    let shared = Shared::new(EXT4);
+    let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|name| {
+        let dir = shared.disk.folder().join(name);
+        fs::create_dir(&dir).expect("a directory");
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("a mode");
+        dir
+    });
+    let [lower, upper, work] = [&lower, &upper, &work].map(|dir| dir.display());
+    let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+    let mut mount = Command::new("mount");
+    conformance::process::ok(
+        mount
+            .args(["-t", "overlay", "overlay", "-o", &options])
+            .arg(&merged),
+    );
+
+    let launch = shared.launch(&need!(SUITE, programs::quorate()), User::Other);
+    let server = launch.data_dir(&merged.join("data")).start();
+    shared.leave(User::Root, 100);
+    Writer::new(server.socket()).add(32).expect("room");
+}
+
+#[test]
 fn the_space_that_xfs_preallocates_does_not_count_as_used() {
     for user in [User::Root, User::Other] {
         the_room_is_used_up_to_the_reserve(Disk::Xfs(512), user, 200);
@@ -227,7 +251,9 @@ fn a_lack_of_inodes_is_named_until_it_ends() {
         writer.add(1).is_err()
     });
     let status = until_status_has(&server, "has no free inodes");
-    assert!(!status.contains("removing compacted"), "{status}");
+    for wrong in ["removing compacted", "delete unused keys"] {
+        assert!(!status.contains(wrong), "{status}");
+    }
 
     fs::remove_dir_all(&others).expect("free inodes");
     until_the_limit_is_gone(&server, &mut writer);

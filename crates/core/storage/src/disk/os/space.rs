@@ -32,10 +32,25 @@ pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(blocks.saturating_mul(stat.f_frsize))
 }
 
+/// Names the cause if the file or directory `path` could not be created for lack of an inode. The
+/// error of the system says "No space left on device".
+pub(super) fn explain(error: io::Error, path: &Path) -> io::Error {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    if error.kind() == io::ErrorKind::StorageFull
+        && OsDisk.lacks_inodes(dir.unwrap_or(Path::new(".")))
+    {
+        return io::Error::new(error.kind(), "the file system has no free inodes");
+    }
+    error
+}
+
 impl OsDisk {
-    /// Whether the file system of `dir` has no inode left for a new file.
+    /// Whether the file system of `dir` has room, but no inode for a new file.
     pub fn lacks_inodes(self, dir: &Path) -> bool {
+        // With less room, XFS also reports that it has no inodes.
+        const BYTES_MIN: u64 = 2 << 20;
         rustix::fs::statvfs(dir).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail == 0)
+            && free_bytes(dir).is_ok_and(|free| free >= BYTES_MIN)
     }
 
     /// Whether the file system of `dir` shows that it enforces quotas that
@@ -80,8 +95,9 @@ mod system {
     pub(super) fn may_use_reserved_blocks(path: &Path) -> bool {
         let options = match kind(path) {
             Some(EXT4) => mount_options(path),
-            // It passes on the figures of its upper layer, whose options are not visible.
-            Some(OVERLAY) => Vec::new(),
+            // It writes to its upper layer as the user that has mounted it. Outside a user namespace,
+            // only root can.
+            Some(OVERLAY) => return has_ids_of_the_host() || is_root_of_the_host(),
             _ => return false,
         };
         let id = |prefix: &str| {
@@ -97,10 +113,15 @@ mod system {
             || id("resgid=") != 0 && is_in_group(id("resgid="))
             || capabilities(None)
                 .is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_RESOURCE));
-        is_privileged && has_ids_of_the_host()
+        is_privileged && has_ids_of_the_host() || id("resuid=") == 0 && is_root_of_the_host()
     }
 
-    /// False in a user namespace, whose root is an ordinary user to the file system.
+    /// A user namespace may map its root to the host's, which owns the kernel's files.
+    fn is_root_of_the_host() -> bool {
+        geteuid().is_root() && rustix::fs::stat("/proc/version").is_ok_and(|it| it.st_uid == 0)
+    }
+
+    /// False in a user namespace, whose IDs and capabilities are not those that the file system sees.
     fn has_ids_of_the_host() -> bool {
         let map = std::fs::read_to_string("/proc/self/uid_map").ok();
         map.is_none_or(|map| map.split_whitespace().eq(["0", "0", "4294967295"]))
