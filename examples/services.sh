@@ -1,9 +1,11 @@
 #!/bin/sh
 # Starts a member with DNS, registers a web server, finds it, and lets it fail. It needs dig and Python.
 #
-#   examples/services.sh [QUORATE]      (default: target/release/quorate; PORT=8600 is the first of four ports)
+#   examples/services.sh [QUORATE]      (default: the build in target/; PORT=8600 is the first of four ports)
 set -eu
-quorate=${1:-target/release/quorate} port=${PORT:-8600}
+built=target/release/quorate
+[ -x "$built" ] || built=target/debug/quorate
+quorate=${1:-$built} port=${PORT:-8600}
 web=127.0.0.1:$((port + 3))
 export ETCDCTL_ENDPOINTS="http://127.0.0.1:$((port + 1))"
 for program in "$quorate" dig python3; do

@@ -4,12 +4,13 @@
 #   scripts/three-members.sh [folder]
 #
 # Data and logs go to the folder (default: target/three-members) and stay there; the next call goes on with them.
+# It uses the README's build, which is not optimized, unless QUORATE_BIN names another binary.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 folder=${1:-target/three-members}
-quorate=${QUORATE_BIN:-target/release/quorate}
-[[ -n ${QUORATE_BIN:-} ]] || cargo build --release --locked -p quorate
+quorate=${QUORATE_BIN:-target/debug/quorate}
+[[ -n ${QUORATE_BIN:-} ]] || cargo build --locked --features dev
 mkdir -p "$folder"
 
 names=(alpha beta gamma)

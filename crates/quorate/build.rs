@@ -1,4 +1,4 @@
-//! Passes the source commit to the compiler.
+//! Passes the source commit and the optimization level to the compiler.
 
 use std::env;
 use std::path::Path;
@@ -8,6 +8,9 @@ mod commit;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    if let Ok(level) = env::var("OPT_LEVEL") {
+        println!("cargo::rustc-env=QUORATE_OPT_LEVEL={level}");
+    }
     // Only the program reports its commit.
     if env::var_os("CARGO_FEATURE_CLI").is_some()
         && let Some(commit) = given_commit().or_else(source_commit)

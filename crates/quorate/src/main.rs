@@ -4,6 +4,9 @@ use std::process::ExitCode;
 
 mod allocator;
 
+#[cfg(all(feature = "dev", not(debug_assertions)))]
+compile_error!("the feature `dev` adds code for tests; omit it from a release build");
+
 #[global_allocator]
 static ALLOCATOR: api::heap::Allocator<allocator::Mimalloc> =
     api::heap::Allocator(allocator::Mimalloc);
@@ -18,9 +21,10 @@ fn main() -> ExitCode {
     contain::abort_on_other_panics();
     machine::open_files::raise_limit();
     commands::ignore_unused_signals();
-    if let Some(commit) = option_env!("QUORATE_COMMIT") {
-        config::set_commit(commit);
-    }
+    config::set_build(config::Build {
+        commit: option_env!("QUORATE_COMMIT"),
+        is_unoptimized: option_env!("QUORATE_OPT_LEVEL") == Some("0"),
+    });
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let allocator = commands::Allocator {

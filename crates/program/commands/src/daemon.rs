@@ -36,6 +36,9 @@ pub(crate) fn serve(
     for line in config.not_yet() {
         log.note(&config::LogRecord::new(config::Level::Warn, line));
     }
+    if let Some(text) = config::build_warning() {
+        log.note(&config::LogRecord::new(config::Level::Warn, text));
+    }
     match lifecycle::is_proxy(&config) {
         Ok(false) => member::run(&config),
         Ok(true) => v2_proxy::run(&config),

@@ -92,6 +92,10 @@ fn install(call: &Invocation<'_>) -> Result<(), CommandError> {
         return Err(conflict.refusal().into());
     }
 
+    if let Some(text) = config::build_warning() {
+        eprintln!("warning: {text}");
+    }
+
     let is_upgrade = contents::unit_path(MEMBER_UNIT).exists();
     let steps = plan::install(own_binary()?, Path::new(UNFINISHED).exists())?;
     carry_out(&steps, lock.as_ref())?;

@@ -35,6 +35,8 @@ fn the_program_reports_its_version_and_commit() {
     assert!(text.contains(&format!("Git SHA: {commit}\n")), "{text}");
     let version = concat!("Quorate Version: ", env!("CARGO_PKG_VERSION"));
     assert!(text.contains(version), "{text}");
+    let is_debug_build = cfg!(debug_assertions);
+    assert_eq!(text.contains("not optimized"), is_debug_build, "{text}");
 }
 
 #[test]

@@ -80,22 +80,42 @@ pub(super) fn help() -> String {
     out
 }
 
-static COMMIT: OnceLock<&str> = OnceLock::new();
+/// Facts about this binary.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Build {
+    pub commit: Option<&'static str>,
+    pub is_unoptimized: bool,
+}
 
-/// Sets the commit that [`version`] reports. The program passes it at startup, because a constant
-/// here would rebuild most crates after every commit.
-pub fn set_commit(commit: &'static str) {
-    COMMIT.get_or_init(|| commit);
+static BUILD: OnceLock<Build> = OnceLock::new();
+
+/// The program passes these facts at startup, because a constant here would rebuild most crates
+/// after every commit.
+pub fn set_build(build: Build) {
+    BUILD.get_or_init(|| build);
+}
+
+fn build() -> Build {
+    BUILD.get().copied().unwrap_or_default()
+}
+
+/// The warning for a binary that is too slow for real use.
+pub fn build_warning() -> Option<&'static str> {
+    build().is_unoptimized.then_some(
+        "this build is not optimized; for benchmarks and production, use `cargo build --release`",
+    )
 }
 
 /// Text of `--version`: the four lines of etcd, then our own.
 pub fn version() -> String {
+    let warning = build_warning().map(|text| format!("Warning: {text}\n"));
     format!(
-        "etcd Version: {VERSION_ETCD}\nGit SHA: {}\nGo Version: none (written in Rust)\nGo OS/Arch: {}/{}\nQuorate Version: {}\n",
-        COMMIT.get().unwrap_or(&"Not provided"),
+        "etcd Version: {VERSION_ETCD}\nGit SHA: {}\nGo Version: none (written in Rust)\nGo OS/Arch: {}/{}\nQuorate Version: {}\n{}",
+        build().commit.unwrap_or("Not provided"),
         std::env::consts::OS,
         go_arch(std::env::consts::ARCH),
         env!("CARGO_PKG_VERSION"),
+        warning.unwrap_or_default(),
     )
 }
 

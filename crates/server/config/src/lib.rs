@@ -59,7 +59,9 @@ pub use effective::{
 pub use embedded::read_embedded;
 pub use finding::{Finding, Report};
 pub use gates::FeatureGates;
-pub use help::{VERSION_ETCD, current_options, option_sections, set_commit, version};
+pub use help::{
+    Build, VERSION_ETCD, build_warning, current_options, option_sections, set_build, version,
+};
 pub use hints::command_of_a_client;
 pub use logging::{Level, LogRecord};
 pub use shared::{SharedOption, sharing_of};

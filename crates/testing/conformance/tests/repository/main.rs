@@ -6,6 +6,7 @@
 //! compiler.
 
 mod advice;
+mod builds;
 mod costs;
 mod documents;
 mod layers;

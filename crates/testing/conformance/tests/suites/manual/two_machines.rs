@@ -43,10 +43,10 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
 
     // The binary under test stands in for the one that Cargo would build and run.
     let build = steps.next().expect("a first block");
-    assert!(build.commands.starts_with("cargo run --release  "));
-    machine.insist("mkdir -p /target/release");
-    machine.bring(&quorate.path, "/target/release/quorate");
-    machine.insist("systemd-run -p Type=notify /target/release/quorate");
+    assert!(build.commands.starts_with("cargo run --features dev  "));
+    machine.insist("mkdir -p /target/debug");
+    machine.bring(&quorate.path, "/target/debug/quorate");
+    machine.insist("systemd-run -p Type=notify /target/debug/quorate");
 
     for step in steps {
         match step.commands.ends_with("service list") {
@@ -54,7 +54,7 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
             false => step.run(&machine),
         }
     }
-    machine.insist("target/release/quorate service list | grep '^api .*passing'");
+    machine.insist("target/debug/quorate service list | grep '^api .*passing'");
 }
 
 fn follow_page(growth: Growth) {
