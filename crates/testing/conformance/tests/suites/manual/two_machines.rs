@@ -43,7 +43,7 @@ fn the_examples_of_both_readmes_work_on_a_server_without_options() {
 
     // The binary under test stands in for the one that Cargo would build and run.
     let build = steps.next().expect("a first block");
-    assert!(build.commands.starts_with("cargo run --features dev  "));
+    assert!(build.commands.starts_with("cargo run --features dev\n"));
     machine.insist("mkdir -p /target/debug");
     machine.bring(&quorate.path, "/target/debug/quorate");
     machine.insist("systemd-run -p Type=notify /target/debug/quorate");
