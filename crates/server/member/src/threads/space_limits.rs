@@ -126,16 +126,25 @@ impl Measurement {
     /// Searches for the largest size that no quota refuses.
     fn take(reported: u64, is_refused: impl Fn(u64) -> bool) -> Measurement {
         // Other programs must find room meanwhile.
-        let mut refused = HORIZON_BYTES.min(reported / 2);
-        let is_limited = refused > 0 && is_refused(refused);
-        let mut allocated = if is_limited { 0 } else { refused };
-        while refused - allocated > STEP_BYTES_MIN.max(allocated / PRECISION) {
-            let middle = allocated.midpoint(refused);
-            if is_refused(middle) {
-                refused = middle;
-            } else {
-                allocated = middle;
+        let wanted = HORIZON_BYTES.min(reported / 2);
+        let is_limited = wanted > 0 && is_refused(wanted);
+        let mut allocated = if is_limited { 0 } else { wanted };
+
+        // A write in progress holds more of the quota than it keeps, so one refusal may be wrong.
+        for _ in 0..2 {
+            let mut refused = wanted;
+            while refused - allocated > STEP_BYTES_MIN.max(allocated / PRECISION) {
+                let middle = allocated.midpoint(refused);
+                if is_refused(middle) {
+                    refused = middle;
+                } else {
+                    allocated = middle;
+                }
             }
+            if refused == wanted || is_refused(refused) {
+                break;
+            }
+            allocated = refused;
         }
         Measurement {
             at: Instant::now(),
@@ -233,7 +242,21 @@ mod tests {
             });
             let usable = measurement.usable(10_000 * MIB);
             assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / PRECISION));
-            assert!(steps.get() <= 11, "{quota}: {steps:?}");
+            assert!(steps.get() <= 12, "{quota}: {steps:?}");
+        }
+    }
+
+    #[test]
+    fn one_wrong_refusal_does_not_lower_the_result() {
+        for wrong in 1..8 {
+            let steps = Cell::new(0);
+            let measurement = Measurement::take(1000 * MIB, |bytes| {
+                steps.replace(steps.get() + 1) == wrong || bytes > 31 * MIB
+            });
+            assert!(
+                measurement.allocated >= 29 * MIB,
+                "{wrong}: {measurement:?}"
+            );
         }
     }
 

@@ -210,7 +210,11 @@ fn under_a_quota_the_alarm_comes_while_deleting_still_helps() {
         note(&format!("{SUITE}: {user:?}: {mib} MiB under a quota of 96"));
         // The measurement of a quota is less exact than the free bytes are.
         assert!(mib + UNUSED_MIB_MAX + 8 >= 96, "{user:?}: {mib} MiB");
-        until_status_has(&server, "by a disk quota");
+        // The first alarm can end by itself, because the WAL gives up its spare files.
+        wait::until(TIMEOUT, "status names the quota", || {
+            writer.add_until_alarm();
+            status_of(server.socket()).contains("by a disk quota")
+        });
 
         writer.delete_half();
         writer.until_writes_resume();
