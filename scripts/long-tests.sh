@@ -24,7 +24,7 @@ stress() {
     step overload overload
     step cpus cpus
     step accounting accounting
-    step backups env QUORATE_SEEDS=2000 cargo test --locked -p sim --lib backups
+    step backups env QUORATE_SEEDS=2000 cargo test --locked --profile search -p sim --lib backups
     step init scripts/bench-init.sh "$QUORATE_BIN"
     step others others
 }
@@ -81,7 +81,7 @@ others() {
     install_peers guest
     ignored "not ($claimed)" || failed=1
     # With --tests, Cargo builds the unit tests instead of the black-box suites.
-    ignored "not ($claimed)" --tests && return "$failed"
+    ignored "not ($claimed)" --tests --cargo-profile search && return "$failed"
 }
 
 # Compares with the newest etcd that is installed.
@@ -131,7 +131,7 @@ discovery() {
 }
 
 decoders() {
-    QUORATE_MUTATIONS=1000000 cargo test --locked --workspace changed_
+    QUORATE_MUTATIONS=1000000 cargo test --locked --profile search --workspace changed_
     scripts/fuzz.sh
 }
 

@@ -6,4 +6,4 @@ cd "$(dirname "$0")/.."
 
 # A wrapper instead of RUSTFLAGS: dependencies stay as they are built, and other builds of the workspace stay beside this one.
 # With --workspace they have the features of the other tests, and are not built a second time.
-RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-planted.sh" cargo test --quiet --locked --workspace --test planted_defects -- "$@"
+RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-planted.sh" cargo test --quiet --locked --profile search --workspace --test planted_defects -- "$@"
