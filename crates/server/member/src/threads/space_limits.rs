@@ -92,7 +92,8 @@ impl SpaceLimits {
             reported = disk.free_space(dir)?;
         }
         let may_have_quota = self.has_met_quota.load(Relaxed) || OsDisk.shows_quotas(dir);
-        let measurement = last.insert(Measurement::take(reported, |bytes| {
+        let expected = last.map_or(reported, |last| last.usable(reported));
+        let measurement = last.insert(Measurement::take(reported, expected, |bytes| {
             let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
             may_have_quota && OsDisk.try_allocate(dir, bytes).is_err_and(is_refusal)
         }));
@@ -123,34 +124,38 @@ impl SpaceLimits {
 }
 
 impl Measurement {
-    /// Searches for the largest size that no quota refuses.
-    fn take(reported: u64, is_refused: impl Fn(u64) -> bool) -> Measurement {
+    /// Searches for the largest size that no quota refuses, in growing steps from `expected`. On
+    /// btrfs, each refusal takes a commit, and one beside a concurrent write can be wrong. Near the
+    /// expected size, there are few of them, and a wrong one costs only a step.
+    fn take(reported: u64, expected: u64, is_refused: impl Fn(u64) -> bool) -> Measurement {
         // Other programs must find room meanwhile.
         let wanted = HORIZON_BYTES.min(reported / 2);
-        let is_limited = wanted > 0 && is_refused(wanted);
-        let mut allocated = if is_limited { 0 } else { wanted };
+        let precision = |bytes: u64| STEP_BYTES_MIN.max(bytes / PRECISION);
 
-        // A write in progress holds more of the quota than it keeps, so one refusal may be wrong.
-        for _ in 0..2 {
-            let mut refused = wanted;
-            while refused - allocated > STEP_BYTES_MIN.max(allocated / PRECISION) {
-                let middle = allocated.midpoint(refused);
-                if is_refused(middle) {
-                    refused = middle;
+        let mut allocated = 0;
+        let mut refused = wanted + 1;
+        let mut next = expected.max(STEP_BYTES_MIN).min(wanted);
+        let mut step = precision(next);
+        while allocated < wanted && (refused > wanted || refused - allocated > precision(allocated))
+        {
+            if is_refused(next) {
+                refused = next;
+                next = next.saturating_sub(step).max(allocated.midpoint(refused));
+            } else {
+                allocated = next;
+                next = if refused > wanted {
+                    wanted.min(next + step)
                 } else {
-                    allocated = middle;
-                }
+                    allocated.midpoint(refused).min(next + step)
+                };
             }
-            if refused == wanted || is_refused(refused) {
-                break;
-            }
-            allocated = refused;
+            step *= 2;
         }
         Measurement {
             at: Instant::now(),
             reported,
             allocated,
-            is_limited,
+            is_limited: allocated < wanted,
         }
     }
 
@@ -232,38 +237,45 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    /// Returns the usable bytes, and the number of refusals.
+    fn measure(quota: u64, expected: u64) -> (u64, u32) {
+        let refusals = Cell::new(0);
+        let measurement = Measurement::take(10_000 * MIB, expected, |bytes| {
+            refusals.update(|count| count + u32::from(bytes > quota));
+            bytes > quota
+        });
+        (measurement.usable(10_000 * MIB), refusals.get())
+    }
+
     #[test]
-    fn a_quota_is_measured_closely_in_few_steps_and_never_overestimated() {
+    fn a_quota_is_measured_closely_and_never_overestimated() {
         for quota in (0..HORIZON_BYTES).step_by(777_777) {
-            let steps = Cell::new(0);
-            let measurement = Measurement::take(10_000 * MIB, |bytes| {
-                steps.set(steps.get() + 1);
-                bytes > quota
-            });
-            let usable = measurement.usable(10_000 * MIB);
-            assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / PRECISION));
-            assert!(steps.get() <= 12, "{quota}: {steps:?}");
+            for expected in [0, quota / 3, quota, quota + MIB, u64::MAX] {
+                let (usable, refusals) = measure(quota, expected);
+                assert!(usable <= quota && quota - usable <= STEP_BYTES_MIN.max(quota / PRECISION));
+                assert!(refusals <= 14, "{quota}, {expected}: {refusals}");
+            }
         }
     }
 
     #[test]
-    fn one_wrong_refusal_does_not_lower_the_result() {
-        for wrong in 1..8 {
-            let steps = Cell::new(0);
-            let measurement = Measurement::take(1000 * MIB, |bytes| {
-                steps.replace(steps.get() + 1) == wrong || bytes > 31 * MIB
-            });
-            assert!(
-                measurement.allocated >= 29 * MIB,
-                "{wrong}: {measurement:?}"
-            );
-        }
+    fn a_quota_that_is_as_expected_costs_one_refusal_and_its_end_is_noticed() {
+        assert_eq!(measure(20 * MIB, 20 * MIB), (20 * MIB, 1));
+        assert_eq!(measure(u64::MAX, 0), (10_000 * MIB, 0));
+    }
+
+    #[test]
+    fn a_wrong_refusal_costs_only_a_step() {
+        let is_first = Cell::new(true);
+        let is_refused = |bytes| is_first.replace(false) || bytes > 32 * MIB;
+        let measurement = Measurement::take(1000 * MIB, 32 * MIB, is_refused);
+        assert!(measurement.allocated >= 30 * MIB, "{measurement:?}");
     }
 
     #[test]
     fn without_a_quota_the_reported_room_counts_and_half_of_it_stays_free() {
         for reported in [0, 1, 40 * MIB, u64::MAX] {
-            let measurement = Measurement::take(reported, |bytes| {
+            let measurement = Measurement::take(reported, u64::MAX, |bytes| {
                 assert!((1..=reported / 2).contains(&bytes));
                 false
             });
@@ -273,7 +285,7 @@ mod tests {
 
     #[test]
     fn later_writes_count_toward_the_quota_until_they_call_for_a_new_measurement() {
-        let measurement = Measurement::take(1000 * MIB, |bytes| bytes > 64 * MIB);
+        let measurement = Measurement::take(1000 * MIB, 64 * MIB, |bytes| bytes > 64 * MIB);
         assert_eq!(measurement.usable(997 * MIB), 61 * MIB);
         assert_eq!(measurement.usable(1003 * MIB), 64 * MIB);
         assert!(!measurement.is_valid(995 * MIB) && !measurement.is_valid(1005 * MIB));
