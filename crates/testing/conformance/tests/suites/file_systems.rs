@@ -167,7 +167,8 @@ fn the_space_that_btrfs_keeps_for_metadata_does_not_count_as_free() {
     }
 }
 
-/// XFS and btrfs report the space of a removed file with a delay.
+/// XFS and btrfs report the space of a removed file with a delay. The sizes and the separate WAL are
+/// those with which `small_disks` compares the member with etcd.
 #[test]
 fn overwrites_continue_near_the_reserve() {
     let with_room = |disk| {
@@ -180,7 +181,9 @@ fn overwrites_continue_near_the_reserve() {
         ("btrfs", with_room(Disk::Btrfs(768))),
         ("a quota", Shared::with_quota("100M")),
     ] {
-        let server = shared.start_quorate(User::Root);
+        let wal_dir = format!("--wal-dir={}", shared.scratch.path().join("wal").display());
+        let launch = shared.launch(&need!(SUITE, programs::quorate()), User::Root);
+        let server = launch.flags([wal_dir]).start();
         let mut writer = Writer::new(server.socket());
         let written = writer.add(60).and_then(|()| writer.churn(60));
         written.unwrap_or_else(|why| panic!("{case}: {why}"));
